@@ -23,7 +23,7 @@ _log = logging.getLogger("flyq.replica")
 
 
 class ReplicaContext:
-    """Worker threads, flusher, clock, and the way to say that the disk has failed."""
+    """Worker threads, flusher, clock, disk reserve (`room`) and fatal error handling."""
 
     def __init__(
         self,
@@ -40,10 +40,10 @@ class ReplicaContext:
         self.clock = clock
         self.deleted_segments = 0
         self.damaged_copies = 0
-        """Found damaged at the start or later, to be fetched anew (for metrics)."""
+        """Metric: replicas found damaged, at startup or later."""
         self.room = room
         self.maintenance_requested = asyncio.Event()
-        """Somebody waits for housekeeping: its next round begins at once."""
+        """Set to start the next housekeeping round immediately."""
         self._on_fatal = on_fatal
         self.failed = False
         """After a fatal error, nothing more is acknowledged or sent (S3)."""
@@ -60,7 +60,7 @@ class ReplicaContext:
 
     @property
     def disk_full(self) -> str:
-        """Why nothing is appended now; empty = it is."""
+        """Why appends are rejected for lack of space; empty if they are accepted."""
         return self.room.message() if self.room is not None and self.room.full else ""
 
     @property
@@ -80,12 +80,12 @@ class ReplicaContext:
         return self.room is None or self.room.admit(size)
 
     def met_full_disk(self) -> None:
-        """An append found no space: all wait until there is some (L2)."""
+        """Record that an append found the disk full, which blocks all appends until space is free (L2)."""
         if self.room is not None:
             self.room.full = True
 
     async def run_freeing(self, job: Callable[[], T], run: Callable[[Callable[[], T]], Awaitable[T]]) -> T:
-        """`run` a `job` that gives space back; when it has no space itself it gets the ballast's, once (S7)."""
+        """Use `run` to execute a job that frees space. On a full disk, release the disk reserve and retry once (S7)."""
         try:
             return await run(job)
         except StorageFull:
@@ -100,22 +100,22 @@ class ReplicaContext:
                 self.room.borrowers -= 1
 
     def call_soon(self, function: Callable[..., Any], *args: Any) -> None:
-        """From any thread: call `function` on the loop; nothing happens when the loop is gone."""
+        """Schedule `function` on the event loop from any thread. Do nothing if the loop is closed."""
         try:
             self._loop.call_soon_threadsafe(function, *args)
         except RuntimeError:
             _log.debug("the event loop is closed; dropping %s", function)
 
     def on_fatal(self, error: FlyqError) -> None:
-        """S3: the first failure ends the broker with its reason."""
+        """Stop the broker with this error, unless an earlier one already has (S3)."""
         if not self.failed:
             self.failed = True
             self._on_fatal(error)
 
     def segments_deleted(self, count: int) -> None:
-        """Retention deleted segments (for metrics)."""
+        """Count segments deleted by retention, for metrics."""
         self.deleted_segments += count
 
     def close(self) -> None:
-        """Wait for running jobs, take no more."""
+        """Wait for running jobs and accept no new ones."""
         self._pool.shutdown(wait=True)

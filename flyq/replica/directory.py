@@ -33,22 +33,24 @@ class PartitionDirectory:
         self._stopping = False
 
     def get(self, partition_id: PartitionId) -> Partition:
-        """The partition, led here. Raises `UnknownTopicId`, `UnknownPartition`, `NotLeader` (details: leader,
-        leader_epoch), or why it is offline."""
+        """Return a partition that this broker leads.
+
+        Raises `UnknownTopicId`, `UnknownPartition`, `NotLeader` (details: leader, leader_epoch) or `PartitionOffline`.
+        """
         partition = self.online.get(partition_id)
         if partition is None or not partition.leads:
             self._refuse(partition_id, partition)
         return partition
 
     def local(self, partition_id: PartitionId) -> Partition:
-        """The partition, led or followed here. Raises as `get`."""
+        """Return a partition that this broker leads or follows. Raises the same errors as `get`."""
         partition = self.online.get(partition_id)
         if partition is None:
             self._refuse(partition_id, None)
         return partition
 
     def follower_lag(self, partition_id: PartitionId) -> dict[int, tuple[int, int, float]]:
-        """See `Partition.follower_lag`; nothing where the partition is not led here."""
+        """See `Partition.follower_lag`. Empty unless this broker leads the partition."""
         partition = self.online.get(partition_id)
         return partition.follower_lag() if partition is not None else {}
 
@@ -58,7 +60,7 @@ class PartitionDirectory:
         return partition.copies() if partition is not None else {}
 
     def led_starts(self) -> dict[tuple[str, int], int]:
-        """First offsets of what is led here, by topic and number."""
+        """Return the log start offsets of the partitions that this broker leads, by topic and partition number."""
         return {(p.topic, p.id.partition): p.log_start_offset for p in self.online.values() if p.leads}
 
     def _refuse(self, partition_id: PartitionId, partition: Partition | None) -> NoReturn:
@@ -90,12 +92,14 @@ class PartitionDirectory:
 
     @property
     def partitions(self) -> Collection[Partition]:
-        """All that are led or followed here."""
+        """The partitions that this broker leads or follows."""
         return self.online.values()
 
     async def wait_until_serving(self, partition_ids: Iterable[PartitionId], timeout: float) -> None:
-        """Return when all that have a replica here are taken up, and those led here can be written. Raises why one
-        is offline, or `RequestTimedOut`."""
+        """Wait until the local replicas of these partitions have started, and those led here accept writes.
+
+        Raises `PartitionOffline` or `RequestTimedOut`.
+        """
         wanted = list(partition_ids)
 
         def done() -> bool:
@@ -104,7 +108,7 @@ class PartitionDirectory:
         await self._wait_for(done, timeout, "the partitions were created, but are not all online yet")
 
     def _is_serving(self, partition_id: PartitionId) -> bool:
-        """Raises why it is offline."""
+        """Return whether the wait for this partition is over. Raises `PartitionOffline`."""
         state = self.image.partition(partition_id)
         if state is not None and self._broker_id not in state.replicas:
             return True
@@ -118,7 +122,7 @@ class PartitionDirectory:
         return state.leader != self._broker_id or partition.leads
 
     async def wait_until_gone(self, partition_ids: Iterable[PartitionId], timeout: float) -> None:
-        """Return when none is served any more. Raises `RequestTimedOut`."""
+        """Wait until none of these partitions is served. Raises `RequestTimedOut`."""
         wanted = set(partition_ids)
         await self._wait_for(lambda: wanted.isdisjoint(self.online), timeout, "the topic is still being deleted")
 
@@ -130,7 +134,7 @@ class PartitionDirectory:
             raise RequestTimedOut(message) from None
 
     async def until(self, done: Callable[[], bool]) -> None:
-        """Returns when `done()`; raises what it raises, and `BrokerShuttingDown`."""
+        """Wait until `done()` is true. Propagates its exceptions, and raises `BrokerShuttingDown` on shutdown."""
         while not done():
             if self._stopping:
                 raise BrokerShuttingDown

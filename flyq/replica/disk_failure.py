@@ -21,7 +21,7 @@ _log = logging.getLogger("flyq.replica")
 
 
 class Markers(Protocol):
-    """Of `storage.manager.LogManager`."""
+    """The marker methods of `storage.manager.LogManager`."""
 
     def mark_lossy(self, partitions: Iterable[PartitionId]) -> None: ...
     def mark_damaged(self, partitions: Iterable[PartitionId]) -> None: ...
@@ -30,14 +30,17 @@ class Markers(Protocol):
 def mark_untrusted_replicas(
     logs: Mapping[PartitionId, Log], replicas: Mapping[PartitionId, Replica], marks: Markers
 ) -> None:
-    """Worker. Where the disk does not even take that, the broker's own log says it."""
+    """Mark the replicas that have unflushed data. Runs in a worker; a failure to mark them is only logged."""
     unflushed = [partition for partition, log in logs.items() if log.flushed_offset < log.log_end_offset]
     alone = {partition for partition, replica in replicas.items() if len(replica.state.replicas) == 1}
     _say(unflushed, alone, marks)
 
 
 def mark_all_untrusted(owned: Iterable[PartitionId], image: MetadataImage, marks: Markers) -> None:
-    """The same when the flush has failed that comes first after a crash: it covers every copy, and none is open yet."""
+    """Mark every replica after the first flush following a crash has failed.
+
+    That flush covers all logs, and none of them is open yet.
+    """
     states = {partition: image.partition(partition) for partition in owned}
     _say(states, {p for p, state in states.items() if state is not None and len(state.replicas) == 1}, marks)
 
@@ -51,7 +54,10 @@ def _say(doubtful: Collection[PartitionId], alone: Container[PartitionId], marks
 
 
 def flush_rest(logs: Iterable[Log]) -> StorageFailed | None:
-    """Worker: what a clean stop finds unflushed, while something can still be said of it. The first failure."""
+    """Flush all logs for a clean shutdown and return the first failure, if any.
+
+    Runs in a worker before any log is closed, so that a failure can still be recorded.
+    """
     failure = None
     for log in logs:
         try:

@@ -33,7 +33,7 @@ P = ParamSpec("P")
 _log = logging.getLogger("flyq.replica")
 
 BUSY_TICK_SECONDS = 0.025
-"""While something waits for time to pass: flushes by interval, pushes to be sent again."""
+"""Tick interval while the engine has timed work, such as interval flushes or push retries."""
 IDLE_TICK_SECONDS = 0.1
 
 
@@ -41,15 +41,16 @@ class FrameSender(Protocol):
     """The part of the peer network that carries frames."""
 
     def send_frame(self, peer: int, frame: PeerFrame) -> bool:
-        """Queue it; False = dropped."""
+        """Queue a frame. Return False if it was dropped."""
         ...
 
 
 class Pending:
-    """Who waits for an `PartialResponse`: it is given to it at once, or to the future that was made for it meanwhile.
+    """Holds a write's outcome if it arrives immediately, and otherwise a future for it.
 
-    The answer names this as its request, and answers are invisible to the garbage collector: what is handed on must not
-    be kept here too, or both stay for ever."""
+    The outcome refers back to this object, and the garbage collector does not track outcomes. The outcome and the
+    future must therefore be cleared here once handed on, or the reference cycle leaks.
+    """
 
     __slots__ = ("answer", "future")
 
@@ -58,7 +59,7 @@ class Pending:
         self.future: EagerFuture[WriteOutcome] | None = None
 
     def settle(self, answer: WriteOutcome) -> None:
-        """The answer is there."""
+        """Resolve the future, or store the outcome if `result` has not been called yet."""
         future, self.future = self.future, None
         if future is None:
             self.answer = answer
@@ -69,7 +70,7 @@ class Pending:
                 future.fail(answer.error)
 
     def result(self) -> WriteOutcome | asyncio.Future[WriteOutcome]:
-        """The answer, or a future of it. Raises what the answer says."""
+        """Return the outcome, or a future if it has not arrived. Raise the outcome's error, if any."""
         answer, self.answer = self.answer, None
         if answer is None:
             self.future = EagerFuture(loop=asyncio.get_running_loop())
@@ -77,13 +78,16 @@ class Pending:
         error = answer.error
         if error is None:
             return answer
-        del answer  # the error's traceback keeps this frame, and the answer keeps the error
+        del answer  # break the reference cycle: error, traceback, this frame, outcome
         raise error
 
 
 class ReplicationDriver:
-    """See the module. `propose` sends a command on its way without waiting; `on_advanced` hears whose high watermark
-    rose, `on_change` that a step was done (for those who wait for one)."""
+    """Feeds inputs to the replication engine and executes its outputs.
+
+    `propose` submits a metadata command without waiting. `on_advanced` is called with each partition whose high
+    watermark rose, and `on_change` after each completed step.
+    """
 
     def __init__(
         self,
@@ -112,11 +116,11 @@ class ReplicationDriver:
         self._arm()
 
     def now(self) -> Now:
-        """The time, for the machines."""
+        """Return the current time in the form that the state machines take."""
         return Now(self._clock.monotonic(), self._clock.wall_ms())
 
     def replica(self, partition: PartitionId) -> Replica | None:
-        """This broker's replica."""
+        """Return this broker's replica of the partition, if any."""
         return self.engine.replicas.get(partition)
 
     def _log_of(self, partition: PartitionId) -> Log | None:
@@ -126,7 +130,7 @@ class ReplicationDriver:
     # -- inputs -------------------------------------------------------------------------------------------
 
     def apply(self, image: MetadataImage, delta: Delta) -> None:
-        """Metadata has changed."""
+        """Apply a metadata change."""
         now = self.now()
         self.isr_changes.moved(delta.moved)
         self.engine.apply(image, delta, now)
@@ -135,7 +139,7 @@ class ReplicationDriver:
         self.act()
 
     def add(self, log: Log, state: PartitionState, min_insync: int, config: TopicConfig) -> Replica:
-        """A log is open: its replica begins."""
+        """Start a replica on an open log."""
         now = self.now()
         replica = self.engine.add(log, state, min_insync, now)
         self.engine.configure(state.id, config, now)
@@ -143,18 +147,18 @@ class ReplicationDriver:
         return replica
 
     def configure(self, partition: PartitionId, config: TopicConfig) -> None:
-        """A topic's configuration has changed."""
+        """Apply a changed topic configuration."""
         self.engine.configure(partition, config, self.now())
         self.act()
 
     def received(self, frame: PeerFrame) -> None:
-        """A frame of a peer."""
+        """Handle a frame from a peer."""
         if not self._stopped:
             self.engine.received(frame, self.now())
             self.act()
 
     def peer_lost(self, peer: int) -> None:
-        """The link to a peer broke."""
+        """Handle a lost peer connection."""
         if not self._stopped:
             self.engine.peer_lost(peer, self.now())
             self.act()
@@ -171,7 +175,7 @@ class ReplicationDriver:
     # -- outputs ------------------------------------------------------------------------------------------
 
     def act(self) -> None:
-        """Carry out what the last input led to; nothing more once the disk has failed (S3)."""
+        """Execute the engine's pending outputs. Do nothing after a fatal error (S3)."""
         out = self._out
         if self._context.failed:
             return
@@ -213,7 +217,7 @@ class ReplicationDriver:
             self._on_advanced(partition)
 
     def _send(self, peer: int, frame: PeerFrame) -> None:
-        """A frame that cannot be sent concerns nobody but its partitions."""
+        """Send a frame. An oversized frame is dropped, so that it affects only its own partitions."""
         try:
             if self._peers is not None:
                 self._peers.send_frame(peer, frame)
@@ -221,8 +225,11 @@ class ReplicationDriver:
             _log.error("cannot send to broker %d; dropping %d pushes: %s", peer, len(frame.pushes), error.message)
 
     def _or_end(self, part: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
-        """Do a part of the work that nobody waits for. Left half done it would miss steps and heartbeats for good: then
-        the broker ends with its reason, and others lead."""
+        """Run background work, and stop the broker if it raises.
+
+        No caller would see the error, and half-finished work would lose steps and heartbeats permanently. Stopping
+        lets other brokers take over.
+        """
         try:
             part(*args, **kwargs)
         except Exception as error:
@@ -247,12 +254,12 @@ class ReplicationDriver:
         self.engine.tick(self.now())
         self.act()
         if not self._scheduled:
-            self._end_of_pass()  # heartbeats
+            self._end_of_pass()  # heartbeats may be due even without other output
 
-    # -- the end ------------------------------------------------------------------------------------------
+    # -- shutdown -----------------------------------------------------------------------------------------
 
     async def stop(self, error: FlyqError) -> None:
-        """No more inputs; everybody who waits is answered with `error`; returns when no step runs."""
+        """Stop accepting input, wait for running steps, and fail pending requests with `error`."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()

@@ -35,7 +35,7 @@ Wanted = Sequence[tuple[PartitionIdentity, TopicConfig]]
 
 
 CREATED_AT_ONCE = 64
-"""Partitions whose folders are made together: they share what is written durably, and fail together."""
+"""Batch size for creating directories. A batch shares its durable writes and fails as a whole."""
 
 
 def halves(partitions: Sequence[PartitionId]) -> tuple[Sequence[PartitionId], Sequence[PartitionId]]:
@@ -78,7 +78,7 @@ class LogDirectories:
         return None
 
     async def create(self, wanted: Wanted) -> Mapping[PartitionId, Log] | FlyqError:
-        """New, empty logs; all or none. The error says why none."""
+        """Create empty logs, all or none. Return the logs or the error."""
         logs = self._context.logs
         try:
             made = await self._context.run(logs.create_many, wanted)
@@ -89,13 +89,13 @@ class LogDirectories:
         return created
 
     async def mark_unflushed(self, opened: Mapping[PartitionId, Log]) -> None:
-        """B3: before any append under `interval` or `os`; one write for all of them."""
+        """Mark the logs under `interval` or `os` as unflushed, in one write. Must precede any append (B3)."""
         marked = [p for p, log in opened.items() if is_marked_unflushed(log.config.flush_policy)]
         if marked:
             await self._context.run(self._context.logs.mark_unflushed, marked)
 
     async def unmark_flushed(self, opened: Mapping[PartitionId, Log]) -> None:
-        """B3: logs that were left under `interval` or `os` and are under `group` now: flushed, then struck."""
+        """Flush and then unmark the logs that are marked as unflushed but now use the `group` policy (B3)."""
         listed = self._context.logs.life.unflushed.partitions
         stale = [p for p, log in opened.items() if p in listed and not is_marked_unflushed(log.config.flush_policy)]
         for partition in stale:
@@ -161,8 +161,10 @@ class LogDirectories:
             _log.warning("cannot update partition.meta: %s", error.message)
 
     async def accept_loss(self, partition: PartitionId, topic: str, config: TopicConfig) -> Log | FlyqError:
-        """M5: what is whole of a damaged copy. An error of `NOTHING_WHOLE`: there is none; any other one: it has
-        to be asked for again."""
+        """Open the intact prefix of a damaged replica for unclean recovery (M5). Return the log or the error.
+
+        An error in `NOTHING_WHOLE` means that nothing is intact. After any other error, the caller must retry.
+        """
         try:
             log = await self._context.run(self._context.logs.accept_loss, partition, topic, config)
             await self.mark_unflushed({partition: log})
@@ -178,7 +180,7 @@ class LogDirectories:
         return log
 
     async def set_aside(self, partition: PartitionId) -> bool:
-        """S4: a damaged copy that nobody counts on; False when that must be tried again."""
+        """Set aside a damaged replica that the partition no longer depends on (S4). Return False to ask for a retry."""
         try:
             moved_to = await self._context.run(self._context.logs.set_aside, partition)
         except FlyqError as error:
@@ -192,7 +194,7 @@ class LogDirectories:
 
 
 class DirectoryChangeQueue:
-    """`carry_out` does one; `on_done` is told after each."""
+    """Passes metadata deltas to `carry_out` in order, merged where possible, and calls `on_done` after each."""
 
     def __init__(
         self,
@@ -206,15 +208,15 @@ class DirectoryChangeQueue:
         self._queue: asyncio.Queue[Delta] = asyncio.Queue()
 
     def put(self, delta: Delta) -> None:
-        """Carry it out, after those before it."""
+        """Queue a delta."""
         self._queue.put_nowait(delta)
 
     async def all_done(self) -> None:
-        """Return when all that was put is carried out."""
+        """Wait until every queued delta has been applied."""
         await self._queue.join()
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Apply deltas until cancelled."""
         while True:
             deltas = [await self._queue.get()]
             while not self._queue.empty():

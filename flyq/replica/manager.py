@@ -54,8 +54,11 @@ _log = logging.getLogger("flyq.replica")
 
 
 class PartitionManager:
-    """See the module. Order of calls: `open`, `settle`, then `apply` for every delta, `stop`. `peers` carries frames to
-    the other brokers, `propose` commands to consensus, without waiting; a broker that is alone needs neither."""
+    """Owns the partitions of one broker.
+
+    Call `open`, `settle`, `apply` for every delta, and finally `stop`. `peers` sends frames to other brokers, and
+    `propose` submits metadata commands without waiting. A single broker needs neither.
+    """
 
     def __init__(
         self,
@@ -92,9 +95,9 @@ class PartitionManager:
         self.scrubber = Scrubber(self.context, fs, scrubbing)
         self.report = OpenReport()
         self.internal_logs: dict[PartitionId, Log] = {}
-        """Logs of committed offsets that were found at the start (O5); somebody else writes them."""
+        """The `__consumer_offsets` logs found at startup (O5). `flyq.groups.offsets_log` writes them."""
         self.driver: ReplicationDriver | None = None
-        """Drives the machines, from `settle` on."""
+        """None until `settle` is called."""
         self._logs = logs
         self._cluster_id = cluster_id
         self._log_dirs = LogDirectories(self.context)
@@ -113,7 +116,7 @@ class PartitionManager:
         self._topic_defaults = topic_defaults
         self._peers = peers
         self._limits = limits
-        self._propose = propose or (lambda _: None)  # who is alone agrees with nobody
+        self._propose = propose or (lambda _: None)
 
     def _make_flusher(
         self, fs: FileSystem, logs: LogManager, threads: int, clock: Clock, on_sync: Callable[[float], None] | None
@@ -159,8 +162,10 @@ class PartitionManager:
     # -- start --------------------------------------------------------------------------------------------
 
     async def open(self, image: MetadataImage) -> OpenReport:
-        """B1: recover every log that this broker owns, also of topics that `image` does not know yet (R7). Nothing is
-        served yet, no folder is judged."""
+        """Recover every log that this broker owns, even of topics that `image` does not know yet (B1, R7).
+
+        Directories are reconciled and served later, by `settle`.
+        """
         self.directory.image = image
         found = self._found = await self.context.run(self._logs.identities)
         wanted = {identity.partition_id: (identity.topic, TopicConfig()) for identity in found} | self._wanted(image)
@@ -243,7 +248,7 @@ class PartitionManager:
         return wanted
 
     def _config(self, topic: TopicState) -> TopicConfig:
-        """The topic's values over the cluster's over those of this broker's own file."""
+        """Merge the configuration. The topic overrides the cluster, which overrides this broker's file."""
         return parse_topic_config({**self._topic_defaults, **self.directory.image.effective_configs(topic)})
 
     def _is_assigned(self, partition_id: PartitionId) -> bool:
@@ -252,14 +257,14 @@ class PartitionManager:
         return state is not None and self._broker_id in state.replicas and partition_id not in self._moved_away
 
     def _serve(self, log: Log) -> None:
-        """Take up the replica of an open log, in the role that metadata gives it now."""
+        """Start the replica of an open log, in the role that the current metadata assigns."""
         partition_id = log.identity.partition_id
         topic, state = (
             self.directory.image.topic_by_id(partition_id.topic_id),
             self.directory.image.partition(partition_id),
         )
         if topic is None or state is None or self.driver is None or not self._is_assigned(partition_id):
-            return  # deleted or moved meanwhile: its removal waits behind this
+            return  # deleted or reassigned in the meantime; its removal is queued
         if self._log_dirs.removal_pending(partition_id):
             return
         replica = self.driver.add(log, state, self.directory.image.min_insync(state), self._config(topic))
@@ -272,7 +277,7 @@ class PartitionManager:
         self.directory.notify()
 
     async def _create(self, partition_ids: Iterable[PartitionId]) -> None:
-        """Make new, empty logs and take them up."""
+        """Create empty logs and start their replicas."""
         assigned = [p for p in partition_ids if self._is_assigned(p)]
         # Retrying the deletion of an earlier log would delete the new one.
         blocked = {p for p in assigned if self._log_dirs.removal_pending(p)}
@@ -307,7 +312,10 @@ class PartitionManager:
         self.directory.notify()
 
     async def _replace_damaged(self, partition_id: PartitionId) -> None:
-        """S4: a copy that nobody counts on is filled anew (M1); of one that an operator chose, what is whole counts."""
+        """Set a damaged replica aside and recreate it, once the partition no longer depends on it (S4, M1).
+
+        If it was chosen for unclean recovery, serve its intact records instead.
+        """
         state, topic = (
             self.directory.image.partition(partition_id),
             self.directory.image.topic_by_id(partition_id.topic_id),
@@ -329,7 +337,7 @@ class PartitionManager:
     # -- while running ------------------------------------------------------------------------------------
 
     def apply(self, image: MetadataImage, delta: Delta) -> None:
-        """Metadata has changed: the machines hear it now, the folders follow soon, in order."""
+        """Apply a metadata change to the replicas immediately, and queue the directory changes."""
         self.directory.image = image
         here = delta.on_broker(self._broker_id)
         for placed in here.vanished:
@@ -357,7 +365,7 @@ class PartitionManager:
         self.directory.notify()
 
     def _close(self, partition_id: PartitionId, reason: str) -> None:
-        """Serve it no more."""
+        """Stop serving a partition."""
         self._ahead_of_metadata.discard(partition_id)
         self._uncreated.discard(partition_id)
         self.offline.pop(partition_id, None)
@@ -371,17 +379,17 @@ class PartitionManager:
             partition.advanced()
 
     def peer_frame(self, frame: PeerFrame) -> None:
-        """A frame of another broker. Before this one has registered it takes none (B1)."""
+        """Handle a frame from another broker. Frames are dropped until this broker has registered (B1)."""
         if self.driver is not None:
             self.driver.received(frame)
 
     def peer_lost(self, peer: int) -> None:
-        """The link to another broker broke."""
+        """Handle a lost connection to another broker."""
         if self.driver is not None:
             self.driver.peer_lost(peer)
 
     async def wait_applied(self, timeout: float) -> None:
-        """Return when every delta so far is carried out, new configurations included. Raises `RequestTimedOut`."""
+        """Wait until all deltas so far have taken effect, including configurations. Raises `RequestTimedOut`."""
         try:
             async with asyncio.timeout(timeout):
                 if self._broker_id in self.directory.image.impaired:
@@ -410,7 +418,7 @@ class PartitionManager:
                 await self._replace_damaged(moved.after.id)
 
     async def housekeeping(self) -> None:
-        """One round: retention, rolling by age, reindexing, and another try for what had no room."""
+        """Run one round of log maintenance, and retry failed directory changes."""
         await maintain_logs(self.directory.online.values(), self.context)
         self.compactor.consider(self.directory.online.values())
         try:
@@ -434,7 +442,7 @@ class PartitionManager:
                 self._unrecorded_index = 0
 
     async def _try_again(self, wanted: Sequence[PartitionId]) -> None:
-        """What had no room: the log may be open already, and only its marker could not be written."""
+        """Retry failed creations. A log may already be open, with only its `unflushed` marker missing."""
         opened = {p: self._logs.logs[p] for p in wanted if p in self._logs.logs}
         try:
             await self._log_dirs.mark_unflushed(opened)
@@ -449,8 +457,7 @@ class PartitionManager:
     # -- stop ---------------------------------------------------------------------------------------------
 
     async def resign_all(self, timeout: float) -> None:
-        """B4: give the leadership of everything that others hold, too, away; returns when others lead, or when the
-        time is over."""
+        """Resign every partition that has other replicas, and wait up to `timeout` for new leaders (B4)."""
         if (driver := self.driver) is None:
             return
         mine = [r for r in driver.engine.replicas.values() if not r.state.is_sole_replica(self._broker_id)]
@@ -467,7 +474,7 @@ class PartitionManager:
             _log.warning("this broker still leads some partitions: no other replica could take over")
 
     async def stop(self, clean: bool) -> None:
-        """B4: stop serving, flush, close all logs. Raises `StorageFailed`; then the stop counts as a crash."""
+        """Stop serving, then flush and close all logs (B4). After `StorageFailed`, the stop counts as a crash."""
         self.directory.close()
         for task in self._tasks:
             task.cancel()
@@ -496,6 +503,6 @@ class PartitionManager:
             self.context.close()
 
     async def record_disk_failure(self) -> None:
-        """S3: the disk has failed; say durably what can no longer be trusted."""
+        """Durably mark the replicas that cannot be trusted after a disk failure (S3)."""
         replicas = self.driver.engine.replicas if self.driver is not None else {}
         await self.context.run(mark_untrusted_replicas, dict(self._logs.logs), dict(replicas), self._logs)

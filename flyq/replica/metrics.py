@@ -9,7 +9,7 @@ from flyq.model.ids import PartitionId
 
 
 class IsrChanges:
-    """Counts of one broker: the leader of a partition counts for all."""
+    """Counts ISR shrinks and expansions. Only a partition's leader counts them, so each is counted once."""
 
     def __init__(self, me: int) -> None:
         self._me = me
@@ -17,7 +17,7 @@ class IsrChanges:
         self.expands = 0
 
     def moved(self, changes: Iterable[Moved]) -> None:
-        """Metadata has changed."""
+        """Count the ISR changes in a metadata delta."""
         for _, before, after in changes:
             if after.leader == self._me and after.isr != before.isr:
                 self.shrinks += len(set(before.isr).intersection(after.replicas) - set(after.isr))
@@ -25,8 +25,7 @@ class IsrChanges:
 
 
 class FlushWatch:
-    """Who wants to know when an append is on this broker's disk hears it before anybody is acknowledged. Used for a few
-    requests only."""
+    """Reports when an append has reached the local disk, before it is acknowledged. Meant for a few requests only."""
 
     def __init__(self) -> None:
         self._waiting: dict[int, tuple[PartitionId, int, Callable[[], None]]] = {}
@@ -36,8 +35,11 @@ class FlushWatch:
         return len(self._waiting)
 
     def add(self, partition: PartitionId, end: int, told: Callable[[], None]) -> Callable[[], None]:
-        """Call `told` once a flush has covered all below `end`. Call what is returned when nobody waits any more: a
-        partition may go away before."""
+        """Call `told` once all offsets below `end` are flushed.
+
+        The caller must call the returned function when it stops waiting, because the flush may never come if the
+        partition is removed.
+        """
         self._number += 1
         number = self._number
         self._waiting[number] = (partition, end, told)
@@ -48,7 +50,7 @@ class FlushWatch:
         return leave
 
     def flushed(self, partition: PartitionId, end: int) -> None:
-        """Everything below `end` is on the disk."""
+        """Notify the watchers that a flush up to `end` satisfies."""
         for number, (wanted, least, told) in list(self._waiting.items()):
             if wanted == partition and least <= end:
                 del self._waiting[number]

@@ -14,9 +14,11 @@ _log = logging.getLogger("flyq.replica")
 
 
 def why_offline(report: OpenReport, wanted: Wanted, told: Iterable[PartitionId]) -> dict[PartitionId, FlyqError]:
-    """Partitions whose copy here cannot be used, with reasons. `told`: what an earlier life has marked as damaged. Such
-    a copy may open without complaint: recovery does not read all of it, and the page cache may still show what the disk
-    has lost (S3, S5)."""
+    """Return the partitions whose local replica is unusable, each with its error.
+
+    `told` lists the replicas that an earlier incarnation marked as damaged. Those may open without error: recovery
+    does not read the whole log, and the page cache may still hold data that the disk has lost (S3, S5).
+    """
     offline: dict[PartitionId, FlyqError] = {
         partition: PartitionOffline(
             f"the local replica of {wanted[partition][0]}-{partition.partition} was damaged, or its disk failed, in an"
@@ -37,7 +39,7 @@ def why_offline(report: OpenReport, wanted: Wanted, told: Iterable[PartitionId])
 
 
 def log_open_report(report: OpenReport) -> None:
-    """Everything unusual, as log lines."""
+    """Log everything unusual that recovery found."""
     for partition, error in report.damaged.items():
         _log.error("partition %s is damaged: %s", partition, error.message)
     for found in report.foreign:
@@ -61,7 +63,7 @@ def _log_truncations(logs: Mapping[PartitionId, Log]) -> None:
 
 
 def damage_of(log: Log) -> str:
-    """What recovery had to leave out of a log that is served all the same; empty = nothing."""
+    """Describe the intact batches that recovery truncated from a log that is still served; empty if none."""
     if not log.report.cut_kept:
         return ""
     return (

@@ -37,16 +37,16 @@ from flyq.storage.segment.retention import limits_within_segment, segments_to_de
 T = TypeVar("T")
 
 REINDEX_SECONDS = 1.0
-"""Of each round of housekeeping, for one partition: others wait for theirs."""
+"""Reindexing time per partition and housekeeping round. Limited because partitions take turns."""
 
 
 class Partition:
-    """See the module. Invariant: log start <= high watermark <= log end."""
+    """A local replica as seen by requests. Invariant: log start <= high watermark <= log end."""
 
     def __init__(
         self, topic: str, replica: Replica, driver: ReplicationDriver, context: ReplicaContext, damage: str = ""
     ) -> None:
-        """`damage`: what its recovery had to leave out."""
+        """`damage` describes the data that log recovery had to drop, if any."""
         self.id: PartitionId = replica.id
         self.topic = topic
         self.replica = replica
@@ -57,17 +57,16 @@ class Partition:
         self._readers = ReadWaiters()
         self._closed: str | None = None
 
-    # -- what everybody may ask ---------------------------------------------------------------------------
+    # -- state and inspection -----------------------------------------------------------------------------
 
     @property
     def log(self) -> Log:
-        """The log; another one after it was set aside."""
+        """The current log. Setting a log aside replaces this object."""
         return cast(Log, self.replica.store.log)
 
     @property
     def damage(self) -> str:
-        """Why reads of some offsets fail, or why nothing is served; empty = no damage was met, or another leader has
-        made the copy whole again."""
+        """A description of the replica's corruption; empty if none was found or replication has repaired it."""
         if self.replica.damage is not None:
             return self.replica.damage.message
         if self._damage and self.replica.is_in_sync_with_another:
@@ -81,17 +80,17 @@ class Partition:
 
     @property
     def leader_epoch(self) -> int:
-        """Of the newest metadata applied here."""
+        """The leader epoch in this broker's latest metadata."""
         return self.replica.state.leader_epoch
 
     @property
     def leads(self) -> bool:
-        """Does this broker lead the partition?"""
+        """Whether this broker leads the partition."""
         return isinstance(self.replica.role, Leader)
 
     @property
     def high_watermark(self) -> int:
-        """Consumers read below it."""
+        """The offset below which consumers may read."""
         return self.replica.store.log.high_watermark
 
     @property
@@ -106,16 +105,16 @@ class Partition:
 
     @property
     def config(self) -> TopicConfig:
-        """The topic's configuration as it is applied here."""
+        """The topic configuration that the log currently uses."""
         return self.replica.store.log.config
 
     @property
     def lease_held(self) -> bool:
-        """L9: may this broker still believe that it leads?"""
+        """Whether this broker holds the lease that lets it assume it is still the leader (L9)."""
         return self._driver.shared.lease.held(self._context.clock.monotonic())
 
     def describe(self) -> LogDescription:
-        """The log in numbers; no I/O."""
+        """Return the log's offsets and sizes, without I/O."""
         return self.log.describe()
 
     async def segment_details(self, seconds: float) -> dict[int, SegmentDetails]:
@@ -123,11 +122,11 @@ class Partition:
         return await self._context.run(self.log.segment_details, seconds)
 
     def index_state(self) -> IndexState:
-        """How far its indexes are what the configuration asks for; no I/O."""
+        """Return how far the secondary indexes match the configuration, without I/O."""
         return self.log.index_state()
 
     async def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
-        """See `Log.verify_indexes`. Damage of the log itself is met as by a read."""
+        """See `Log.verify_indexes`. Log corruption is handled as in a read."""
         self._check_open()
         try:
             return await self._context.run(self.log.verify_indexes, offset, max_bytes)
@@ -139,15 +138,17 @@ class Partition:
             raise
 
     def rebuild_indexes(self) -> int:
-        """Housekeeping builds the indexes of all sealed segments anew, from now on; how many there are."""
+        """Have housekeeping rebuild the indexes of all sealed segments now. Return the number of segments."""
         self._check_open()
         count = self.log.rebuild_indexes()
         self._context.maintenance_requested.set()
         return count
 
     def follower_lag(self) -> dict[int, tuple[int, int, float]]:
-        """Of each follower, if this broker leads: the offset below which it has everything, how many offsets it
-        lacks, and how many seconds ago it had all of it. -1, -1 = it has not been heard in this leader epoch."""
+        """On the leader, return each follower's matched offset, lag in offsets, and seconds since it was caught up.
+
+        The first two are -1 if the follower has not responded in this leader epoch.
+        """
         role = self.replica.role
         if not isinstance(role, Leader):
             return {}
@@ -191,10 +192,14 @@ class Partition:
         leader_epoch: int,
         restore: bool = False,
     ) -> WriteOutcome | asyncio.Future[WriteOutcome]:
-        """Append `data` (writable, checked by `records.validation`) and answer by L6: offsets [base_offset,
-        next_offset). The append takes its place in the order of calls before this returns. Raises
-        `FencedLeaderEpoch`, `NotReady`, `LogClosed`, what `Leader.produce` raises, and what P3 says to batches with a
-        producer id; so may the future."""
+        """Append batches and return the outcome (L6), or a future for it.
+
+        `data` must be writable and already validated by `records.validation`. Appends are ordered by the calls to
+        this method. The outcome covers offsets [base_offset, next_offset).
+
+        The call or the future raises `FencedLeaderEpoch`, `NotReady`, `LogClosed`, the errors of `Leader.produce`,
+        and the sequence errors of idempotent producers (P3).
+        """
         self._check_epoch(leader_epoch, restore)
         if not self._context.admit(len(data)):
             if not self._context.disk_full:
@@ -211,7 +216,7 @@ class Partition:
             raise
 
     def _resign_for_full_disk(self) -> None:
-        """L2: until the metadata shows the full disk (M12), each refusal asks for a new leader."""
+        """Resign on each rejected append until the metadata shows the full disk (L2, M12)."""
         driver = self._driver
         if self.leads and len(self.replica.state.isr) > 1 and driver.shared.me not in driver.shared.image.impaired:
             self.replica.leader.resign(driver.now())
@@ -222,9 +227,12 @@ class Partition:
     def read(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int
     ) -> ReadResult | asyncio.Future[ReadResult]:
-        """Whole batches below the high watermark (C1); empty when there is nothing at `offset` yet (C2). A future when
-        the disk has to be asked. Raises `NotLeader`, `PartitionOffline`, `OffsetOutOfRange` (details: start, end),
-        `FencedLeaderEpoch`, `NotReady`, `LogTruncated` (C3), `CorruptLog`, `LogClosed`; so may the future."""
+        """Read whole batches below the high watermark (C1). Return a future if they are not cached.
+
+        The result is empty if `offset` has no committed record yet (C2). The call or the future raises `NotLeader`,
+        `PartitionOffline`, `OffsetOutOfRange` (details: start, end), `FencedLeaderEpoch`, `NotReady`, `LogTruncated`
+        (C3), `CorruptLog` or `LogClosed`.
+        """
         self._check_epoch(leader_epoch)
         watermark = self.replica.leader.check_fetch(offset, -1, last_epoch)
         if offset >= watermark:
@@ -257,44 +265,49 @@ class Partition:
             raise
 
     async def read_backwards(self, before: int, max_bytes: int, leader_epoch: int) -> list[Buffer]:
-        """Whole batches that come right before the offset `before`, oldest first. Raises as `read`."""
+        """Read the whole batches just before offset `before`, oldest first. Raises the same errors as `read`."""
         self._check_epoch(leader_epoch)
         watermark = self.replica.leader.check_fetch(before, -1, -1)
         return await self._from_disk(self.log.read_backwards, min(before, watermark), max_bytes, watermark)
 
     def when_readable(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]:
-        """Call `wake` once when there is something to read at `offset`, or the partition is closed or led elsewhere.
-        Returns what takes the wish back."""
+        """Call `wake` once when `offset` is readable, the partition closes or its leader changes.
+
+        Return a function that cancels the wait.
+        """
         if self._closed is not None or not self.leads or self.high_watermark > offset:
             self._loop.call_soon(wake)
             return _nothing
         return self._readers.add(offset, wake)
 
     def advanced(self) -> None:
-        """The high watermark has risen."""
+        """Wake the readers whose offsets are now below the high watermark."""
         self._readers.advanced(self.replica.store.log.high_watermark)
 
     def moved(self) -> None:
-        """Another leader or epoch: those who wait look again."""
+        """Wake all readers after a change of leader epoch."""
         self._readers.wake_all()
 
     async def offset_for_timestamp(self, timestamp_ms: int) -> tuple[int, int] | None:
-        """(offset, timestamp) of the first record at or after `timestamp_ms` below the high watermark, or None."""
+        """Return (offset, timestamp) of the first committed record at or after `timestamp_ms`, or None."""
         self._check_open()
         self.check_restored()
         return await self._context.run_decoding(self.log.offset_for_timestamp, timestamp_ms, self.log.high_watermark)
 
     def latest_offset(self) -> int:
-        """ListOffsets(latest): the high watermark. Raises `NotAvailable` (C2), `LeaseExpired` (L9), `NotLeader`."""
+        """Return the high watermark for ListOffsets. Raises `NotAvailable` (C2), `LeaseExpired` (L9), `NotLeader`."""
         self._check_open()
         self.check_restored()
         return self.replica.leader.latest_offset(-1, self._driver.now())
 
-    # -- changes of the log -------------------------------------------------------------------------------
+    # -- log maintenance ----------------------------------------------------------------------------------
 
     async def delete_records(self, before_offset: int) -> int:
-        """L10: records below `before_offset` (-1 = the high watermark) are gone; durable on the quorum on return. The
-        new log start. Raises `OffsetOutOfRange` above the high watermark, `NotLeader`."""
+        """Delete the records below `before_offset`, where -1 means the high watermark (L10).
+
+        Return the new log start offset once the quorum has stored it. Raises `NotLeader`, or `OffsetOutOfRange` above
+        the high watermark.
+        """
         self._check_open()
         pending = Pending()
         self._driver.engine.leader(self.id).delete_records(pending, before_offset, self._driver.now())
@@ -304,8 +317,10 @@ class Partition:
         return answer.base_offset
 
     async def housekeeping(self) -> bool:
-        """Roll by age, retention (L10: the leader's), unlinking, reindexing: each a short step in a worker. True =
-        there is more to do at once."""
+        """Apply retention (on the leader, L10), roll by age, unlink deleted segments and reindex.
+
+        Each is a short job in a worker. Return True if retention has more to delete right away.
+        """
         context, log, now = self._context, self.log, self._driver.now()
         if self.replica.damage is not None:
             return False
@@ -328,7 +343,7 @@ class Partition:
         return more and log.log_start_offset > start
 
     async def _retain(self, wall_ms: int) -> bool:
-        """One step of retention; the choice is made first, so that appends are parked only when something goes."""
+        """Run one retention step. Segments are selected first, so that appends pause only if there is work."""
         log = self.log
         if self._closed is not None or not self.leads or self.replica.store.busy is not None or len(log.segments) < 2:
             return False
@@ -353,8 +368,11 @@ class Partition:
         return start if self._closed is None and self.replica.role is role else 0
 
     async def swap(self, prepared: Prepared) -> bool:
-        """S8: put a compacted segment in place as soon as the log is at rest. False = the log is not the one any more
-        that was compacted, or there was no room, or the partition is closed."""
+        """Swap in a compacted segment as soon as the log is idle (S8).
+
+        Return False if the log no longer matches the compacted input, the disk is full, or the partition is closed or
+        damaged.
+        """
         runner = self._driver.runner
         while self._closed is None and self.replica.damage is None:
             await runner.idle(self.id)
@@ -362,13 +380,13 @@ class Partition:
                 self._driver.act()
                 await runner.idle(self.id)
                 break
-            await asyncio.sleep(BUSY_TICK_SECONDS)  # a step waits for room on the disk
+            await asyncio.sleep(BUSY_TICK_SECONDS)  # another step is waiting for disk space
         return bool(prepared.swapped)
 
-    # -- the end ------------------------------------------------------------------------------------------
+    # -- closing and error checks -------------------------------------------------------------------------
 
     def close(self, reason: str) -> None:
-        """Answer everybody who reads with `LogClosed`; the log itself is closed or removed by the manager."""
+        """Fail waiting and later requests with `LogClosed`. The manager closes or removes the log itself."""
         if self._closed is None:
             self._closed = reason
             self._readers.wake_all()
@@ -386,7 +404,7 @@ class Partition:
             )
 
     def _check_epoch(self, leader_epoch: int, restore: bool = False) -> None:
-        """C1: the client's epoch against the own one."""
+        """Check that the partition is available and that the client's leader epoch is the current one (C1)."""
         if self._closed is not None:
             raise LogClosed(self._closed)
         if self.replica.store.log.config.restoring and not restore:
@@ -404,7 +422,10 @@ class Partition:
             )
 
     def met_damage(self, error: CorruptLog) -> None:
-        """A read met damage (S5). An only copy goes on serving what can be read: it can be had nowhere else."""
+        """Handle corruption found by a read (S5).
+
+        A sole replica keeps serving its readable records, because no other broker has them.
+        """
         self._damage = error.message
         if self._closed is None and not self.replica.state.is_sole_replica(self._driver.shared.me):
             self.replica.damaged(error, self._driver.now())
@@ -413,4 +434,4 @@ class Partition:
 
 
 def _nothing() -> None:
-    """Takes nothing back."""
+    """Do nothing: the cancel function of a wait that is already over."""

@@ -78,7 +78,10 @@ def _is_replica_of(identity: PartitionIdentity, topic: TopicState | None, broker
 
 
 def _was_removed(identity: PartitionIdentity, log: Log | None, topic: TopicState | None, broker_id: int) -> bool:
-    """A7: a log that has seen the epoch of its removal was added again, in metadata that has been lost."""
+    """Return whether a reassignment removed this replica (A7).
+
+    A log that has seen the epoch of its removal does not count: it was added again in metadata that has been lost.
+    """
     state = _state_of(identity, topic)
     epoch = dict(state.removed).get(broker_id) if state is not None else None
     return epoch is not None and (log is None or max(log.leader_epochs.latest, log.high_watermark_epoch) < epoch)

@@ -32,7 +32,10 @@ class _Flush(NamedTuple):
 
 
 class StepRunner:
-    """`log_of` gives a partition's log as it is when a step begins; `done` hears what `steps.perform` returned."""
+    """Runs the disk operations (steps) that replicas request.
+
+    `log_of` returns a partition's current log and is called as each step begins. `done` receives the step's result.
+    """
 
     def __init__(self, context: ReplicaContext, log_of: Callable[[PartitionId], Log | None], done: StepDone) -> None:
         self._context = context
@@ -46,7 +49,7 @@ class StepRunner:
         self._stopped = False
 
     def start(self, partition: PartitionId, step: Step) -> None:
-        """Carry out a step, once those before it are done."""
+        """Run a step after the partition's earlier steps. A `Sync` skips the queue and goes to the flusher."""
         if self._stopped:
             return
         if isinstance(step, Sync):
@@ -60,20 +63,22 @@ class StepRunner:
         self._begin(partition, step)
 
     def oldest_write_age(self) -> float:
-        """Seconds for which the oldest running step or flush has been executing, or 0. Time in a queue does not count,
-        because a failover of thousands of partitions queues that much on a healthy disk."""
+        """Return how many seconds the oldest running step or flush has been executing, or 0.
+
+        Queue time does not count: a failover of thousands of partitions causes long queues on a healthy disk.
+        """
         now = self._context.clock.monotonic()
         return now - min(list(self._began.values()) + self._context.flusher.running_since(), default=now)
 
     async def idle(self, partition: PartitionId) -> None:
-        """Return when no step of this partition runs or waits."""
+        """Wait until no step of this partition is running or queued."""
         if partition in self._queues:
             future: asyncio.Future[None] = self._loop.create_future()
             self._idle.setdefault(partition, []).append(future)
             await future
 
     async def stop(self) -> None:
-        """Begin no more steps; return when none runs. What would have followed is dropped."""
+        """Drop the queued steps, accept no new ones, and wait for the running ones."""
         self._stopped = True
         for queue in self._queues.values():
             queue.clear()
@@ -84,7 +89,7 @@ class StepRunner:
 
     def _begin(self, partition: PartitionId, step: Step) -> None:
         log = self._log_of(partition)
-        if log is None:  # removed meanwhile
+        if log is None:  # the partition was removed while the step was queued
             self._next(partition)
             return
         task = self._loop.create_task(self._context.run(self._timed, log, step))
@@ -98,8 +103,11 @@ class StepRunner:
             del self._began[id(log)]
 
     def _perform(self, log: Log, step: Step) -> Any:
-        """In a worker. What gives space back or agrees with a leader gets the ballast's when it has none itself, once
-        (S7)."""
+        """Run a step in a worker.
+
+        If a truncation, reset, roll or log start move finds the disk full, release the disk reserve and retry once
+        (S7).
+        """
         marks, wall_ms = self._context.logs, self._context.clock.wall_ms()
         result = perform(log, marks, step, wall_ms)
         room = self._context.room
@@ -121,7 +129,7 @@ class StepRunner:
         if isinstance(step, SetAside):
             self.forget_flush(partition)
             _log.warning("the replica of partition %s was set aside and will be replicated again", partition)
-        if not isinstance(result, LogClosed):  # then the partition was removed, and nobody asks
+        if not isinstance(result, LogClosed):  # a removed partition needs no result
             self._done(partition, step, result)
         self._next(partition)
 
@@ -145,7 +153,7 @@ class StepRunner:
         try:
             self._context.flusher.submit(log, partial(self._context.call_soon, self._flushed, partition, step))
         except (StorageFailed, LogClosed):
-            self._flushes.pop(partition, None)  # the broker is going down, and says why
+            self._flushes.pop(partition, None)  # the broker is stopping, and the cause is reported elsewhere
 
     def _flushed(self, partition: PartitionId, step: Sync, end: int) -> None:
         flush = self._flushes.get(partition)
@@ -154,7 +162,7 @@ class StepRunner:
             self._done(partition, step, end)
 
     def forget_flush(self, partition: PartitionId) -> None:
-        """The log that it was for is closed, and the flusher may never speak of it again."""
+        """Complete the pending flush of a closed log with offset 0, because the flusher may never report it."""
         flush = self._flushes.pop(partition, None)
         if flush is not None:
             self._done(partition, flush.step, 0)

@@ -32,7 +32,7 @@ from flyq.storage.log.log import Log
 
 
 class MarkerStore(Protocol):
-    """What the steps need of `storage.manager.LogManager`."""
+    """The methods of `storage.manager.LogManager` that steps use."""
 
     def mark_unflushed(self, partitions: Iterable[PartitionId]) -> None: ...
     def unmark_unflushed(self, partitions: Iterable[PartitionId]) -> None: ...
@@ -42,7 +42,7 @@ class MarkerStore(Protocol):
 
 
 def perform(log: Log, marks: MarkerStore, step: Step, wall_ms: int) -> Any:
-    """Do `step`; returns its result, or the `FlyqError` that stopped it."""
+    """Execute `step` and return its result, or the `FlyqError` that it raised."""
     try:
         return _DO[type(step)](log, marks, step, wall_ms)
     except FlyqError as error:
@@ -50,8 +50,10 @@ def perform(log: Log, marks: MarkerStore, step: Step, wall_ms: int) -> Any:
 
 
 def _read_ahead(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> tuple[Any, Any]:
-    """F6: with batches from the log's start on goes what was known of producers before the first of them, wherever the
-    read was to begin: the batch that holds the start may hold that offset, too."""
+    """Read batches to push, with the producer state before them if they begin at the log start (F6).
+
+    The first batch decides, not the requested offset: one batch may hold both that offset and the log start offset.
+    """
     found = log.read(step.offset, step.max_bytes, log.log_end_offset)
     if found is None or not 0 < found.start_offset <= log.log_start_offset:
         return found, None
@@ -59,13 +61,16 @@ def _read_ahead(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> tuple[
 
 
 def _truncate(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> None:
-    """F5. The machine asks for no cut below the high watermark; when a batch seems to lie across it, a damaged header
-    lies: then this is S5's business, and the process need not end (I8)."""
+    """Truncate the log (F5).
+
+    The follower never requests a truncation below the high watermark. If a batch seems to span it, the header may be
+    corrupt, so the log is verified: corruption is handled by S5 and need not stop the broker (I8).
+    """
     try:
         log.truncate_to(step.offset)
     except OffsetOutOfRange:
         for _ in log.stream_from_offset(log.log_start_offset):
-            pass  # raises CorruptLog where it is damaged
+            pass  # raises CorruptLog if the log is damaged
         raise
 
 
@@ -92,7 +97,7 @@ def _roll(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
 
 
 def _swap(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> bool:
-    """S8. A full disk has changed nothing; the next pass tries again."""
+    """Swap in a compacted segment (S8). On a full disk nothing changes, and the next pass retries."""
     try:
         return log.swap(step.prepared)
     except StorageFull:
@@ -100,7 +105,11 @@ def _swap(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> bool:
 
 
 def _apply_config(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
-    """B3: listed before anything counts that is not flushed; struck only when all is, and the policy is `group`."""
+    """Apply a topic configuration and flush the log.
+
+    The `unflushed` marker is set before unflushed records can count, and cleared only once the log is flushed and
+    under the `group` policy (B3).
+    """
     before, after = is_marked_unflushed(log.config.flush_policy), is_marked_unflushed(step.config.flush_policy)
     if after and not before:
         marks.mark_unflushed([log.identity.partition_id])
@@ -113,7 +122,10 @@ def _apply_config(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
 
 
 def _set_aside(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> Log:
-    """F5, S5. A crash between the two leaves a partition that was never here; after a full disk it is done again."""
+    """Set the log aside and create an empty one (F5, S5).
+
+    A crash in between looks as if the partition had never been here. On a full disk the step is retried.
+    """
     identity, config = log.identity, log.config
     marks.set_aside(identity.partition_id)
     return marks.create(identity, config)

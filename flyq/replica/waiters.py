@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 
 class ReadWaiters:
-    """Callbacks by the offset that they want to read. Each is called at most once."""
+    """Callbacks ordered by the offset that they wait for. Each is called at most once."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[int, int]] = []
@@ -19,21 +19,21 @@ class ReadWaiters:
         return len(self._wake)
 
     def add(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]:
-        """Call `wake` when something above `offset` is readable. The result takes it back."""
+        """Call `wake` when `offset` becomes readable. Return a function that cancels the wait."""
         number = next(self._numbers)
         self._wake[number] = wake
         heapq.heappush(self._heap, (offset, number))
 
         def leave() -> None:
             self._wake.pop(number, None)
-            if len(self._heap) > 2 * len(self._wake) + 64:  # those who left must not pile up
+            if len(self._heap) > 2 * len(self._wake) + 64:  # cancelled entries must not accumulate
                 self._heap = [entry for entry in self._heap if entry[1] in self._wake]
                 heapq.heapify(self._heap)
 
         return leave
 
     def advanced(self, end: int) -> None:
-        """Offsets below `end` are readable."""
+        """Wake the waiters for offsets below `end`."""
         heap = self._heap
         while heap and heap[0][0] < end:
             wake = self._wake.pop(heapq.heappop(heap)[1], None)
@@ -41,7 +41,7 @@ class ReadWaiters:
                 wake()
 
     def wake_all(self) -> None:
-        """Nothing more will come: let everybody look why."""
+        """Wake every waiter, so that it rechecks the partition's state."""
         waiting, self._wake = self._wake, {}
         self._heap.clear()
         for wake in waiting.values():
