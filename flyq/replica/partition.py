@@ -126,7 +126,6 @@ class Partition:
         return self.log.index_state()
 
     async def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
-        """See `Log.verify_indexes`. Log corruption is handled as in a read."""
         self._check_open()
         try:
             return await self._context.run(self.log.verify_indexes, offset, max_bytes)
