@@ -152,7 +152,7 @@ def _some(names: Sequence[str]) -> str:
 
 
 def _outcome(reply: Reply | None) -> str:
-    """Empty = done; else the first error of an item."""
+    """Return the first error message of a reply or its items, or an empty string on success."""
     message: Any = reply.message if reply is not None else None
     results = [message, *(getattr(message, "topics", None) or getattr(message, "partitions", None) or [])]
     for more in ("groups", "users", "tokens"):

@@ -23,7 +23,7 @@ from flyq.security.authz.authorizer import Authorizer, covers
 from flyq.security.authz.permissions import Listing, Need, PerItem, Permission
 
 MAX_GRANTED = 100_000
-"""Topics that are remembered as allowed, of all principals and APIs together; some 60 bytes each."""
+"""The size limit of the cache of granted topics, over all principals and operations. An entry takes about 60 bytes."""
 
 
 class Protected(Protocol):
@@ -85,7 +85,7 @@ class RequestAuthorizer:
         permission = operation.permission
         try:
             self._check_whole(request, permission)
-            # scopes stay here, and all questions to others need this one
+            # Token scopes are not forwarded, so check here the one scope that every remote operation needs.
             if remote and not _in_scope(request.peer, Operation.DESCRIBE):
                 raise NotAuthorized("the token's scopes do not include describe")
         except FlyqError as error:
@@ -105,7 +105,7 @@ class RequestAuthorizer:
         return handle(request)
 
     def _remember(self, operation: Protected, request: ServiceRequest) -> None:
-        """Producing and fetching ask the same again and again: until a rule changes the answer is one look-up."""
+        """Cache the granted topics until the security metadata changes, because produce and fetch requests repeat."""
         peer = request.peer
         granted = self._granted.setdefault((peer.principal, peer.scopes, operation.name), set())
         before = len(granted)
@@ -113,11 +113,11 @@ class RequestAuthorizer:
         self._granted_count += 1 + len(granted) - before
 
     def can_describe(self, peer: Peer, kind: ResourceKind, name: str) -> bool:
-        """May it know of this group or user? For handlers that list them."""
+        """Return whether the client may describe a resource, for handlers that filter their own listings."""
         return not self._image().security.enabled or self._allows(peer, Operation.DESCRIBE, kind, name)
 
     def require(self, operation: str, request: ServiceRequest, needs: Iterable[Need]) -> None:
-        """For handlers that know of more than a request names. Raises `NotAuthorized`."""
+        """Raise `NotAuthorized` unless `needs` are allowed. For resources that the request itself does not name."""
         error = self._refusal(request.peer, needs) if self._image().security.enabled else None
         if error is not None:
             self._denied(request.peer, operation, error)
@@ -126,17 +126,17 @@ class RequestAuthorizer:
     # -- decisions ----------------------------------------------------------------------------------------
 
     def _allows(self, peer: Peer, operation: Operation, kind: ResourceKind, name: str) -> bool:
-        """A token may be good for less than its principal."""
+        """Check both the principal's ACLs and the token's scopes, which may be narrower."""
         return _in_scope(peer, operation) and self._authorizer.allows(peer.principal, operation, kind, name)
 
     def _refusal(self, peer: Peer, needs: Iterable[Need]) -> FlyqError | None:
-        """Why one of these is not allowed; None = all are."""
+        """Return the error for the first of `needs` that is not allowed, or None if all are."""
         for operation, kind, named in needs:
             name: str | None = name_of_id(self._image(), named) if isinstance(named, int) else named
             if name is None:
                 return UnknownTopicId(f"there is no topic with id {named}")
             if not self._allows(peer, operation, kind, name):
-                # ids are small numbers: who tries them all must not learn the names of topics that he may not see
+                # Topic ids are easy to enumerate, so the error must not reveal a name that the client may not see.
                 hidden = isinstance(named, int) and not self._allows(peer, Operation.DESCRIBE, kind, name)
                 return NotAuthorized(
                     f"{_who(peer, operation)} may not {operation} {kind} {f'of id {named}' if hidden else name[:300]}",
@@ -160,7 +160,7 @@ class RequestAuthorizer:
             raise error
 
     def _refused_items(self, operation: Protected, request: ServiceRequest, each: PerItem) -> dict[int, FlyqError]:
-        """Place in the list -> why not. Neighbours of one topic are judged once."""
+        """Return the errors of the refused items by index. Adjacent items with the same needs are checked once."""
         refused: dict[int, FlyqError] = {}
         before: Any = None
         error: FlyqError | None = None
@@ -175,7 +175,7 @@ class RequestAuthorizer:
                 self._metrics.item_error(operation.name, error.code)
         return refused
 
-    # -- requests that are allowed in part ----------------------------------------------------------------
+    # -- partly authorized requests -----------------------------------------------------------------------
 
     def _without(
         self,
@@ -185,13 +185,13 @@ class RequestAuthorizer:
         refused: Mapping[int, FlyqError],
         handle: ServiceHandler,
     ) -> ServiceResult:
-        """The answer to the rest, with the refusals in their places."""
+        """Handle the request without the refused items, and insert their errors into the reply in request order."""
         message: Any = request.message
         items = getattr(message, each.items)
         places = [at for at in range(len(items)) if at not in refused]
         results = {at: each.refused(items[at], error_fields(error)) for at, error in refused.items()}
         if getattr(message, "acks", None) == 0:
-            raise next(iter(refused.values()))  # there is no answer to say it in, so nothing is done
+            raise next(iter(refused.values()))  # no response can carry the error, so refuse the whole request
 
         def whole(reply: Reply) -> Reply:
             given = iter(getattr(reply.message, each.answers))
@@ -206,7 +206,7 @@ class RequestAuthorizer:
             check_sizes(message, payload)
             payload = joined(cut_payload(message, payload, places) or [memoryview(bytearray())])
         elif isinstance(message, FetchRequest):
-            changes["max_wait_ms"] = 0  # an error is told at once
+            changes["max_wait_ms"] = 0  # report the errors immediately
         rest = replace(request, message=replace(message, **changes), payload=payload)
         return map_reply(handle(rest), whole)
 
@@ -231,7 +231,7 @@ class RequestAuthorizer:
         return result
 
     def _named(self, operation: Protected, peer: Peer, reply: Reply, listing: Listing) -> Reply:
-        """Whether there is a topic that may not be described, nobody can tell from this."""
+        """Replace topics that the client may not describe with an error that does not reveal whether they exist."""
         assert listing.refused is not None
         topics = []
         for topic in cast(Any, reply.message).topics:
@@ -247,7 +247,7 @@ def _in_scope(peer: Peer, operation: Operation) -> bool:
 
 
 def _who(peer: Peer, operation: Operation) -> str:
-    """Whose rights were too few: rules of the principal are no help where it is the token."""
+    """Name the principal in an error, or its token if the scopes are too narrow, because no ACL would help then."""
     return peer.principal if _in_scope(peer, operation) else f"this token of {peer.principal}"
 
 

@@ -30,9 +30,10 @@ class Stamped(NamedTuple):
 
 
 class BatchRewriter:
-    """Rewritten batches are outside the request memory budget and can be far larger than their request.
+    """Rewrites batches within a memory limit of its own.
 
-    A rewrite therefore waits while those that are queued for an append take `MAX_REWRITTEN_BYTES`.
+    Rewritten batches are outside the request memory budget and can be far larger than their request. A rewrite
+    therefore waits while those that are queued for an append take `MAX_REWRITTEN_BYTES`.
     """
 
     def __init__(self, context: LogContext) -> None:

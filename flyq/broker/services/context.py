@@ -219,7 +219,7 @@ class LogContext(BrokerContext):
     """The reasons why the broker is unhealthy."""
     follower_lag: Callable[[PartitionId], Lags] = lambda _: {}
     copies: Callable[[PartitionId], Mapping[int, str]] = lambda _: {}
-    """The state of each replica, by broker id. Empty for partitions that this broker does not lead."""
+    """The new replicas of a reassignment that are outside the ISR (see `Partition.copies`). Empty unless led here."""
     when_flushed: Callable[[PartitionId, int, Callable[[], None]], Callable[[], None]] | None = None
     """See `FlushWatch.add`."""
     isolation: Isolation = field(default_factory=Isolation)

@@ -34,9 +34,9 @@ CACHE_BYTES = 16 * MIB
 _CACHED_PART_OVERHEAD = 600
 _THREADS = 2
 _JOBS = 4
-"""Jobs that are running, or queued with their data."""
+"""The limit on jobs that are running, or queued with their data."""
 _WAITING_BYTES = 32 * MIB
-"""Held by backward reads and lookups, which keep their data while they wait."""
+"""The limit on bytes held by backward reads and lookups, which keep their data while they wait."""
 
 # Estimated costs in nanoseconds.
 _INLINE_BUDGET = 500_000
@@ -96,7 +96,10 @@ class ConversionCache:
 
 
 class Converter:
-    """A result ends before records that cannot be converted. If they come first, `CorruptLog` is raised."""
+    """Converts the results of reads and lookups.
+
+    A result ends before records that cannot be converted. If they come first, `CorruptLog` is raised.
+    """
 
     def __init__(self, allowance: Callable[[], int]) -> None:
         self._allowance = allowance

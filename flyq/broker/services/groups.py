@@ -46,7 +46,7 @@ SHORT_METADATA = 1_024
 
 
 class GroupDirectory:
-    """What the handlers of groups share."""
+    """Gives group handlers access to the groups' metadata and to the group driver."""
 
     def __init__(self, context: ClusterContext, driver: GroupDriver | None) -> None:
         self._context = context
@@ -56,13 +56,13 @@ class GroupDirectory:
 
     @property
     def driver(self) -> GroupDriver:
-        """Handles members and commits. Raises `NotReady`."""
+        """The driver that handles members and commits. Raises `NotReady`."""
         if self._driver is None:
             raise NotReady("the group coordinator is starting; retry shortly")
         return self._driver
 
     async def groups(self) -> GroupsImage:
-        """The groups; `__consumer_offsets` is made for the first one. Raises `NotAvailable`."""
+        """Return the groups' metadata, creating `__consumer_offsets` on first use. Raises `NotAvailable`."""
         found = self._context.image().groups
         if found is not None:
             return found
@@ -92,7 +92,7 @@ class GroupDirectory:
         return await self.groups()
 
     def check_here(self, partition: OffsetsPartition, request: ServiceRequest) -> None:
-        """Raises `NotCoordinator` (details: coordinator, leader_epoch, host, port)."""
+        """Raise `NotCoordinator`, with the coordinator's id, epoch and address, unless this broker is coordinator."""
         context = self._context
         if partition.coordinator != context.broker_id:
             raise NotCoordinator(
@@ -117,14 +117,14 @@ def _address(context: ClusterContext, broker_id: int | None, request: ServiceReq
 
 
 class FindCoordinatorHandler:
-    """A coroutine: the first group makes `__consumer_offsets`."""
+    """Finds a group's coordinator. Asynchronous because the first group creates `__consumer_offsets`."""
 
     def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
         self._context = context
         self._directory = directory
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """Raises `NotAvailable`."""
+        """Return the coordinator and its address. Raises `NotAvailable`."""
         message = cast(FindCoordinatorRequest, request.message)
         partition = (await self._directory.groups()).partition_of(message.group)
         found = FindCoordinatorResponse(leader_epoch=partition.leader_epoch, partition=partition.number)
@@ -138,15 +138,18 @@ class FindCoordinatorHandler:
 
 
 class GroupHeartbeatHandler:
-    """A coroutine: what a member asks for may have to go through consensus."""
+    """Handles member heartbeats. Asynchronous because a membership change may need a Raft command."""
 
     def __init__(self, directory: GroupDirectory, authorizer: RequestAuthorizer) -> None:
         self._directory = directory
         self._authorizer = authorizer
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """Refusals are in the answer, but for `NotAuthorized`: a member that does not name its topics must be allowed
-        to read them all the same, or it would keep them from others until it joins anew."""
+        """Pass a heartbeat to the coordinator. Its errors are in the response, but `NotAuthorized` is raised.
+
+        A heartbeat that omits its topics is authorized against the stored subscription. Otherwise a member that has
+        lost read permission would withhold its partitions from other members until it rejoined.
+        """
         message = cast(GroupHeartbeatRequest, request.message)
         group = (await self._directory.groups()).group(message.group)
         member = group.members.get(message.member) if group is not None else None
@@ -159,13 +162,13 @@ class GroupHeartbeatHandler:
 
 
 class RemoveMembersHandler:
-    """Answers at once: they hear it with their next heartbeat, and are gone a session later at most."""
+    """Fences members without waiting: they find out at their next heartbeat, and are gone within one session."""
 
     def __init__(self, directory: GroupDirectory) -> None:
         self._directory = directory
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """Raises `NotCoordinator`."""
+        """Fence the named members, or all if none are named. Raises `NotCoordinator`."""
         message = cast(RemoveMembersRequest, request.message)
         partition = (await self._directory.groups()).partition_of(message.group)
         self._directory.check_here(partition, request)
@@ -175,7 +178,7 @@ class RemoveMembersHandler:
 
 
 class OffsetCommitHandler:
-    """A future: commits of many share a command of consensus."""
+    """Commits offsets. Concurrent commits share one Raft command."""
 
     def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
         self._context = context
@@ -183,8 +186,11 @@ class OffsetCommitHandler:
         self._proposer = Proposer(context)
 
     def __call__(self, request: ServiceRequest) -> Awaitable[Reply]:
-        """One result a partition. Raises what concerns all: `OutcomeUnknown` (retry with the same epoch and seq),
-        `BrokerBusy`, `InvalidRequest`, `NotAvailable`."""
+        """Commit the offsets, with one result per partition.
+
+        Errors of the whole request are raised: `OutcomeUnknown` (retry with the same epoch and seq), `BrokerBusy`,
+        `InvalidRequest` and `NotAvailable`.
+        """
         message = cast(OffsetCommitRequest, request.message)
         if (
             self._context.image().groups is None
@@ -223,13 +229,13 @@ def _answer(message: OffsetCommitRequest, done: Done) -> Reply:
 
 
 class OffsetFetchHandler:
-    """A coroutine: it goes behind a barrier (O2)."""
+    """Reads committed offsets after a Raft barrier, which makes the read linearizable (O2)."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """In the order asked for. Raises `NotAvailable`."""
+        """Return the offsets in request order. Raises `NotAvailable`."""
         message = cast(OffsetFetchRequest, request.message)
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         await self._context.within(deadline).barrier()
@@ -250,7 +256,7 @@ class OffsetFetchHandler:
 
 
 def committed(key: PartitionKey, entry: OffsetEntry | None) -> CommittedPartition:
-    """What is committed for a partition, in the words of the protocol."""
+    """Convert a partition's committed offset, if it has one, to its protocol message."""
     found = CommittedPartition(topic_id=key[0], partition=key[1])
     if entry is not None:
         found.offset, found.leader_epoch, found.metadata = entry.offset, entry.leader_epoch, entry.metadata

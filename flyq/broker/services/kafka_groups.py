@@ -28,7 +28,7 @@ from flyq.model.security import Operation, ResourceKind
 
 NEW_PATTERN_SECONDS = 5.0
 KNOWN_PATTERN_SECONDS = 0.3
-"""After this long a member gets the matches found so far, so that the patterns of others cannot end its session."""
+"""After this long a member gets the matches so far, so that other members' slow patterns cannot expire its session."""
 
 
 class ClassicGroupHandlers:
@@ -137,7 +137,7 @@ class ConsumerHeartbeatHandler:
 
 
 def _valid_names(names: list[str]) -> tuple[str, ...]:
-    """Kafka treats an invalid name like any other topic that does not exist."""
+    """Drop invalid names, which Kafka treats like any other topic that does not exist."""
     valid = set()
     for name in names:
         with suppress(InvalidName):

@@ -24,11 +24,11 @@ from flyq.model.messages.core import (
 from flyq.model.request import Reply, ServiceRequest
 
 _AT_ONCE = 16
-"""Look-ups by time of one request that run side by side: each may wait for the disk and hold a batch."""
+"""Concurrent lookups per request. Each timestamp lookup may wait for the disk and hold a batch in memory."""
 
 
 class ListOffsetsHandler:
-    """A coroutine: a look-up by time reads from disk."""
+    """Handles offset queries, asynchronously because a timestamp lookup reads from disk."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
@@ -36,7 +36,7 @@ class ListOffsetsHandler:
         self._metrics = context.metrics
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """One result per query, in its order; an error concerns its partition only."""
+        """Return one result per query, in request order. An error affects only its own partition."""
         message = cast(ListOffsetsRequest, request.message)
         gate = asyncio.Semaphore(_AT_ONCE)
 
@@ -73,7 +73,7 @@ class ListOffsetsHandler:
 
 
 async def _look_up(partition: ServedPartition, at: int) -> tuple[int, int]:
-    """(offset, timestamp); -1 for what there is not."""
+    """Return (offset, timestamp), with -1 for a value that does not exist."""
     if at == AT_EARLIEST:
         return partition.log_start_offset, -1
     if at == AT_LATEST:
@@ -90,7 +90,7 @@ async def _look_up(partition: ServedPartition, at: int) -> tuple[int, int]:
 
 
 async def _max_timestamp(partition: ServedPartition) -> tuple[int, int]:
-    """One lookup, unless the segments' largest timestamp is deleted or uncommitted; then a binary search."""
+    """Find the record with the largest timestamp, by binary search if the segments' one is deleted or uncommitted."""
     best = -1, -1
     probe = high = max(segment.max_timestamp for segment in partition.describe().segments)
     while best[1] < high:
@@ -112,7 +112,7 @@ def _epoch_end(partition: ServedPartition, epoch: int) -> tuple[int, int]:
 
 
 def check_epoch(partition: ServedPartition, leader_epoch: int) -> None:
-    """C1: the client's epoch against the broker's. Raises `FencedLeaderEpoch`, `NotReady`."""
+    """Raise `FencedLeaderEpoch` if the client's epoch is older than the broker's, or `NotReady` if newer (C1)."""
     own = partition.leader_epoch
     if leader_epoch in (NO_EPOCH, own):
         return

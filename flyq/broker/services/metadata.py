@@ -29,21 +29,21 @@ from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.topic_config import describe_config, parse_topic_config
 
 PAGE_PARTITIONS = 10_000
-"""A page ends behind the topic that reaches this: at most twice as many, about 2 MiB of the 4 that a client takes."""
+"""A page ends after the topic that reaches this count, so it has at most twice as many: 2 MiB of a client's 4 MiB."""
 PAGE_TOPICS = 1_000
-"""Topics of a page: bounds what one request costs on the event loop (about 10 ms)."""
+"""Topics per page, which limits a request to about 10 ms on the event loop."""
 PAGE_DESCRIPTIONS = 200
-"""A description has some twenty values: fewer topics make a page than in metadata."""
+"""Topics per page of descriptions. Lower than `PAGE_TOPICS`, because each has about twenty configuration values."""
 
 
 class MetadataHandler:
-    """Answers at once."""
+    """Describes brokers and partition leaders from this broker's current image."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
 
     def __call__(self, request: ServiceRequest) -> Reply:
-        """Topics that do not exist get an error each; a missing one never fails the others."""
+        """Return one page of topics. An unknown topic gets its own error and does not fail the others."""
         message = cast(MetadataRequest, request.message)
         context = self._context
         image = context.image()
@@ -72,7 +72,7 @@ class MetadataHandler:
 
 
 def brokers(context: ClusterContext, image: MetadataImage, peer: Peer) -> list[BrokerInfo]:
-    """All brokers. This one's address is what is advertised, or else the one that the client dialed."""
+    """Return all brokers. This broker's address is the advertised one, or else the one that the client dialed."""
     host, port = context.advertised or (peer.host, peer.port)
     own = image.brokers.get(context.broker_id)
     found = [BrokerInfo(context.broker_id, host, port, (own.rack if own else None) or "")]
@@ -84,7 +84,7 @@ def brokers(context: ClusterContext, image: MetadataImage, peer: Peer) -> list[B
 
 
 def partition_infos(topic: TopicState, image: MetadataImage) -> list[PartitionInfo]:
-    """Leadership of a topic's partitions, in their order."""
+    """Return the leader and replicas of each of a topic's partitions, in partition order."""
     return [
         PartitionInfo(
             p.partition, p.leader, p.leader_epoch, list(p.replicas), list(p.isr),
@@ -97,8 +97,11 @@ def partition_infos(topic: TopicState, image: MetadataImage) -> list[PartitionIn
 def select_topics(
     image: MetadataImage, names: Sequence[str] | None, after: str, page_topics: int = PAGE_TOPICS
 ) -> tuple[list[TopicState | tuple[str, FlyqError]], str]:
-    """The named topics in the order asked (or a name and why there is no such topic), or a page of all of them by name;
-    and the name to ask on after, empty at the end. A page of named topics ends as one of all does."""
+    """Return one page of topics, and the `after` for the next page (empty on the last).
+
+    Named topics come in request order, an unknown one as `(name, error)`. If `names` is None, all topics come in name
+    order. The same page limits apply in both cases.
+    """
     found: list[TopicState | tuple[str, FlyqError]] = []
     partitions = 0
     for name in _from(topic_names(image) if names is None else names, after, ordered=names is None):
@@ -115,7 +118,7 @@ def select_topics(
 
 
 def known_topic(image: MetadataImage, name: str) -> TopicState:
-    """The topic to look at, FlyQ's own included. Raises why there is none."""
+    """Return a topic, which may be internal, or raise the error from `unknown_topic`."""
     topic = topic_named(image, name)
     if topic is None:
         raise unknown_topic(image, name)
@@ -123,19 +126,19 @@ def known_topic(image: MetadataImage, name: str) -> TopicState:
 
 
 def unknown_topic(image: MetadataImage, name: str) -> FlyqError:
-    """Why there is no such topic: its name cannot be one, or nobody made it."""
+    """Return the error for a missing topic: its name is invalid, or it does not exist."""
     try:
         check_topic_name(name)
     except FlyqError as error:
         return error
-    # who asks may not know of all topics, so none is hinted at
+    # With access control enabled, a suggestion could reveal a topic that the client may not describe.
     hinted = len(image.topics) <= 100 and not image.security.enabled
     nearest = did_you_mean(name, image.topics) if hinted else ""
     return UnknownTopic(f"there is no topic {name!r}{nearest}")
 
 
 def _from(names: Sequence[str], after: str, *, ordered: bool) -> Iterator[str]:
-    """Names behind `after`."""
+    """Yield the names that follow `after`."""
     if not after:
         start = 0
     elif ordered:
@@ -151,13 +154,13 @@ def _missing(name: str, error: FlyqError) -> TopicInfo:
 
 
 class DescribeTopicsHandler:
-    """Answers at once, from the image."""
+    """Describes topics and their configurations from this broker's current image."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
 
     def __call__(self, request: ServiceRequest) -> Reply:
-        """One description, or error, per topic asked; pages as metadata."""
+        """Return a description or an error for each topic, paged like a metadata response."""
         message = cast(DescribeTopicsRequest, request.message)
         found, next_page = select_topics(self._context.image(), message.topics, message.after, PAGE_DESCRIPTIONS)
         topics = [

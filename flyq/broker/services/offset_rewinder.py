@@ -27,7 +27,7 @@ _PER_COMMAND = 500
 
 
 class OffsetRewinder:
-    """Checks continually, because a running consumer can still commit lost records after the recovery."""
+    """Rewinds offsets continually, because a running consumer can commit lost records' offsets after the recovery."""
 
     def __init__(self, context: ClusterContext, partitions: Partitions) -> None:
         self._context = context
@@ -35,7 +35,7 @@ class OffsetRewinder:
         self._proposer = Proposer(context)
         self._topics: Mapping[int, TopicState] | None = None
         self._led: dict[PartitionKey, PartitionState] = {}
-        """The partitions led here that were ever recovered."""
+        """The partitions that this broker leads and that have ever had an unclean recovery."""
         self._recovered_at: dict[tuple[PartitionKey, int], int] = {}
         """The metadata index at which this broker was first seen to lead in a recovery epoch."""
         self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-offset-rewinder")
@@ -54,7 +54,7 @@ class OffsetRewinder:
             await asyncio.sleep(_CHECK_SECONDS)
 
     async def _check(self, image: MetadataImage) -> bool:
-        """Rewind what is necessary, and return whether every partition could be handled."""
+        """Rewind the offsets that need it, and return whether every partition could be handled."""
         self._find_led(image)
         entries: dict[PartitionKey, dict[bytes, OffsetEntry]] = defaultdict(dict)
         for offsets in image.groups.partitions if image.groups is not None and self._led else ():

@@ -61,7 +61,7 @@ class Routing(Enum):
 
 
 class Dependencies(NamedTuple):
-    """What handlers are built from. Each receives only the parts that it uses."""
+    """The objects that handlers are built from. Each handler receives only those that it uses."""
 
     cluster: ClusterContext
     logs: LogContext
@@ -78,7 +78,7 @@ class Dependencies(NamedTuple):
 
 
 class ServiceOperation(NamedTuple):
-    """The three policies have no defaults on purpose. `name` appears in metrics and in the audit log."""
+    """An operation and its policies, which deliberately have no defaults. `name` is for metrics and the audit log."""
 
     name: str
     request: type[m.Message]

@@ -24,12 +24,17 @@ from flyq.model.reasons import (
 )
 
 LAG_SECONDS = 2.5
-"""Half of replica.lag.time.max (L7): a follower in sync that is behind for that long will soon not be."""
+"""Half of replica.lag.time.max (L7): a follower that lags for this long is about to leave the ISR."""
 
 
 class FollowerProgress(NamedTuple):
-    """What a leader knows of a follower: it holds the leader's records below `matched` (-1 = not known yet),
-    `lag_records` are missing, and `caught_up_seconds` ago it had all that the leader had."""
+    """A leader's view of one follower.
+
+    Attributes:
+        matched: The follower has the leader's records below this offset; -1 if not yet known.
+        lag_records: The number of records that the follower lacks.
+        caught_up_seconds: The time since the follower was last caught up.
+    """
 
     matched: int
     lag_records: int
@@ -37,11 +42,11 @@ class FollowerProgress(NamedTuple):
 
 
 Lags = Mapping[int, tuple[int, int, float]]
-"""`FollowerProgress` by broker; empty where the partition is not led."""
+"""`FollowerProgress` by broker id. Empty unless this broker leads the partition."""
 
 
 class Problem(NamedTuple):
-    """One reason: what it is, and a sentence for people."""
+    """A problem's kind and a human-readable explanation."""
 
     kind: str
     reason: str
@@ -56,8 +61,11 @@ def partition_problems(
     offline: str = "",
     lag_seconds: float = LAG_SECONDS,
 ) -> list[Problem]:
-    """Everything that is wrong with a partition, the worst first; empty = healthy. `min_insync` is its M (M0), `lags`
-    what its leader knows, `offline` why this broker, its leader, cannot serve it."""
+    """Return a partition's problems, most severe first.
+
+    `min_insync` is its effective `min.insync.replicas` (M0), and `lags` its followers' progress. `offline` is the
+    reason, if any, why this broker leads the partition but cannot serve it.
+    """
     known = {broker: FollowerProgress(*progress) for broker, progress in (lags or {}).items()}
     topic = image.topic_by_id(state.topic_id)
     if topic is not None and topic_config.RESTORE_INCOMPLETE in topic.configs:

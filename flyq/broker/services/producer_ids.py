@@ -28,11 +28,11 @@ from flyq.model.messages.producer import NO_ID, InitProducerIdRequest, InitProdu
 from flyq.model.request import Reply, ServiceRequest
 
 _ATTEMPTS = 3
-"""A command without a known outcome is proposed again, that often."""
+"""The number of times that a command is proposed while its outcome is unknown."""
 
 
 class ProducerIds:
-    """One per broker; everything runs on the event loop. Methods raise what consensus raises."""
+    """A broker's producer id allocator. Use it only on the event loop. Consensus errors propagate."""
 
     def __init__(self, context: ClusterContext, block: int = PRODUCER_ID_BLOCK) -> None:
         self._context = context
@@ -42,7 +42,7 @@ class ProducerIds:
         self._refill: asyncio.Task[None] | None = None
 
     async def take(self) -> int:
-        """An id that nobody ever had."""
+        """Return an id that has never been issued."""
         while not self._ranges:
             await asyncio.shield(self._refilling())
         ids = self._ranges[0]
@@ -56,21 +56,21 @@ class ProducerIds:
         return ids[0]
 
     async def bump(self, producer_id: int, epoch: int) -> tuple[int, int]:
-        """The next (id, epoch) of a producer that is at `epoch`."""
+        """Return the next (id, epoch) of a producer whose current epoch is `epoch`."""
         reply = await self._propose(BumpProducerEpoch(producer_id, epoch))
         return reply["producer_id"], reply["epoch"]
 
     async def let_have_owners(self) -> None:
-        """M9: begin with owners once people have names and every broker knows of them."""
+        """Activate producer id ownership (M9) once access control is enabled and every broker supports it."""
         image = self._context.image()
         if not image.security.enabled or image.feature_level >= OWNERS_LEVEL:
             return
         if all(broker.level >= OWNERS_LEVEL for broker in image.brokers.values()):
-            with contextlib.suppress(InvalidRequest):  # an older broker has come just now
+            with contextlib.suppress(InvalidRequest):  # an older broker has just registered
                 await self._propose(SetFeatureLevel(OWNERS_LEVEL))
 
     def _refilling(self) -> asyncio.Task[None]:
-        """The refill under way, which is begun if there is none: callers share it, and its failure."""
+        """Return the refill in flight, starting one if necessary. All callers share its outcome."""
         if self._refill is None:
             self._refill = asyncio.get_running_loop().create_task(self._fetch(), name="flyq-producer-ids")
             self._refill.add_done_callback(_looked_at)
@@ -100,21 +100,23 @@ class ProducerIds:
 
 
 def _looked_at(task: asyncio.Task[None]) -> None:
-    """Whoever waits is told of a failure; if nobody does, the next one asks again."""
+    """Retrieve a refill's exception, so that asyncio does not log it. Waiters still get it, and `take` retries."""
     if not task.cancelled():
         task.exception()
 
 
 class InitProducerIdHandler:
-    """A coroutine: the answer may need a metadata command."""
+    """Issues producer ids and epochs. Asynchronous because it may need a metadata command."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
         self._ids = ProducerIds(context)
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """Who asks for the next epoch of an id that is not his gets a new one. Raises `InvalidRequest` for half an
-        identity, and for an id that was never given out."""
+        """Return a new id, or the next epoch of the given id unless it belongs to another principal.
+
+        Raises `InvalidRequest` if only one of the id and the epoch is given, or if the id was never allocated.
+        """
         message = cast(InitProducerIdRequest, request.message)
         if (message.producer_id == NO_ID) != (message.producer_epoch == NO_ID):
             raise InvalidRequest(

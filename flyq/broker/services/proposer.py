@@ -24,22 +24,21 @@ from flyq.model.errors import FlyqError, InvalidRequest, RequestTimedOut, Storag
 from flyq.model.feature_levels import START_OFFSETS_LEVEL, UNUSED_GROUPS_LEVEL
 
 _PROPOSALS_AT_ONCE = 64
-"""Proposals of one handler under way: enough to share each fsync, few enough to leave room for others."""
+"""Proposals in flight per `Proposer`: enough to share each fsync, but few enough to leave room for other handlers."""
 
 _MARGIN_SECONDS = 0.05
-"""Consensus ends before its caller does: it knows whether anything was done."""
+"""Consensus times out this much before the request, because its error says whether the command was proposed."""
 
 
 class Proposer:
-    """All methods raise `FlyqError`."""
+    """Proposes metadata commands for a handler. All methods can raise `FlyqError`."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
         self._gate = asyncio.Semaphore(_PROPOSALS_AT_ONCE)
 
     def try_out(self, command: Command, *, after: Command | None = None) -> dict[str, Any]:
-        """What applying the command to the present metadata (as it is `after` another one) would say: its payload, or
-        raise its error."""
+        """Dry-run `command` on the current image, preceded by `after` if given. Return its result or raise."""
         image = self._context.image()
         if after is not None:
             records, reply = handle(image, image.index + 1, after)
@@ -52,9 +51,12 @@ class Proposer:
     async def propose(
         self, command: Command, timeout_ms: int | None = None, *, deadline: float | None = None
     ) -> dict[str, Any]:
-        """Commit the command; returns its payload when it is applied here. After `timeout_ms` without an answer it
-        raises `RequestTimedOut`: the outcome is not known then (R6). In a cluster it ends at `deadline` (the loop's
-        time; None = that of `timeout_ms`), as consensus says: `NotAvailable` when nothing was done."""
+        """Commit a command, and return its result once this broker has applied it.
+
+        Raises `RequestTimedOut` after `timeout_ms`; the outcome is then unknown (R6). In a cluster, consensus gives up
+        at `deadline` (event loop time, by default just before the timeout), with `NotAvailable` if the command was
+        certainly not proposed.
+        """
         if isinstance(command, CreateTopic | AddPartitions):
             await self._check_room(command)
         loop = asyncio.get_running_loop()
@@ -63,7 +65,7 @@ class Proposer:
         try:
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
                 if isinstance(command, AddPartitions | DeleteTopic) and self._context.image().groups is not None:
-                    # Not earlier: until a group needs the level, brokers can be downgraded.
+                    # Raised only once groups exist, so that brokers can be downgraded until then.
                     await self.raise_level(START_OFFSETS_LEVEL, deadline)
                 if should_keep_unused_groups(self._context.image(), command):
                     await self.raise_level(UNUSED_GROUPS_LEVEL, deadline)
@@ -74,13 +76,13 @@ class Proposer:
             ) from None
 
     async def _check_room(self, command: Command) -> None:
-        """S7: refuse new partitions if no live broker could create them."""
+        """Refuse new partitions if the disks of all live brokers are full (S7)."""
         context, image = self._context, self._context.image()
         others = (broker for broker in image.brokers.values() if broker.broker_id != context.broker_id)
         if context.disk_full is None or not all(broker.fenced or broker.disk_full for broker in others):
             return
         if reason := await context.disk_full():
-            self.try_out(command)  # its own error comes first, such as that the topic exists
+            self.try_out(command)  # the command's own error, such as `TopicExists`, takes precedence
             raise StorageFull(reason)
 
     async def raise_level(self, level: int, deadline: float | None) -> None:
@@ -91,8 +93,10 @@ class Proposer:
                 await self.propose(SetFeatureLevel(level), deadline=deadline)
 
     async def refresh(self, deadline: float) -> None:
-        """Returns when all that was committed before is applied here: a broker of a cluster may be behind another one
-        that was just told of a change. Raises `NotAvailable`."""
+        """Wait until this broker has applied all commands committed so far. Raises `NotAvailable`.
+
+        In a cluster, this broker may lag behind another one through which the client has just made a change.
+        """
         if self._context.bounded is not None:
             await self._context.within(deadline).barrier()
 
@@ -102,7 +106,7 @@ class Proposer:
             try:
                 applied = await consensus.propose(data)
             except StorageFull:
-                # S7: a full disk must not keep anybody from deleting; nothing was written
+                # A full disk must not prevent freeing space (S7). Nothing was written, so a retry is safe.
                 if not isinstance(command, DeleteTopic | AlterTopicConfigs | SetFeatureLevel):
                     raise
                 if not await asyncio.to_thread(self._context.make_room):

@@ -16,7 +16,7 @@ from flyq.model.request import Reply, ServiceHandler, ServiceRequest, ServiceRes
 from flyq.security.quotas import Quotas
 
 Count = Callable[[ServiceRequest, MetadataImage], list[int]]
-"""What each item of a request asks for."""
+"""Returns the amount of quota that each item of a request needs."""
 
 
 def _created(request: ServiceRequest, image: MetadataImage) -> list[int]:
@@ -40,7 +40,7 @@ def _identified(request: ServiceRequest, image: MetadataImage) -> list[int]:
     if message.producer_id == NO_ID:
         return [1]
     number = number_of(message.producer_id, request.peer.principal, image)
-    # who has another's id, or one whose epochs are used up, gets a new one
+    # A new id is allocated if this one belongs to another principal or has no further epoch.
     return [int(number is None or next_epoch(image.producers, number, message.producer_epoch) is None)]
 
 
