@@ -19,15 +19,17 @@ from flyq.storage.manager import LogManager
 
 
 def lock_with_room(fs: FileSystem, clock: Clock, settings: BrokerSettings, room: DiskReserve) -> tuple[str, LogManager]:
-    """The cluster's id and the logs, locked. Waits for the disk. S7: a disk that was filled must not keep the broker
-    from starting, or nobody could delete anything."""
+    """Lock the data directory, and return the cluster id and the log manager. Blocks.
+
+    On a full disk, release the disk reserve and retry: a broker that cannot start cannot delete anything (S7).
+    """
     try:
         opened = _lock(fs, clock, settings)
     except StorageFull:
         if not room.make_room():
             raise
         opened = _lock(fs, clock, settings)
-    with contextlib.suppress(OSError):  # the look is taken again soon, and tells
+    with contextlib.suppress(OSError):  # the periodic disk check reports the error
         room.look()
     return opened
 
@@ -46,8 +48,10 @@ def _lock(fs: FileSystem, clock: Clock, settings: BrokerSettings) -> tuple[str, 
 
 
 def note_first_start(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:
-    """Mark another broker's log that `cluster grow` copied here (RF22). Its Raft files look like those of any follower,
-    so this must precede the first lock, which writes `flyq.meta`."""
+    """Mark a Raft log that `cluster grow` copied from another broker (RF22).
+
+    The copied files look like those of any follower, so this must precede the first lock, which writes `flyq.meta`.
+    """
     raft_dir = f"{data_dir}/raft"
     # Raft reports damaged or missing files, with the remedy.
     with translated(f"opening {raft_dir}", data_dir), contextlib.suppress(CorruptState, FileNotFoundError):

@@ -59,15 +59,15 @@ from flyq.telemetry.metrics import Metrics
 _log = logging.getLogger("flyq.broker")
 
 _WORKERS = 2
-"""Threads for what costs CPU (validators, rendering); the disk has its own."""
+"""Threads for CPU-bound work (validators, rendering). Disk I/O has its own threads."""
 _RESIGN_SECONDS = 5.0
 _LEAVE_SECONDS = 2.0
-"""B4: so long a clean stop waits for new leaders, and for the others to know that this broker goes."""
+"""How long a clean shutdown waits for new partition leaders, and then for this broker to be fenced (B4)."""
 _LOOK_SECONDS = 0.1
 
 
 class BrokerCore:
-    """Everything of a broker but its port. Order of calls: `lock`, `start`, `stop_requests`, `stop`."""
+    """A broker without its listeners. Order of calls: `lock`, `start`, `stop_requests`, `stop`."""
 
     def __init__(
         self, fs: FileSystem, clock: Clock, settings: BrokerSettings, cluster: ClusterParts | None = None
@@ -128,8 +128,11 @@ class BrokerCore:
     # -- start --------------------------------------------------------------------------------------------
 
     async def lock(self) -> None:
-        """Take the data folder. Raises `DataFolderLocked`, `ForeignFolder`, `ReadOnlyFolder`, `CorruptState`,
-        `StorageFull`, `StorageFailed`, `ConfigError`."""
+        """Lock the data directory.
+
+        Raises `DataFolderLocked`, `ForeignFolder`, `ReadOnlyFolder`, `CorruptState`, `StorageFull`, `StorageFailed` or
+        `ConfigError`.
+        """
         data_dir = self._settings.data_dir
         with translated(f"opening data directory {data_dir}", data_dir):  # before locking, which writes
             await asyncio.to_thread(check_not_growing, self._fs, data_dir)
@@ -139,8 +142,10 @@ class BrokerCore:
         )
 
     async def start(self, host: str, port: int, others: Mapping[str, BrokerEndpoint] | None = None) -> None:
-        """B1; returns when requests are served. `host` and `port` are what metadata calls this broker's client address.
-        `others` are further listeners. Raises the reason why it cannot serve; then call `stop(clean=False)`."""
+        """Start the broker, and return once it serves requests (B1). If this raises, call `stop(clean=False)`.
+
+        `host` and `port` are registered in the metadata as the client endpoint, and `others` as further listeners.
+        """
         endpoints = {"client": BrokerEndpoint(host, port), **(others or {})}
         work = asyncio.get_running_loop().create_task(self._start(endpoints), name="flyq-start")
         try:
@@ -286,10 +291,10 @@ class BrokerCore:
         if self._pipeline.forwarding is not None:
             control_plane.serve(Method.FORWARD, self._pipeline.forwarding.receive)
 
-    # -- the end ------------------------------------------------------------------------------------------
+    # -- shutdown -----------------------------------------------------------------------------------------
 
     def fail(self, error: FlyqError) -> None:
-        """S3: the first failure is the reason why the broker ends."""
+        """Record a fatal error, which stops the broker. Only the first is kept (S3)."""
         if self.failure is None:
             self.failure = error
             _log.critical("the broker must stop: %s", error.message)
@@ -297,11 +302,11 @@ class BrokerCore:
                 self._failed.set_result(error)
 
     async def wait_failed(self) -> FlyqError:
-        """Returns when the broker must end, with the reason."""
+        """Wait for a fatal error and return it."""
         return await asyncio.shield(self._failed)
 
     async def stop_requests(self) -> None:
-        """B4: others lead what this broker led, requests under way finish, new ones are refused, connections close."""
+        """Hand over partition leadership, refuse new requests, finish those in flight, and close connections (B4)."""
         self.stopping = True
         if self.started and self.failure is None and self._control_plane is not None and self._partitions is not None:
             await self._hand_over(self._control_plane, self._partitions)
@@ -312,7 +317,7 @@ class BrokerCore:
         await self.registry.close(self._settings.shutdown_seconds)
 
     async def _hand_over(self, control_plane: ControlPlane, partitions: PartitionManager) -> None:
-        """B4; as long as there is somebody to take over."""
+        """Resign all partitions and fence this broker (B4). Give up as soon as no other broker can take over."""
 
         async def work() -> None:
             await partitions.resign_all(min(_RESIGN_SECONDS, self._settings.shutdown_seconds))
@@ -329,7 +334,7 @@ class BrokerCore:
             await asyncio.gather(task, return_exceptions=True)
 
     async def stop(self, clean: bool) -> None:
-        """Metadata, then logs. Raises what keeps a clean stop from being clean; everything is closed all the same."""
+        """Stop Raft, then close the logs. An error that prevents a clean shutdown is raised after all is closed."""
         self.stopping = True
         services = self._services
         self._services = self._pipeline = None
@@ -371,7 +376,7 @@ class BrokerCore:
 
     @property
     def damaged(self) -> list[str]:
-        """Served partitions in which damage was met."""
+        """The served partitions in which corruption was found, each with a description."""
         if self._partitions is None:
             return []
         return [f"{p.topic}-{p.id.partition}: {p.damage}" for p in self._partitions.partitions if p.damage]

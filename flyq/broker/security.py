@@ -28,7 +28,7 @@ _WAYS = {"ok": "by password", "token": "by token", "certificate": "by certificat
 
 
 class SecurityServices:
-    """`start` once the data folder is the broker's, `stop` before it is given free."""
+    """Call `start` after the data directory is locked, and `stop` before the lock is released."""
 
     def __init__(
         self,
@@ -39,7 +39,7 @@ class SecurityServices:
         view: Callable[[], SecurityView],
         starting: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`view`: what the cluster holds now; while the broker is `starting` that may be less than it should."""
+        """`view` returns the current security metadata, which may be outdated while `starting` returns true."""
         self.logins = Logins(
             view,
             clock.wall_ms,
@@ -66,7 +66,7 @@ class SecurityServices:
     def start(
         self, registry: ConnectionRegistry, control_plane: ControlPlane, facts: Callable[[], HealthFacts]
     ) -> None:
-        """`facts`: what damage is read from."""
+        """Open the audit log and follow the metadata. `facts` is polled for damaged and offline partitions."""
         self._registry = registry
         self._facts = facts
         self.quotas.told = registry.throttled
@@ -80,7 +80,7 @@ class SecurityServices:
         self._resets = asyncio.create_task(resets.run(), name="flyq-password-reset")
 
     async def stop(self) -> None:
-        """Returns when all is written."""
+        """Stop, and wait until the audit log is written."""
         if self._timer is not None:
             self._timer.cancel()
         if self._resets is not None:
@@ -91,10 +91,10 @@ class SecurityServices:
         if audit is not None:
             await asyncio.to_thread(audit.stop)
 
-    # -- what they are told -------------------------------------------------------------------------------
+    # -- event handlers -----------------------------------------------------------------------------------
 
     def _login(self, outcome: str, remote: str, name: str) -> None:
-        """See `Logins`."""
+        """Count and audit an outcome reported by `Logins`."""
         if outcome == "metrics":
             self.audit(Event(DENIED, name, remote, "metrics", "metrics require the describe permission on the cluster"))
             return
@@ -104,7 +104,7 @@ class SecurityServices:
         self.audit(Event(LOGIN, name, remote, _WAYS.get(outcome, ""), outcome if failed else ""))
 
     def admitted(self, name: str) -> None:
-        """The cluster has got its first user; empty = it had one."""
+        """Audit the creation of the cluster's first user. `name` is empty if there was nothing to create."""
         if name:
             self.audit(Event(CHANGE, about=f"cluster init: create user {name}, who may do everything"))
 
@@ -118,13 +118,13 @@ class SecurityServices:
             self._use(after)
 
     def _use(self, image: MetadataImage) -> None:
-        """While there is no quota, connections do not even look for one."""
+        """Apply the quotas. If there are none, remove the meter so that connections skip quota checks."""
         assert self._registry is not None
         self.quotas.use(image.security.quotas)
         self._registry.meter = self.quotas if self.quotas.is_set else None
 
     def _look(self) -> None:
-        """Damage is found by readers, by recovery and by others: it is told once, wherever it was met."""
+        """Audit each damaged or offline partition once. This polls, because many components can find damage."""
         facts = self._facts()
         found = {*facts.damaged, *(f"{partition} is not served: {why}" for partition, why in facts.offline.items())}
         for text in sorted(found - self._known):

@@ -17,11 +17,20 @@ from flyq.security.validation.isolation import NO_FILES, ValidationSettings
 
 
 class BrokerSettings(msgspec.Struct, frozen=True):
-    """What a broker's life depends on. `cluster_id` empty = that of the data folder, or a new one; `advertised` None =
-    every client is told the address that it dialed. What it tells of itself: `certificates`, whether links to other
-    brokers are `encrypted`, whether clients of other machines reach it (`reachable`), and in plain text (`exposed`),
-    and whether brokers do so (`peers_exposed`). `first_user`: the file of a new cluster's, see `broker.first_user`;
-    `principals` and `session_ms` are for logins."""
+    """The settings of one broker.
+
+    Attributes:
+        cluster_id: If empty, the data directory's cluster id, or else a new one.
+        advertised: If None, each client is given the address that it connected to.
+        certificates: Returns the broker's certificates, for monitoring.
+        encrypted: Connections to other brokers use TLS.
+        exposed: Remote clients can connect in plain text.
+        peers_exposed: Remote brokers can connect in plain text.
+        reachable: Clients on other machines can connect.
+        first_user: The file with a new cluster's first user; see `flyq.broker.cluster.first_user`.
+        principals: Rules that map client certificates to principals.
+        session_ms: The lifetime of a login session.
+    """
 
     data_dir: str
     broker_id: int = 1
@@ -48,6 +57,6 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     session_ms: int = 3_600_000
     validation: ValidationSettings = NO_FILES
     metrics_by_topic: bool = False
-    """Metrics tell topics instead of single partitions."""
+    """Report metrics per topic instead of per partition."""
     key_file: str = ""
     """The TLS key that signs password reset requests; empty without TLS."""

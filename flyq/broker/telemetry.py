@@ -28,7 +28,7 @@ class TopicCells:
 
 
 class BrokerMetrics:
-    """What a broker counts while it works. Numbers that exist anyway are read by `broker.readings`."""
+    """Metrics that are counted as events occur. `flyq.broker.monitoring` reads existing state at scrape time."""
 
     def __init__(self, metrics: Metrics) -> None:
         self.metrics = metrics
@@ -43,7 +43,7 @@ class BrokerMetrics:
         self._audit_lost = metrics.counter(*described("flyq_audit_lost_total")).cell()
         self.logins = metrics.counter(*described("flyq_logins_total"))
         for outcome in ("ok", "refused", "paused"):
-            self.logins.cell(outcome)  # 0 from the start: the first of them is an increase, too
+            self.logins.cell(outcome)  # export 0 from the start, so that the first login shows as an increase
         self.corrupt_batches = metrics.counter(*described("flyq_corrupt_batches_total")).cell()
         self.fsync = metrics.histogram(*described("flyq_log_fsync_duration_seconds")).cell()
         self.journal_fsync = metrics.histogram(*described("flyq_raft_journal_fsync_duration_seconds")).cell()
@@ -54,7 +54,7 @@ class BrokerMetrics:
         self._by_api: dict[tuple[str, int], tuple[Cell, HistogramCell]] = {}
 
     def topic(self, name: str) -> TopicCells:
-        """The cells of a topic (which exists)."""
+        """Return a topic's cells, creating them if needed. The caller must have checked that the topic exists."""
         cells = self._topics.get(name)
         if cells is None:
             cells = self._topics[name] = TopicCells(
@@ -80,12 +80,12 @@ class BrokerMetrics:
                 self._validator_refusals.drop(topic, rule)
 
     def keep_topics(self, names: Container[str]) -> None:
-        """Forget all others: they were deleted, perhaps by way of another broker."""
+        """Drop the metrics of all other topics, which were deleted, possibly through another broker."""
         for name in [name for name in self._topics if name not in names]:
             self.forget_topic(name)
 
     def request(self, api: str, seconds: float, error: int, stages: StageTimer | None = None) -> None:
-        """One finished request; `error` 0 = none."""
+        """Count a finished request. `error` is 0 on success."""
         cells = self._by_api.get((api, error))
         if cells is None:
             cells = self._requests.cell(api, str(error)), self._durations.cell(api, "total")
@@ -101,22 +101,22 @@ class BrokerMetrics:
         self._item_errors.cell(api, str(error)).value += 1
 
     def forwarded(self, api: str, error: int) -> None:
-        """A request was passed on to a leader elsewhere, which answered (0) or could not."""
+        """Count a request forwarded to a partition leader. `error` is 0 if the call succeeded."""
         self._forwarded.cell(api, str(error)).value += 1
 
     def login(self, outcome: str, remote: str, name: str) -> None:
-        """Somebody has logged in (`ok`), was `refused`, or has to wait after too many failures (`paused`)."""
+        """Count a login: `ok`, `refused`, or `paused` after too many failures."""
         self.logins.cell(outcome).value += 1
 
     def refused_by(self, topic: str, rule: str) -> None:
-        self.topic(topic)  # so that it is forgotten with the topic
+        self.topic(topic)  # so that `keep_topics` drops this counter with the topic
         self._validator_refusals.cell(topic, rule).value += 1
 
     def audit_lost(self, count: int) -> None:
         self._audit_lost.value += count
 
     def errors(self) -> Counter[int]:
-        """How many errors of each code were answered, of whole requests and of single items."""
+        """Return the number of errors by code, for both whole requests and individual items."""
         found: Counter[int] = Counter()
         for family in (self._requests, self._item_errors):
             for (_, error), number in family.snapshot().samples:

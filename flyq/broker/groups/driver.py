@@ -37,13 +37,13 @@ T = TypeVar("T")
 TICK_SECONDS = 0.1
 EXPIRY_SECONDS = 60.0
 MOST_PROPOSALS = 64
-"""Commands under way; a coordinator's others wait for them."""
+"""The limit on the coordinator's proposals in flight. Further ones wait."""
 
 _NOT_KNOWN = (OutcomeUnknown, RequestTimedOut)
 
 
 class GroupDriver:
-    """See the module. `lease` tells whether this broker holds its lease (L9); `propose` replicates a command."""
+    """Drives both group coordinators. `lease` returns whether the lease is held (L9); `propose` replicates commands."""
 
     def __init__(
         self,
@@ -81,7 +81,7 @@ class GroupDriver:
     # -- metadata -----------------------------------------------------------------------------------------------
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
-        """Metadata is `after` now; `records` None: by a snapshot."""
+        """Apply a metadata change. `records` is None if the change came from a snapshot."""
         self._image = after
         if after.groups is None:
             return
@@ -99,7 +99,7 @@ class GroupDriver:
     def heartbeat(
         self, request: GroupHeartbeatRequest, client_id: str, host: str
     ) -> asyncio.Future[GroupHeartbeatResponse]:
-        """One heartbeat; the answer may take until metadata shows what it asks for."""
+        """Handle a heartbeat. The response may be delayed until the requested change appears in the metadata."""
         return self._ask(
             lambda token, now: self.coordinator.heartbeat(token, request, now, client_id=client_id, host=host)
         )
@@ -134,7 +134,7 @@ class GroupDriver:
         return answer
 
     def fence(self, group: bytes, members: Iterable[bytes]) -> int:
-        """An operator removes members; how many of them are here."""
+        """Remove members at an operator's request, and return how many of them this coordinator knew."""
         moment = self._moment()
         fenced = sum(self.coordinator.fence(group, m, moment) or self.classic.fence(group, m, moment) for m in members)
         self._act()
@@ -174,7 +174,7 @@ class GroupDriver:
             self._act()
 
     async def _agreed(self, command: Command) -> FlyqError | None:
-        """None = done; else why not."""
+        """Propose a command. Return None on success, or else the error."""
         try:
             outcome = (await self._propose(encode_command(command))).result
         except FlyqError as error:
@@ -184,8 +184,11 @@ class GroupDriver:
     # -- commits ------------------------------------------------------------------------------------------------
 
     def commit(self, commit: AnyCommit, made: Callable[[Done], T], timeout: float) -> asyncio.Future[T]:
-        """A commit of any group; answered, as `made` of it, when it is applied here. No task and no coroutine: there
-        are thousands a second. Raises `BrokerBusy`, `InvalidRequest`; the future also `OutcomeUnknown`."""
+        """Queue an offset commit. The future resolves to `made(done)` once the commit is applied locally.
+
+        This uses no task or coroutine, because there are thousands of commits per second. Raises `BrokerBusy`,
+        `InvalidRequest` or `BrokerShuttingDown`; the future may also raise `OutcomeUnknown`.
+        """
         if self._stopped:
             raise BrokerShuttingDown
         answer: asyncio.Future[T] = self._loop.create_future()
@@ -233,7 +236,7 @@ class GroupDriver:
         if not self._stopped:
             self._arm_commits()
 
-    # -- time ---------------------------------------------------------------------------------------------------
+    # -- timers -------------------------------------------------------------------------------------------------
 
     def _tick(self) -> None:
         try:
@@ -246,7 +249,7 @@ class GroupDriver:
                 self._timer = self._loop.call_later(TICK_SECONDS, self._tick)
 
     def _expire(self) -> None:
-        """O4: the coordinator of each partition proposes what has expired."""
+        """Periodically propose expirations for the offsets partitions that this broker coordinates (O4)."""
         now, groups = self._clock.monotonic(), self._image.groups
         if now < self._expiry_due or groups is None:
             return
@@ -273,7 +276,7 @@ class GroupDriver:
             )
 
     async def stop(self) -> None:
-        """No more; everybody who waits is answered."""
+        """Refuse new requests, and fail all pending ones."""
         self._stopped = True
         self._timer.cancel()
         self._forget_timer()
@@ -287,7 +290,7 @@ class GroupDriver:
 
 
 class _Waiting:
-    """Who waits for a commit."""
+    """A pending commit: its future, the function that builds its response, and its timeout."""
 
     __slots__ = ("answer", "made", "timer")
 

@@ -15,7 +15,7 @@ from flyq.storage.files.log_types import ReadResult
 
 MAX_DELETED_TOPICS = 10_000
 _READ_BYTES = 64 * KIB
-"""About a thousand records are translated in one turn."""
+"""Limits one translation to about a thousand records."""
 
 
 class KafkaOffsetsReader:

@@ -11,7 +11,7 @@ from flyq.replica.manager import PartitionManager
 
 
 class Groups:
-    """Made once the broker is registered and its partitions are settled. `lease` None: it is alone."""
+    """Create this after the broker is registered and its partitions are settled. `lease` is None if standalone."""
 
     def __init__(
         self,
@@ -37,11 +37,11 @@ class Groups:
         control_plane.tell(self.driver.changed)
 
     async def start(self) -> None:
-        """Take the logs over. Raises `StorageFailed`."""
+        """Take over the offsets logs, and start writing them. Raises `StorageFailed`."""
         await self.logs.start(self._control_plane.machine.image, self._opened)
 
     async def stop_requests(self) -> None:
-        """Answer everybody who waits."""
+        """Fail all pending group requests."""
         await self.driver.stop()
 
     async def stop(self) -> None:

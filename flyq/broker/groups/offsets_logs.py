@@ -33,14 +33,14 @@ _log = logging.getLogger("flyq.broker")
 
 CONFIG = TopicConfig(flush_policy="os", segment_bytes=16 * MIB, retention_ms=-1)
 OLD_BYTES = 8 * MIB
-"""A log that has grown by so much, and to three times what it was when it was written anew, is written anew."""
+"""A log is rebuilt once it exceeds both this size and three times its size after the last rebuild."""
 RETRY_SECONDS = 1.0
 MAX_QUEUED = 10_000
-"""Commits go on while the disk is full or hung. Beyond so many, the logs are rebuilt afterwards."""
+"""Commits continue while the disk is full or hung. Past this limit the queue is dropped, and its logs are rebuilt."""
 
 
 class OffsetsLogs:
-    """See the module."""
+    """Owns this broker's offsets logs, and writes them in one background task."""
 
     def __init__(self, context: ReplicaContext, cluster_id: str) -> None:
         self.partitions: dict[PartitionId, OffsetsPartition] = {}
@@ -58,7 +58,7 @@ class OffsetsLogs:
         self._task: asyncio.Task[None] | None = None
 
     async def start(self, image: MetadataImage, opened: Mapping[PartitionId, Log]) -> None:
-        """Begin with what the broker found at its start, and metadata as it is now. Raises `StorageFailed`."""
+        """Start with the logs recovered at startup and the current metadata. Raises `StorageFailed`."""
         self._opened = opened
         self._groups = image.groups
         self._kafka_reader.update(image)
@@ -72,7 +72,7 @@ class OffsetsLogs:
         self._task = asyncio.get_running_loop().create_task(self._write_on(), name="flyq-offsets")
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
-        """Metadata is `after` now; `records` None: by a snapshot."""
+        """Queue the writes for a metadata change. `records` is None if the change came from a snapshot."""
         delta = groups_delta(before, after, records)
         self._groups = after.groups
         self._kafka_reader.update(after)
@@ -91,7 +91,7 @@ class OffsetsLogs:
             self._changed.set()
 
     def get(self, partition_id: PartitionId) -> OffsetsPartition | None:
-        """The partition, if it is one of these. Raises `NotReady` while the logs of a new topic are made."""
+        """Return an offsets partition, or None for any other. Raises `NotReady` while the logs are being created."""
         found, groups = self.partitions.get(partition_id), self._groups
         if found is None and groups is not None and partition_id.topic_id == groups.topic_id and not self.partitions:
             raise NotReady(f"the logs of {OFFSETS_TOPIC} are being created; retry shortly")
@@ -102,10 +102,10 @@ class OffsetsLogs:
         if found is not None and self._groups is not None:
             found.leader_epoch = self._groups.partitions[number].leader_epoch
 
-    # -- folders ------------------------------------------------------------------------------------------------
+    # -- directories --------------------------------------------------------------------------------------------
 
     async def _open(self, groups: GroupsImage) -> None:
-        """Take over what is there, make what is not."""
+        """Adopt the existing logs, and create the missing ones."""
         wanted = [PartitionId(groups.topic_id, partition.number) for partition in groups.partitions]
         absent = [partition_id for partition_id in wanted if partition_id not in self._opened]
         identities = [
@@ -119,7 +119,7 @@ class OffsetsLogs:
                 partition_id, OFFSETS_TOPIC, log, self._context, partial(self._rebuild_soon, number), self._kafka_reader
             )
             self._show_epoch(groups.topic_id, number)
-            # whatever is in it was applied, and so committed
+            # The log holds only applied changes, so all of it is committed.
             log.raise_high_watermark(log.log_end_offset, max(log.leader_epochs.latest, 0))
             if log.log_end_offset < groups.partitions[number].next_offset or log.log_start_offset > 0:
                 self._stale.add(number)
@@ -131,7 +131,7 @@ class OffsetsLogs:
         self._changed.set()
 
     def _make(self, absent: list[PartitionId], identities: list[tuple[PartitionIdentity, TopicConfig]]) -> list[Log]:
-        """Worker. A damaged or half-made copy is put aside: the state has everything."""
+        """Create logs, in a worker. A damaged or incomplete replica is set aside, as the metadata can replace it."""
         manager = self._context.logs
         try:
             for partition_id in absent:
@@ -174,7 +174,7 @@ class OffsetsLogs:
         groups = self._groups
         if groups is None:
             return
-        if full := self._context.disk_full:  # writing anew begins with taking away, and must not end there
+        if full := self._context.disk_full:  # a rebuild empties the log first, so it must have space to finish
             raise StorageFull(full)
         if not self.partitions:
             await self._open(groups)
@@ -194,7 +194,7 @@ class OffsetsLogs:
                 self.partitions[PartitionId(groups.topic_id, number)].advanced()
 
     def _append(self, topic_id: int, records: Iterable[GroupsChanged]) -> set[int]:
-        """Worker; the partitions that are to be written anew."""
+        """Append the records, in a worker. Return the partitions that must be rebuilt."""
         stale: set[int] = set()
         for record in records:
             log = self.partitions[PartitionId(topic_id, record.partition)].log
@@ -212,30 +212,30 @@ class OffsetsLogs:
         return True
 
     async def _rebuild(self, topic_id: int, number: int) -> None:
-        """Write a log anew, from the state that is applied now."""
+        """Rewrite a log from the current metadata."""
         groups = self._groups
         assert groups is not None
         partition_id = PartitionId(topic_id, number)
         partition, state = self.partitions[partition_id], groups.partitions[number]
         partition.rebuilding = True
-        self._stale.discard(number)  # first: another state may be restored while this one is written
+        self._stale.discard(number)  # before writing, because a snapshot may make the log stale again meanwhile
         try:
             self._fresh_size[number] = await self._context.run(self._rewrite, partition.log, state)
         except BaseException:
-            self._stale.add(number)  # and nobody reads half of it
+            self._stale.add(number)  # `rebuilding` stays set, so the partial log is never read
             raise
         partition.rebuilding = self._task is None
         partition.advanced()
 
     def _rewrite(self, log: Log, state: State) -> int:
-        """Worker; the log's size then."""
+        """Replace the log's contents, in a worker, and return its new size."""
         log.reset_to(0)
         for batch in rebuilt(state):
             _append_batch(log, batch, self._context.clock.wall_ms())
         return log.size_bytes
 
     async def stop(self) -> None:
-        """Write no more; the logs are closed with all others."""
+        """Stop writing. The logs themselves are closed later, with all other logs."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
@@ -245,7 +245,7 @@ class OffsetsLogs:
 
 
 def _append_batch(log: Log, batch: bytearray, wall_ms: int) -> None:
-    """Worker: at the log's end; readable at once (HW = the appended end)."""
+    """Append a batch, in a worker, and raise the high watermark so that it is readable at once."""
     header = parse_header(batch)
     batches = [(0, header)]
     for epoch, start in log.epochs_to_begin(batches):

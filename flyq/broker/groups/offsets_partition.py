@@ -23,8 +23,7 @@ _log = logging.getLogger("flyq.broker")
 
 
 class OffsetsPartition:
-    """See `services.ServedPartition`. While the log is written anew (`rebuilding`) nothing is read. `rebuild` asks for
-    that: the log is damaged."""
+    """Implements `ServedPartition`. Reads fail while `rebuilding` is set; `rebuild` schedules a damaged log for it."""
 
     def __init__(
         self,
@@ -52,42 +51,41 @@ class OffsetsPartition:
 
     @property
     def high_watermark(self) -> int:
-        """The appended end."""
+        """The log end offset, because everything appended is already committed."""
         return self.log.high_watermark
 
     @property
     def log_start_offset(self) -> int:
-        """0: what is gone is a hole."""
+        """Always 0. Removed records leave gaps instead of moving the start."""
         return self.log.log_start_offset
 
     @property
     def log_end_offset(self) -> int:
-        """The appended end."""
         return self.log.log_end_offset
 
     @property
     def lease_held(self) -> bool:
-        """What is applied is never wrong, only old."""
+        """Always true: applied metadata may be stale, but is never wrong."""
         return True
 
     def latest_offset(self) -> int:
-        """The appended end."""
+        """Return the high watermark. Raises `NotReady` or `LogClosed`."""
         self._check()
         return self.high_watermark
 
     def describe(self) -> LogDescription:
-        """The log in numbers; no I/O."""
+        """Return the log's statistics, without I/O."""
         return self.log.describe()
 
     async def segment_details(self, seconds: float) -> dict[int, SegmentDetails]:
         return await self._context.run(self.log.segment_details, seconds)
 
     def index_state(self) -> IndexState:
-        """How far its indexes are what the configuration asks for; no I/O."""
+        """Return how far the indexes match the configuration, without I/O."""
         return self.log.index_state()
 
     async def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
-        """See `Log.verify_indexes`. Raises `NotReady` (also after damage), `LogClosed`."""
+        """See `Log.verify_indexes`. Raises `LogClosed`, or `NotReady` during a rebuild or on finding corruption."""
         self._check()
         try:
             return await self._context.run(self.log.verify_indexes, offset, max_bytes)
@@ -111,8 +109,11 @@ class OffsetsPartition:
     def read(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int
     ) -> ReadResult | asyncio.Future[ReadResult]:
-        """See `ServedPartition`. Raises `OffsetOutOfRange`, `FencedLeaderEpoch`, `NotReady` (also after damage),
-        `LogClosed`; so may the future."""
+        """See `ServedPartition`.
+
+        The call or its future raises `OffsetOutOfRange`, `FencedLeaderEpoch`, `LogClosed`, or `NotReady` during a
+        rebuild or on finding corruption.
+        """
         log, watermark = self.log, self._check_fetch(offset, leader_epoch)
         if offset == watermark:
             return ReadResult(b"", offset, offset)
@@ -141,7 +142,7 @@ class OffsetsPartition:
         return found
 
     async def read_backwards(self, before: int, max_bytes: int, leader_epoch: int) -> list[Buffer]:
-        """See `ServedPartition`. Raises as `read`."""
+        """See `ServedPartition`. Raises the same errors as `read`."""
         watermark = self._check_fetch(before, leader_epoch)
         try:
             return await self._context.run(self.log.read_backwards, before, max_bytes, watermark)
@@ -149,7 +150,7 @@ class OffsetsPartition:
             raise self._harmed(error) from error
 
     def _check_fetch(self, offset: int, leader_epoch: int) -> int:
-        """The high watermark, if `offset` can be asked for."""
+        """Validate a fetch's offset and leader epoch, and return the high watermark."""
         self._check()
         if 0 <= leader_epoch < self.leader_epoch:
             raise FencedLeaderEpoch(details={"leader_epoch": self.leader_epoch})
@@ -162,7 +163,7 @@ class OffsetsPartition:
         return watermark
 
     def _harmed(self, error: CorruptLog) -> NotReady:
-        """The state has everything: the log is written anew."""
+        """Schedule a rebuild of the corrupt log from the metadata, and return the error for the reader."""
         _log.warning("rebuilding an offsets log: %s", error.message)
         self.rebuilding = True
         self._rebuild()
@@ -185,11 +186,11 @@ class OffsetsPartition:
             raise self._harmed(error) from error
 
     def advanced(self) -> None:
-        """The log has grown, or is another one."""
+        """Wake waiting readers after an append or a rebuild."""
         self._readers.advanced(self.high_watermark)
 
     def close(self) -> None:
-        """Let everybody look why."""
+        """Refuse further reads, and wake all waiting readers so that they see the error."""
         self.rebuilding = True
         self._readers.wake_all()
 
@@ -212,4 +213,4 @@ class KafkaOffsetsPartition:
 
 
 def _nothing() -> None:
-    """Takes nothing back."""
+    """The cancel callback of a wait that was never registered."""

@@ -7,8 +7,10 @@ from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 
 
 def offsets_topic(image: MetadataImage) -> TopicState | None:
-    """`__consumer_offsets` as metadata shows a topic: led by its coordinators, whole on every broker (O5). None before
-    the first group."""
+    """Describe `__consumer_offsets` as an ordinary topic, or return None before the first group exists.
+
+    The coordinators appear as its leaders, and every broker has a full replica (O5).
+    """
     groups = image.groups
     if groups is None:
         return None
@@ -17,7 +19,7 @@ def offsets_topic(image: MetadataImage) -> TopicState | None:
     return TopicState(
         OFFSETS_TOPIC,
         groups.topic_id,
-        # whatever the cluster asks of topics, no replica has to be in sync for a commit: metadata keeps it
+        # Override the cluster defaults: commits are stored in the metadata, so they need no in-sync replicas.
         {"cleanup.policy": "compact", "flush.policy": "os", "min.insync.replicas": "1"},
         tuple(
             PartitionState(groups.topic_id, p.number, everywhere, live, (), p.coordinator, p.leader_epoch, 0)
@@ -27,12 +29,12 @@ def offsets_topic(image: MetadataImage) -> TopicState | None:
 
 
 def topic_named(image: MetadataImage, name: str) -> TopicState | None:
-    """The topic, FlyQ's own included."""
+    """Find a topic by name, including the offsets topic."""
     return offsets_topic(image) if name == OFFSETS_TOPIC else image.topic(name)
 
 
 def name_of_id(image: MetadataImage, topic_id: int) -> str | None:
-    """The name of the topic, FlyQ's own included."""
+    """Find a topic's name by id, including the offsets topic."""
     topic = image.topic_by_id(topic_id)
     if topic is not None:
         return topic.name
@@ -40,5 +42,5 @@ def name_of_id(image: MetadataImage, topic_id: int) -> str | None:
 
 
 def topic_names(image: MetadataImage) -> list[str]:
-    """All, FlyQ's own included, sorted."""
+    """Return all topic names, sorted, including the offsets topic."""
     return sorted([OFFSETS_TOPIC, *image.topics]) if image.groups is not None else list(image.topics)

@@ -57,7 +57,7 @@ class TopicPatterns:
     ) -> list[str]:
         """Return the names of the immutable collection `topics` that are known to match after `timeout` seconds.
 
-        Matching continues in the background. Names in `previous` count as matches until their turn has come.
+        Matching continues in the background. Names in `previous` count as matches until they have been tested.
 
         Raises:
             InvalidPattern: The pattern is malformed.
