@@ -33,11 +33,11 @@ LIMITS: dict[type[FlyqError], str] = {
     TooManyProducers: "producers",
     GroupFull: "group-members",
 }
-"""Errors that say that a limit was reached."""
+"""The errors that indicate a reached limit, with their metric labels."""
 
 
 class BrokerCollector:
-    """`snapshots` is a source of metrics."""
+    """Collects broker-wide metrics. Register `snapshots` as a metrics source."""
 
     def __init__(
         self,
@@ -125,7 +125,7 @@ class BrokerCollector:
     def _consensus(self) -> Iterator[Snapshot]:
         try:
             state, counts = self._control_plane.raft.describe(), self._control_plane.raft.counts()
-        except FlyqError:  # it is starting, or has ended
+        except FlyqError:  # Raft is starting or has stopped
             return
         yield one("flyq_raft_is_leader", int(self._control_plane.consensus.is_leader()))
         yield one("flyq_raft_term", state.term)

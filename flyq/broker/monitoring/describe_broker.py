@@ -18,7 +18,7 @@ from flyq.telemetry.metrics import HistogramCell
 from flyq.version import __version__
 
 MAX_METRICS = 2 * MIB
-"""Bytes; what is beyond is cut off. `/metrics` has all."""
+"""The metrics text in a response is truncated to this many bytes. `/metrics` has no such limit."""
 
 
 class _Process(NamedTuple):
@@ -29,7 +29,7 @@ class _Process(NamedTuple):
 
 
 class DescribeBrokerHandler:
-    """A coroutine: the system is asked in a worker."""
+    """Handles describe_broker. It is asynchronous because the system calls run in a worker."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class DescribeBrokerHandler:
         facts: Callable[[], HealthFacts],
         metrics: Callable[[], Awaitable[bytes]],
     ) -> None:
-        """`metrics`: all of them as text."""
+        """`metrics` renders all metrics as text."""
         self._context = context
         self._cluster_id = cluster_id
         self._settings = settings
@@ -50,7 +50,6 @@ class DescribeBrokerHandler:
         self._started_ms = context.wall_ms()
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """Raises nothing."""
         context, settings = self._context, self._settings
         wanted = cast(DescribeBrokerRequest, request.message).metrics
         metrics = (await self._metrics())[:MAX_METRICS] if wanted else b""
@@ -104,7 +103,7 @@ def latency(cell: HistogramCell) -> LatencyInfo:
 
 
 def _quantile(bounds: Sequence[float], counts: Sequence[int], share: float) -> int:
-    """The upper bound (us) of the bucket in which it lies; twice the last one beyond it."""
+    """Return the upper bound of the quantile's bucket in microseconds, or twice the last bound if it lies beyond."""
     wanted, seen = share * sum(counts), 0
     for bound, count in zip(bounds, counts, strict=False):
         seen += count

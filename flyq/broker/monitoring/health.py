@@ -22,10 +22,18 @@ LOW_DISK = 0.05
 
 
 class HealthFacts(msgspec.Struct, frozen=True):
-    """What is judged. `started` and `stopping` are the broker's state; `failure` the reason for which it ends;
-    `leader` the broker that leads the metadata; `offline` partitions with reasons; `damaged` served ones in which some
-    records cannot be read; `apart` why it cannot serve as a part of its cluster; disk bytes of the data folder;
-    `warnings` what somebody has chosen and others should know; `brokers` those that this one counts as live."""
+    """The inputs of the health checks.
+
+    Attributes:
+        failure: The fatal error that is stopping the broker, if any.
+        leader: The controller's id.
+        offline: The partitions that are not served, with the reason.
+        damaged: Served partitions in which some records are unreadable.
+        apart: The reasons why the broker cannot serve as a member of its cluster.
+        disk_free, disk_total: Bytes on the data directory's file system.
+        warnings: Insecure settings that an operator has chosen.
+        brokers: The unfenced brokers, according to this broker's metadata.
+    """
 
     started: bool = False
     stopping: bool = False
@@ -51,7 +59,7 @@ class HealthFacts(msgspec.Struct, frozen=True):
 
 
 def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: bool) -> list[str]:
-    """What every health page says of who gets in. `enforced`: the cluster asks who everybody is."""
+    """Return the security warnings for all health pages. `enforced` means that access control is enabled."""
     found = []
     if exposed:
         found.append("remote clients connect in plain text (listen.insecure)")
@@ -66,19 +74,19 @@ FactsSource = Callable[[], HealthFacts]
 
 
 class Reason(NamedTuple):
-    """Why: a code of `model.reasons`, and a sentence."""
+    """A health problem: a code from `flyq.model.reasons`, and a description."""
 
     code: str
     text: str
 
 
 def not_alive(facts: HealthFacts) -> list[Reason]:
-    """Reasons to restart the process; empty = alive."""
+    """Return the reasons to restart the process; none if it is alive."""
     return [Reason(reasons.BROKER_FAILED, f"the broker is stopping: {facts.failure}")] if facts.failure else []
 
 
 def not_ready(facts: HealthFacts) -> list[Reason]:
-    """Reasons to send no requests; empty = ready."""
+    """Return the reasons not to send requests to the broker; none if it is ready."""
     found = not_alive(facts)
     if facts.stopping:
         return [*found, Reason(reasons.BROKER_STOPPING, "the broker is shutting down")]
@@ -91,7 +99,7 @@ def not_ready(facts: HealthFacts) -> list[Reason]:
 
 
 def not_healthy(facts: HealthFacts) -> list[Reason]:
-    """Reasons to look at it; empty = healthy."""
+    """Return the problems that need an operator's attention; none if the broker is healthy."""
     found = not_ready(facts)
     for broker, index in facts.differing_brokers.items():
         found.append(Reason(reasons.METADATA_DIFFERS, f"broker {broker} has different metadata at index {index}"))

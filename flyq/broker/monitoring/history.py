@@ -20,17 +20,17 @@ from flyq.telemetry.metrics import Metrics
 
 SAMPLE_MS = 2_000
 KEPT_SAMPLES = 450
-"""A quarter of an hour, some 100 KiB."""
+"""15 minutes of samples, about 100 KiB."""
 TREND_MS = 20_000
 KEPT_TREND = 45
-"""The same time."""
+"""15 minutes of lag values."""
 MOST_TRENDS = 10_000
-"""Partitions of groups whose trend is kept, 360 bytes each; the lag of others is told without one."""
+"""The limit on (group, partition) pairs with a lag trend, of 360 bytes each. Others report their lag without one."""
 _TURN = 200
 
 
 class History:
-    """`start` and `stop` on the loop; a handler of describe_history (40)."""
+    """Collects the history and handles describe_history (40). Call `start` and `stop` on the event loop."""
 
     def __init__(
         self,
@@ -63,7 +63,6 @@ class History:
             task.cancel()
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """Raises nothing."""
         message = cast(DescribeHistoryRequest, request.message)
         answer = DescribeHistoryResponse(self._broker_id, SAMPLE_MS, TREND_MS)
         if message.samples:
@@ -76,12 +75,12 @@ class History:
         return Reply(answer)
 
     async def _take_samples(self) -> None:
-        """At multiples of SAMPLE_MS by the clock, so that those of several brokers can be added up."""
+        """Sample at wall-clock multiples of `SAMPLE_MS`, so that the samples of several brokers can be summed."""
         before, began, changes = read_totals(self._metrics), self._wall_ms(), self._events.leader_changes
         while True:
             await asyncio.sleep((SAMPLE_MS - self._wall_ms() % SAMPLE_MS) / 1000)
             now, at, changed = read_totals(self._metrics), self._wall_ms(), self._events.leader_changes
-            if at - began < SAMPLE_MS // 2:  # a timer that came early, or a clock that was set
+            if at - began < SAMPLE_MS // 2:  # the timer fired early, or the clock was set back
                 began = min(began, at)
                 continue
             self._samples.append(sample(before, now, at, at - began, changed - changes))
@@ -95,7 +94,7 @@ class History:
                 self.remember(await self._lag.in_sync())
 
     def remember(self, behind: Mapping[GroupPartition, int]) -> None:
-        """One more number for each partition of a group; those that are not among them are forgotten."""
+        """Append a lag value to the trend of each group partition in `behind`, and drop all other trends."""
         before, self._trends = self._trends, {}
         for place, records in islice(behind.items(), MOST_TRENDS):
             trend = self._trends[place] = before.get(place) or array("q")
@@ -103,7 +102,7 @@ class History:
             del trend[:-KEPT_TREND]
 
     async def behind(self) -> list[GroupTrend]:
-        """Of what is led here."""
+        """Return each group's lag and trend, summed over the partitions that this broker leads."""
         found: dict[bytes, GroupTrend] = {}
         for number, row in enumerate(self._lag.rows, 1):
             one = found.setdefault(row.group, GroupTrend(row.group))
@@ -113,13 +112,12 @@ class History:
             if row.seconds is not None:
                 one.lag_ms = max(one.lag_ms, round(row.seconds * 1000))
             if number % _TURN == 0:
-                await asyncio.sleep(0)  # others may go on between
+                await asyncio.sleep(0)  # yield to other tasks
         return list(found.values())
 
 
 def together(one: Sequence[int], other: Sequence[int]) -> list[int]:
-    """The sum of two trends, which both end now. What was before the shorter one began is not known: it counts with its
-    first number."""
+    """Sum two trends that both end now. The shorter one is padded at the front with its first value."""
     short, long = sorted((one, other), key=len)
     missing = len(long) - len(short)
     return [a + b for a, b in zip(long, [*short[:1]] * missing + [*short], strict=True)] if short else [*long]

@@ -24,20 +24,20 @@ from flyq.telemetry.exposition import Snapshot
 from flyq.telemetry.metrics import one, reading
 
 MOST_ROWS = 10_000
-"""Rows of one reading; what is beyond is counted only."""
+"""The limit on rows per refresh. Further rows are only counted."""
 MOST_READS = 2_000
-"""Records that one reading looks up; the times of further ones are not told this time."""
+"""The limit on log reads per refresh. Rows beyond it have no lag in seconds for that refresh."""
 MOST_TIMES = 50_000
-"""Times that are remembered: committed offsets that have not moved are not looked up again."""
+"""The limit on cached timestamps. The cache saves reads for committed offsets that have not moved."""
 MOST_HOLES = 100
-"""Batches without records that a look-up steps over."""
+"""The limit on empty batches that one timestamp lookup skips."""
 AT_ONCE = 16
 FRESH_SECONDS = 0.5
 _TURN = 200
 
 
 class Lag(NamedTuple):
-    """Of one group in one partition. `seconds` None: not known."""
+    """One group's lag in one partition. `seconds` is None if unknown."""
 
     group: bytes
     topic: str
@@ -51,7 +51,7 @@ GroupPartition: TypeAlias = tuple[bytes, str, int]
 
 
 class GroupLag:
-    """`refresh`, then `snapshots`. `by_topic`: a group has one series for each topic, not for each partition."""
+    """Computes consumer lag: call `refresh`, then `snapshots`. `by_topic` merges each topic's partitions."""
 
     def __init__(self, context: LogContext, groups: GroupDriver | None = None, *, by_topic: bool = False) -> None:
         self._context = context
@@ -66,7 +66,7 @@ class GroupLag:
         self._reads = 0
 
     async def refresh(self) -> None:
-        """Compute all rows anew. Never raises for a single partition."""
+        """Recompute the rows, unless they are fresh. An error in one partition is never raised."""
         async with self._lock:
             loop = asyncio.get_running_loop()
             if loop.time() < self._fresh_until:
@@ -81,14 +81,14 @@ class GroupLag:
                     if (row := await self._of(*item)) is not None:
                         rows.append(row)
                     if number % _TURN == _TURN - 1:
-                        await asyncio.sleep(0)  # what needs no look-up does not wait
+                        await asyncio.sleep(0)  # rows that need no disk read never yield by themselves
 
             await asyncio.gather(*(some() for _ in range(AT_ONCE)))
             self.rows = rows
             self._fresh_until = loop.time() + FRESH_SECONDS
 
     async def in_sync(self) -> dict[GroupPartition, int]:
-        """Records behind in all copies here that are in sync: whoever leads a partition next knows what was before."""
+        """Return the lag in records for all local in-sync replicas, so that a new leader already has the trend."""
         found, _ = await self._wanted(self._copies(led=False))
         return {
             (group, copy.topic, copy.id.partition): max(0, copy.high_watermark - max(offset, copy.log_start_offset))
@@ -98,7 +98,7 @@ class GroupLag:
     async def _wanted(
         self, copies: Mapping[PartitionKey, ServedPartition]
     ) -> tuple[list[tuple[bytes, ServedPartition, int]], int]:
-        """What is committed in these, and how much more there is than may be told."""
+        """Return up to `MOST_ROWS` committed offsets for these replicas, and the number left out."""
         groups = self._context.image().groups
         found: list[tuple[bytes, ServedPartition, int]] = []
         more = 0
@@ -112,11 +112,11 @@ class GroupLag:
                         found.append((group_id, partition, entry.offset))
                     else:
                         more += 1
-            await asyncio.sleep(0)  # others may go on between
+            await asyncio.sleep(0)  # yield to other tasks
         return found, more
 
     def _copies(self, *, led: bool) -> dict[PartitionKey, ServedPartition]:
-        """Those that this broker leads, or that are in sync here."""
+        """Return the local replicas that are leaders or, if not `led`, that are in the ISR."""
         image, me = self._context.image(), self._context.broker_id
         found: dict[PartitionKey, ServedPartition] = {}
         for partition in self._context.partitions.partitions:
@@ -126,7 +126,7 @@ class GroupLag:
         return found
 
     async def _of(self, group: bytes, partition: ServedPartition, offset: int) -> Lag | None:
-        """None: its end is not known; that is not the same as no lag."""
+        """Compute one row. Return None, rather than zero lag, if the partition's end offset is unknown."""
         try:
             end = partition.latest_offset()
         except FlyqError:
@@ -136,9 +136,9 @@ class GroupLag:
             return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
         try:
             written, after = await self._time_at(partition, offset)
-        except FlyqError:  # it moved to another leader, or is damaged: who leads it tells
+        except FlyqError:  # leadership moved or the log is damaged, so the time is unknown here
             written, after = None, offset
-        if written is None and after >= end:  # compaction has removed all the rest
+        if written is None and after >= end:  # compaction has removed all remaining records
             return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
         seconds = None if written is None else max(0.0, (self._context.wall_ms() - written) / 1000)
         return Lag(group, partition.topic, partition.id.partition, end - offset, seconds)
@@ -170,7 +170,7 @@ class GroupLag:
         return None, offset
 
     def snapshots(self) -> Iterable[Snapshot | None]:
-        """Lag as it was at the last `refresh`; members as they are."""
+        """Yield the lag as of the last `refresh`, and the current group metrics."""
         lag = Series("flyq_consumer_group_lag", self._by_topic)
         seconds = Series("flyq_consumer_group_lag_seconds", self._by_topic)
         for number, row in enumerate(self.rows):
@@ -186,7 +186,7 @@ class GroupLag:
         yield from self._coordinated()
 
     def _coordinated(self) -> Iterator[Snapshot | None]:
-        """The first `MOST_ROWS` groups of which this broker is the coordinator."""
+        """Yield the metrics of the first `MOST_ROWS` groups that this broker coordinates."""
         image = self._context.image()
         groups, driver = image.groups, self._groups
         found: list[tuple[bytes, GroupState]] = []

@@ -30,7 +30,7 @@ def observe(
     *,
     by_topic: bool,
 ) -> tuple[ProcessMonitor, GroupLag]:
-    """Begin to watch, and let `context.metrics` tell all that there is to tell. Stop the first that is returned."""
+    """Start monitoring, and register all sources with `context.metrics`. The caller must stop the returned monitor."""
     metrics = context.metrics.metrics
     observation = ProcessMonitor(context.metrics, context.workers, registry, room)
     observation.start()

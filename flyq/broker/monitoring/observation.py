@@ -24,7 +24,7 @@ _DISK_SECONDS = 1.0
 
 
 class ProcessMonitor:
-    """`start` and `stop` on the loop; `prepare`, then `snapshots` for metrics."""
+    """Call `start` and `stop` on the event loop. To collect metrics, call `prepare` and then `snapshots`."""
 
     def __init__(
         self, counts: BrokerMetrics, workers: Executor, registry: ConnectionRegistry, room: DiskReserve
@@ -64,14 +64,14 @@ class ProcessMonitor:
         self._plan()
 
     def _collecting(self, phase: str, info: dict[str, int]) -> None:
-        """In whichever thread the collector runs; all others wait for it, and it never runs twice at once."""
+        """Time a garbage collection. This runs in any thread, but needs no lock because collections never overlap."""
         if phase == "start":
             self._collection_began = stopwatch()
         else:
             self._counts.gc_pauses[info["generation"]].observe(stopwatch() - self._collection_began)
 
     def _look_at_disk(self) -> None:
-        """In a worker: the call can hang with a broken disk."""
+        """Read the free space. This runs in a worker, because it can hang on a broken disk."""
         try:
             usage = self._room.look()
         except OSError as error:
@@ -80,11 +80,11 @@ class ProcessMonitor:
         self.disk = usage.free, usage.total
 
     async def prepare(self) -> None:
-        """Ask the system about the process, and the disk if that was not done yet, in a worker."""
+        """Read the process statistics in a worker, and the disk usage if it is not yet known."""
         if self.disk is None:
             await self._loop.run_in_executor(self._workers, self._look_at_disk)
         self._process = await self._loop.run_in_executor(self._workers, process.numbers)
 
     def snapshots(self) -> Iterable[Snapshot]:
-        """The process as it was at the last `prepare`."""
+        """Return the process metrics as of the last `prepare`."""
         return [one(f"process_{name}", number) for name, number in self._process.items()]

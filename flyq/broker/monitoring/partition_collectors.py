@@ -14,9 +14,9 @@ from flyq.storage.compaction.backlog import CompactionBacklog
 from flyq.telemetry.exposition import Snapshot
 
 OFFSET_INDEX = "offset"
-"""Label of the index by offset and time; secondary indexes have their field's."""
+"""The label of the offset and time index. A secondary index is labelled with its field."""
 FRESH_SECONDS = 1.0
-"""What was looked at in a worker is told again for so long."""
+"""How long the results of `prepare` are reused."""
 
 _LOGS = (
     "flyq_partition_log_start_offset",
@@ -41,7 +41,7 @@ _INDEXES = (
 
 
 class PartitionCollector:
-    """`prepare`, then `snapshots`. `by_topic`: one series for each topic instead of one for each partition."""
+    """Collects partition metrics: call `prepare`, then `snapshots`. `by_topic` merges each topic's partitions."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class PartitionCollector:
     # -- in a worker --------------------------------------------------------------------------------------
 
     async def prepare(self) -> None:
-        """Look at the logs that are compacted. Raises nothing for a single one."""
+        """Read the dirty ratios of compacted logs. A log that fails is skipped."""
         if self._loop.time() < self._fresh_until:
             return
         served = list(self._partitions.partitions)
@@ -75,10 +75,10 @@ class PartitionCollector:
         ]
         self._fresh_until = self._loop.time() + FRESH_SECONDS
 
-    # -- when somebody reads ------------------------------------------------------------------------------
+    # -- at scrape time -----------------------------------------------------------------------------------
 
     def snapshots(self) -> Iterable[Snapshot | None]:
-        """All of them; others may go on after each partition."""
+        """Yield all metrics. A None after each partition lets the caller yield to other tasks."""
         served = list(self._partitions.partitions)
         yield from self._logs(served)
         yield from self._followers(served)
@@ -130,7 +130,7 @@ class PartitionCollector:
             labels, all_of_it = _labels(partition), partition.log_end_offset - partition.log_start_offset
             copies = partition.copies()
             for follower, (_, lag, ago) in behind.items():
-                if follower in copies:  # expected to be far behind, so it must not trigger lag alerts
+                if follower in copies:  # a new replica of a reassignment is far behind, and must not trigger lag alerts
                     remaining += partition.log.size_bytes * (lag if lag >= 0 else all_of_it) // max(all_of_it, 1)
                     continue
                 key = (*labels, str(follower))

@@ -16,7 +16,7 @@ from flyq.protocol import apis
 ADMIN, LEADERS, REPLICAS, TOPICS = "admin", "leaders", "replicas", "topics"
 DELETIONS, BROKERS, SLOW = "deletions", "brokers", "slow"
 KEPT = 200
-"""Of each kind, so that many of one do not push out the others."""
+"""Events kept per kind, so that a burst of one kind does not evict the others."""
 SLOW_SECONDS = 1.0
 SLOW_TOGETHER_MS = 10_000
 _NAMED = 5
@@ -26,11 +26,11 @@ _MAY_WAIT = frozenset(
         apis.TRANSFER_RAFT.name, apis.VERIFY_INDEXES.name, "join_group", "sync_group",
     )
 )  # fmt: skip
-"""These take as long as what they wait for."""
+"""APIs that wait by design, and are therefore never reported as slow."""
 
 
 class _SlowRequests(NamedTuple):
-    """Slow requests of one API that are told together."""
+    """Slow requests of one API that are reported as one event."""
 
     event: EventInfo
     times: int
@@ -38,7 +38,7 @@ class _SlowRequests(NamedTuple):
 
 
 class RecentEvents:
-    """`changed` is told of metadata, `request` of finished requests; `add` takes what others know."""
+    """Collects events from metadata changes (`changed`), finished requests (`request`) and other sources (`add`)."""
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         self._wall_ms = wall_ms
@@ -46,19 +46,19 @@ class RecentEvents:
         self._slow: dict[str, _SlowRequests] = {}
         self._starts: dict[tuple[str, int], int] = {}
         self.leader_changes = 0
-        """Partitions that got another leader since the start."""
+        """The number of partition leader changes since the broker started."""
 
     def add(self, kind: str, text: str, *, who: str = "", topic: str = "", index: int = 0) -> None:
         event = EventInfo(self._wall_ms(), kind, text[:1000], who, topic, index)
         self._kinds.setdefault(kind, deque(maxlen=KEPT)).append(event)
 
     def since(self, since_ms: int) -> list[EventInfo]:
-        """The oldest first."""
+        """Return the events at or after `since_ms`, oldest first."""
         found = [event for events in self._kinds.values() for event in events if event.at_ms >= since_ms]
         return sorted(found, key=lambda event: event.at_ms)
 
     def request(self, api: NamedApi, seconds: float, error: int) -> None:
-        """A request was answered. Those that are slow at the same time are one event."""
+        """Record a finished request if it was slow. Those of one API within `SLOW_TOGETHER_MS` share an event."""
         if seconds < SLOW_SECONDS or api.name in _MAY_WAIT:
             return
         last, now = self._slow.get(api.name), self._wall_ms()
@@ -71,8 +71,10 @@ class RecentEvents:
         last.event.text = f"{last.times} {api.name} requests took up to {last.seconds:.1f} s"
 
     def log_starts(self, now: dict[tuple[str, int], int]) -> None:
-        """First offsets of what is led here, by topic and partition, once in a while: where they have risen, retention
-        or somebody has deleted records."""
+        """Record a deletion event for log start offsets that have advanced since the previous call.
+
+        Call this periodically with the start offsets of the partitions led here, keyed by topic and partition.
+        """
         risen = [(*place, start) for place, start in now.items() if start > self._starts.get(place, start)]
         self._starts = now
         if len(risen) == 1:
@@ -85,7 +87,7 @@ class RecentEvents:
             self.add(DELETIONS, f"old records were deleted: {names}", topic=_only({topic for topic, *_ in risen}))
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
-        """See `metadata_watch.Told`. What a snapshot brings at once happened some time ago: only the result is told."""
+        """Record the events of a metadata change. For a snapshot, only the net difference is recorded."""
         if before.topics_by_id is after.topics_by_id and before.brokers == after.brokers:
             return
         delta = delta_between(before, after, records)
@@ -95,7 +97,7 @@ class RecentEvents:
 
 
 def told(before: MetadataImage, after: MetadataImage, delta: Delta) -> Iterator[tuple[str, str, str]]:
-    """(kind, sentence, topic if it is about one)."""
+    """Yield (kind, text, topic) for each event. The topic is empty unless the event concerns one existing topic."""
     for broker in delta.brokers:
         text = _of_broker(before.brokers.get(broker), after.brokers.get(broker))
         if text:
@@ -140,7 +142,7 @@ def _of_leaders(moves: Sequence[Moved]) -> Iterator[tuple[str, str, str]]:
 
 
 def _of_replicas(moves: Iterable[Moved]) -> Iterator[tuple[str, str, str]]:
-    """By broker: one that goes away leaves the in-sync sets of all its partitions."""
+    """Yield ISR changes grouped by broker, because a failed broker leaves the ISRs of all its partitions at once."""
     changes: dict[tuple[int, str], list[Placed]] = {}
     for topic, old, new in moves:
         for broker in {*old.isr} ^ {*new.isr}:

@@ -9,7 +9,7 @@ from flyq.model.messages.history import SampleInfo
 from flyq.telemetry.metrics import Metrics
 
 Histogram = tuple[Sequence[float], Sequence[int]]
-"""Upper bounds in seconds, and counts: one more than bounds."""
+"""Bucket upper bounds in seconds, and bucket counts. The last count is for values above every bound."""
 _NOTHING: Histogram = ((), (0,))
 
 
@@ -27,7 +27,7 @@ class Totals(NamedTuple):
 
 
 def read_totals(metrics: Metrics) -> Totals:
-    """On the event loop; some microseconds a hundred topics."""
+    """Read the counters, on the event loop. This takes a few microseconds per hundred topics."""
     requests = _samples(metrics, "flyq_requests_total")
     return Totals(
         received_bytes=_sum(metrics, "flyq_topic_received_bytes_total"),
@@ -42,8 +42,7 @@ def read_totals(metrics: Metrics) -> Totals:
 
 
 def sample(before: Totals, now: Totals, at_ms: int, took_ms: int, leader_changes: int) -> SampleInfo:
-    """What was counted between the two. Counters of deleted topics are gone, so a difference may be below 0: it counts
-    as 0."""
+    """Return the difference of two totals. Deleting a topic drops its counters, so a negative difference becomes 0."""
     return SampleInfo(
         at_ms=at_ms,
         took_ms=took_ms,
@@ -60,8 +59,10 @@ def sample(before: Totals, now: Totals, at_ms: int, took_ms: int, leader_changes
 
 
 def quantile_us(before: Histogram, now: Histogram, share: float = 0.99) -> int:
-    """Of the values observed in between, in microseconds; -1 = there were none. Inside a bucket values count as spread
-    evenly; beyond the last bound as twice that."""
+    """Return a quantile, in microseconds, of the values observed between two histograms, or -1 if there were none.
+
+    It is interpolated linearly within its bucket. Values above the last bound count as twice that bound.
+    """
     bounds, counts = now
     earlier = before[1] if len(before[1]) == len(counts) else (0,) * len(counts)
     new = [after - old for after, old in zip(counts, earlier, strict=True)]

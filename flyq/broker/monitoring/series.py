@@ -6,26 +6,28 @@ from flyq.telemetry.catalogue import METRICS
 from flyq.telemetry.exposition import Snapshot
 
 DROPPED = ("partition", "follower")
-"""Labels that series of whole topics do not have."""
+"""The labels that are omitted from per-topic series."""
 
 
 class Series:
-    """`by_topic`: the partitions of a topic share a series, which tells their largest number (of ages, ratios and
-    densities) or their sum."""
+    """The samples of one metric.
+
+    With `by_topic`, a topic's partitions share one series: their maximum for ages, ratios and densities, or their sum.
+    """
 
     def __init__(self, name: str, by_topic: bool = False) -> None:
         self._metric = METRICS[name]
         self._by_topic = by_topic
         self._numbers: dict[tuple[str, ...], float] = {}
-        # no pairs: ten thousand tuples that live at once make the garbage collector look at all that there is
+        # `_numbers` is not a list of pairs, because thousands of live tuples would trigger a full garbage collection.
         self._kept = [label not in DROPPED for label in self._metric.labels]
 
     def add(self, labels: tuple[str, ...], number: float) -> None:
-        """The number of one partition, with all labels of the metric."""
+        """Add one partition's value. `labels` must have a value for every label of the metric."""
         if not self._by_topic:
             self._numbers[labels] = number
             return
-        # an empty value is no label
+        # An empty label value is equivalent to an absent label.
         key = tuple([label if kept else "" for label, kept in zip(labels, self._kept, strict=True)])
         known = self._numbers.get(key)
         if known is None:

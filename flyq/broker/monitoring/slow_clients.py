@@ -18,7 +18,7 @@ PATIENCE_SECONDS = 2.0
 
 
 class _Seen(NamedTuple):
-    """Unsent bytes of a connection, and since when they have not become fewer."""
+    """A connection's unsent bytes, and the time since which they have not decreased."""
 
     unsent: int
     since: float
@@ -33,7 +33,7 @@ class SlowClientEvictor:
         self._seen: dict[ResponseBuffer, _Seen] = {}
 
     def look(self, now: float) -> int:
-        """Close who is in the way; returns how many."""
+        """Close stalled connections if the budget is exceeded, and return how many were closed."""
         registry = self._registry
         if registry.unsent <= self._budget:
             self._seen.clear()
