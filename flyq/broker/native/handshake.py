@@ -17,7 +17,7 @@ from flyq.version import __version__
 
 
 class ApiVersionsHandler:
-    """Answers at once."""
+    """Handles api_versions with a precomputed response."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._reply = Reply(
@@ -32,7 +32,7 @@ class ApiVersionsHandler:
         )
 
     def __call__(self, request: Request) -> Reply:
-        """Remembers the caller's name for logs and metrics, and whether it goes to leaders itself."""
+        """Record the client id, for logs and metrics, and whether the client wants its requests forwarded."""
         message = cast(ApiVersionsRequest, request.message)
         request.peer.client_id = message.client_id
         request.peer.forward = message.forward
@@ -45,7 +45,7 @@ class _Login(NamedTuple):
 
 
 class AuthenticateHandler:
-    """Answers at once: the slow part of SCRAM is the client's. The connection is closed after a failure, by `net`."""
+    """Handles SCRAM synchronously, as only the client hashes the password. A failure closes the connection."""
 
     def __init__(self, logins: Logins) -> None:
         self._logins = logins
@@ -56,7 +56,7 @@ class AuthenticateHandler:
         login, peer.login = cast("_Login | None", peer.login), None
         if login is None:
             return self._begin(peer, message)
-        self._logins.check_pause(peer.remote, login.server.user)  # of many begun at once most would be free guesses
+        self._logins.check_pause(peer.remote, login.server.user)  # or concurrent logins would evade the rate limit
         try:
             if message.mechanism != login.mechanism:
                 raise AuthenticationFailed(f"the mechanism changed from {login.mechanism} to {message.mechanism}")

@@ -22,7 +22,7 @@ from flyq.security.authn.logins import Logins
 
 
 class Pipeline:
-    """The `flyq.protocol.request.Handler` of a broker. `allowance` returns the bytes that a response may have now."""
+    """A broker's `flyq.protocol.request.Handler`. `allowance` returns the current size limit for a response."""
 
     def __init__(
         self,
@@ -42,7 +42,7 @@ class Pipeline:
             self.forwarding = Forwarding(cluster, cluster.peer_calls, self._execute, allowance)
 
     def __call__(self, request: Request) -> ServiceResult:
-        """Raises `FlyqError`, as does the awaitable."""
+        """Handle a request. Both the call and the returned awaitable may raise `FlyqError`."""
         if request.broker is not None and request.broker != self._me:
             return self._forward(request, self._ask_broker, remote=True)
         key, peer, forwarding = request.api.key, request.peer, self.forwarding

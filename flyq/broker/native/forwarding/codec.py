@@ -23,7 +23,7 @@ from flyq.protocol.request import Peer, Request
 
 VERSION = 1
 MAX_BODY = MAX_METADATA + 4 * KIB
-"""The request's metadata and what stands before it."""
+"""The request's metadata, plus room for the fields before it."""
 _WAIT_ONLY = 1
 
 _Name = Annotated[str, Meta(max_length=512)]
@@ -45,8 +45,13 @@ class _Wire(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=Fals
 
 
 class Forwarded(NamedTuple):
-    """`number` names a fetch that waits (0 = nothing that waits). `instead_of`: the sender waits for that number no
-    longer. `wait_only`: a fetch that is answered without records, once there are some."""
+    """A decoded forwarded request.
+
+    Attributes:
+        number: Identifies a waiting fetch; 0 for other requests.
+        instead_of: The `number` of an earlier fetch that the sender no longer needs, or 0.
+        wait_only: The fetch waits until records are available, but its response omits them.
+    """
 
     api: Api
     version: int
@@ -60,7 +65,7 @@ class Forwarded(NamedTuple):
 def encode_forwarded(
     request: Request, message: Message, *, number: int = 0, instead_of: int = 0, wait_only: bool = False
 ) -> bytes:
-    """`message` is what of the request goes to one leader; who asks goes along."""
+    """Encode `message`, the part of `request` for one broker, together with the client's identity."""
     peer = request.peer
     wire = [
         VERSION, request.api.key, request.version, peer.principal[:512], peer.client_id[:512], peer.remote[:512],
@@ -70,7 +75,10 @@ def encode_forwarded(
 
 
 def decode_forwarded(body: Buffer) -> Forwarded:
-    """Total: a request, or `InvalidRequest`, `UnknownApi`, `UnsupportedVersion`. Its peer never forwards again."""
+    """Decode a FORWARD body. The resulting request is never forwarded again.
+
+    For any input, this raises only `InvalidRequest`, `UnknownApi` or `UnsupportedVersion`.
+    """
     if len(body) > MAX_BODY:
         raise InvalidRequest(f"a forwarded request has {len(body)} bytes of metadata; the limit is {MAX_BODY}")
     try:

@@ -25,20 +25,23 @@ from flyq.model.messages import core as m
 from flyq.protocol.request import Reply, Request
 
 READ_BYTES = 2 * MIB
-"""Records of one forwarded read (or one batch, if that is larger)."""
+"""The size limit of one forwarded read. A single batch may exceed it."""
 READS_PER_LEADER = 4
-"""Forwarded reads under way to one broker, for all clients together; the others wait their turn."""
+"""The limit on forwarded reads in flight to one broker, over all clients. Further reads wait."""
 READ_SECONDS = 5.0
 WAIT_GRACE_SECONDS = 1.0
 _PRESSED = 64 * KIB
 
 Here = Callable[[Request, Sequence[int]], Awaitable[PartialResponse]]
 There = Callable[[Request, int, Sequence[int], bytes, Sequence[Buffer], float], Awaitable[PartialResponse]]
-"""Ask this broker, or another: request, broker, places, body, payload, seconds. Neither raises a `FlyqError`."""
+"""Runs part of a request on another broker, as `Here` does locally. Neither raises `FlyqError`.
+
+The arguments are the request, the broker, the partitions' positions in the request, the body, payload and timeout.
+"""
 
 
 class ForwardedFetches:
-    """What all of them share. `allowance` gives the bytes that one answer may have now."""
+    """The state shared by all forwarded fetches. `allowance` returns the current size limit for a response."""
 
     def __init__(self, me: int, here: Here, there: There, allowance: Callable[[], int]) -> None:
         self.me = me
@@ -48,21 +51,21 @@ class ForwardedFetches:
         self.numbers = itertools.count(1)
         self.stopped: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.left_behind: set[asyncio.Task[PartialResponse]] = set()
-        """Waits that nobody needs any more and whose end has not come yet."""
+        """References to abandoned waits on other brokers, kept until they finish."""
         self._gates: dict[int, asyncio.Semaphore] = {}
 
     def gate(self, broker: int) -> asyncio.Semaphore:
-        """Hold it while a read of that broker is under way."""
+        """Return the semaphore that a read from `broker` must hold while in flight."""
         return self._gates.setdefault(broker, asyncio.Semaphore(READS_PER_LEADER))
 
     def stop(self) -> None:
-        """The broker is stopping: nobody waits any longer."""
+        """End all waits, because the broker is stopping."""
         if not self.stopped.done():
             self.stopped.set_result(None)
 
 
 class ForwardedFetch:
-    """One."""
+    """One client fetch that involves other brokers."""
 
     def __init__(self, owner: ForwardedFetches, request: Request, pieces: Pieces) -> None:
         self._owner = owner
@@ -71,10 +74,10 @@ class ForwardedFetch:
         self._pieces = pieces
         self._loop = asyncio.get_running_loop()
         self._waits: dict[int, int] = {}
-        """Broker -> the number of the wait that it may still hold for this fetch."""
+        """By broker, the number of this fetch's wait that may still be pending there."""
 
     async def run(self) -> Reply:
-        """The reply; errors of partitions are in it."""
+        """Run the fetch. Partition errors are returned in the reply."""
         message = self._message
         deadline = self._loop.time() + min(message.max_wait_ms, MAX_WAIT_MS) / 1000
         answers = await self._read()
@@ -116,7 +119,7 @@ class ForwardedFetch:
     # -- waiting ------------------------------------------------------------------------------------------
 
     async def _wait(self, deadline: float) -> bool:
-        """Until somebody has something, or the time is over. False = the broker stops."""
+        """Wait until a leader has data or an error, or until the deadline. Return False if the broker is stopping."""
         left = deadline - self._loop.time()
         if left <= 0:
             return True
@@ -130,7 +133,7 @@ class ForwardedFetch:
                 self._waits.pop(broker, None)
             elif broker == self._owner.me:
                 task.cancel()
-            else:  # its broker is told by the read that follows, and answers
+            else:  # the next read cancels the wait on that broker, which then responds
                 self._owner.left_behind.add(task)
                 task.add_done_callback(self._owner.left_behind.discard)
         return not stopped.done()

@@ -54,21 +54,21 @@ from flyq.protocol.request import Reply, Request
 from flyq.replica.peers.calls import Method
 
 MOST_FORWARDS = 2_000
-"""Requests of clients that wait here for another broker; further ones are told to come back."""
+"""The limit on client requests that are waiting for another broker. Further ones fail with `BrokerBusy`."""
 RECEIVED_BYTES = 64 * MIB
-"""Payload of forwarded requests under way on the receiving side, from all peers."""
+"""The limit on the payloads of received requests in flight, over all peers."""
 GRACE_SECONDS = 0.5
-"""What the leader gets beyond the time that the request allows it; a client's own grace is longer."""
+"""How long to wait for the leader beyond the request's timeout. Clients allow a longer grace period."""
 LOOK_UP_SECONDS = 10.0
-"""For requests that name no time."""
+"""The timeout for requests that specify none."""
 OTHER_SECONDS = 2.0
-"""For questions about another broker: who asks wants to know soon that it is silent."""
+"""The timeout for requests about a specific broker. It is short, so that an unresponsive broker shows up quickly."""
 
 
 class Forwarding:
     """Sends and receives forwarded requests. `handle` executes a request on this broker.
 
-    `route` and `receive` fix the order of a request before they return.
+    `route` and `receive` fix a request's position in the processing order before they return.
     """
 
     def __init__(
@@ -88,10 +88,10 @@ class Forwarding:
         self._waiting: dict[tuple[int, int], asyncio.Future[Any]] = {}
 
     def stop(self) -> None:
-        """The broker is stopping: fetches that wait elsewhere are answered."""
+        """Complete the fetches that are waiting on other brokers, because this broker is stopping."""
         self._fetches.stop()
 
-    # -- out ----------------------------------------------------------------------------------------------
+    # -- sending ------------------------------------------------------------------------------------------
 
     def is_local(self, request: Request) -> bool:
         """Return whether a request is known to need no other broker."""
@@ -104,7 +104,7 @@ class Forwarding:
         return True
 
     def route(self, request: Request) -> ServiceResult:
-        """The answer to a client's request that `SHAPES` knows. Raises as the handler, and `BrokerBusy`."""
+        """Send a request of an API in `SHAPES` to its leaders. Raises the handler's errors, or `BrokerBusy`."""
         if request.api is apis.DESCRIBE_LOGS:
             return self._route_logs(request)
         message: Any = request.message
@@ -119,8 +119,11 @@ class Forwarding:
         return self._counted(self._gather(request, self._start(request, pieces)))
 
     async def ask_broker(self, request: Request, broker: int) -> Reply:
-        """What `broker` says of itself. Raises its error, `UnknownBroker`, and `BrokerUnreachable`, `RequestTimedOut`,
-        `OutcomeUnknown` when it does not answer."""
+        """Forward a request to a specific broker.
+
+        Raises that broker's error or `UnknownBroker`. Without a response, raises `BrokerUnreachable`, `RequestTimedOut`
+        or `OutcomeUnknown`.
+        """
         known = self._context.image().brokers
         if broker not in known:
             raise UnknownBroker(f"there is no broker {broker}; known brokers: {', '.join(map(str, sorted(known)))}")
@@ -133,7 +136,7 @@ class Forwarding:
         return Reply(decode_message(request.api.response, head), (payload,) if len(payload) else ())
 
     def _leader_of(self, topic_id: int, partition: int) -> int:
-        """This broker also where nobody leads, or nothing is known: its handler says why."""
+        """Return the leader. For an unknown or leaderless partition, return this broker, which reports the error."""
         state = self._context.image().partition(PartitionId(topic_id, partition))
         return self._me if state is None or state.leader is None else state.leader
 
@@ -151,7 +154,7 @@ class Forwarding:
         self._in_flight -= 1
 
     def _start(self, request: Request, pieces: Pieces) -> list[tuple[list[int], Awaitable[PartialResponse]]]:
-        """Every piece is on its way, or appended here, when this returns: later requests come behind it."""
+        """Start every part of the request before returning, so that later requests cannot overtake it."""
         loop = asyncio.get_running_loop()
         started: list[tuple[list[int], Awaitable[PartialResponse]]] = []
         for broker, places in pieces.items():
@@ -162,7 +165,7 @@ class Forwarding:
         return started
 
     def _here(self, request: Request, places: Sequence[int]) -> Awaitable[PartialResponse]:
-        """The part that is led here; an error of the whole is one of each of its partitions."""
+        """Execute the local part of a request. A request-level error becomes an error for each of its partitions."""
         message: Any = request.message
         payload = request.payload
         if request.api is apis.PRODUCE:
@@ -202,7 +205,7 @@ class Forwarding:
         payload: Sequence[Buffer],
         timeout: float,
     ) -> PartialResponse:
-        """One call; whatever comes of it is an answer about `places`."""
+        """Make one FORWARD call. A failure is returned as an error for each partition at `places`."""
         api, message = request.api, cast(Any, request.message)
         try:
             head, answered = await self._calls.call(broker, Method.FORWARD, body, payload, timeout=timeout)
@@ -217,7 +220,7 @@ class Forwarding:
         return fitting(api, message, places, PartialResponse(response.partitions, (answered,)), broker)
 
     def _unanswered(self, request: Request, broker: int, error: FlyqError) -> FlyqError:
-        """What a client is told of a call that failed; it is about the request, not about the way it took."""
+        """Translate a failed call into an error that describes the client's request rather than the peer connection."""
         way = f"the leader, broker {broker}, "
         if isinstance(error, BrokerUnreachable):
             return NotAvailable(f"{way}cannot be reached from broker {self._me}: {error.message}")
@@ -244,14 +247,14 @@ class Forwarding:
     # -- logs ---------------------------------------------------------------------------------------------
 
     def _route_logs(self, request: Request) -> ServiceResult:
-        """A page is chosen here; what is led elsewhere is described by its leader, which has the newest copy."""
+        """Select a page of logs locally, then let each remote leader describe its own, most up-to-date replica."""
         reply = self._handle(request)
         if reply is None or isinstance(reply, Reply):
             return self._route_page(request, reply)
         return self._route_detailed(request, reply)
 
     async def _route_detailed(self, request: Request, reply: Awaitable[Reply | None]) -> Reply | None:
-        """The disk was asked for details of segments."""
+        """Like `_route_page`, for a local reply that must first read segment details from disk."""
         routed = self._route_page(request, await reply)
         return routed if routed is None or isinstance(routed, Reply) else await routed
 
@@ -280,10 +283,10 @@ class Forwarding:
                 page.partitions[at] = row
         return reply
 
-    # -- in -----------------------------------------------------------------------------------------------
+    # -- receiving ----------------------------------------------------------------------------------------
 
     def receive(self, peer: int, body: bytes, payload: memoryview) -> Awaitable[tuple[bytes, Sequence[Buffer]]]:
-        """A peer's FORWARD call. What is awaited raises `FlyqError`."""
+        """Handle a peer's FORWARD call. Both the call and the returned awaitable may raise `FlyqError`."""
         forwarded = decode_forwarded(body)
         if forwarded.api.key not in SHAPES and forwarded.api.key not in OF_BROKERS:
             raise InvalidRequest(f"{forwarded.api.name} is not forwarded: every broker handles it")
@@ -303,7 +306,7 @@ class Forwarding:
         return self._answer(result, size, forwarded.wait_only)
 
     def _give_up(self, peer: int, number: int) -> None:
-        """The peer waits for that fetch no longer."""
+        """Cancel a waiting fetch that the peer no longer needs."""
         waiting = self._waiting.pop((peer, number), None) if number else None
         if waiting is not None:
             waiting.cancel()
@@ -334,7 +337,7 @@ class Forwarding:
 
 
 def _local(reply: Reply | None) -> PartialResponse:
-    """What this broker's own handler said; nothing for acks=0."""
+    """Convert the local handler's reply. With acks=0 there is none, and the result is empty."""
     if reply is None:
         return PartialResponse(())
     return PartialResponse(cast(Any, reply.message).partitions, reply.payload, reply.settled)

@@ -20,11 +20,11 @@ from flyq.protocol import apis
 from flyq.protocol.apis import Api
 
 Pieces = dict[int, list[int]]
-"""Broker -> which partitions of the request (their places in the list) are its."""
+"""By broker, the positions (`places`) of its partitions in the request's partition list."""
 
 
 class ResponseShape(NamedTuple):
-    """What an API answers: one `result` a partition, in a list inside `response`."""
+    """An API's response types: `response` holds a list with one `result` per partition."""
 
     result: type[m.PartitionResult]
     response: type[Any]
@@ -43,11 +43,11 @@ SHAPES: Mapping[int, ResponseShape] = {
 OF_BROKERS = frozenset(api.key for api in _routed(Routing.NAMED_BROKER))
 """APIs that are forwarded to `Request.broker`."""
 WITH_BATCHES = (apis.FETCH, apis.LOOKUP)
-"""Their answers have a payload: `size` bytes a result."""
+"""APIs whose responses have a payload, with `size` bytes for each result."""
 
 
 class PartialResponse(NamedTuple):
-    """What one broker said to its piece."""
+    """One broker's response to its part of a request."""
 
     results: Sequence[Any]
     payload: Sequence[Buffer] = ()
@@ -56,7 +56,7 @@ class PartialResponse(NamedTuple):
 
 
 def by_leader(partitions: Iterable[m.PartitionRef], leader_of: Callable[[int, int], int]) -> Pieces:
-    """`leader_of` gets topic id and partition. Brokers stand in the order of their first partition."""
+    """Group partitions by `leader_of(topic_id, partition)`. Brokers are ordered by their first partition."""
     pieces: Pieces = {}
     for at, ref in enumerate(partitions):
         pieces.setdefault(leader_of(ref.topic_id, ref.partition), []).append(at)
@@ -64,7 +64,7 @@ def by_leader(partitions: Iterable[m.PartitionRef], leader_of: Callable[[int, in
 
 
 def cut(message: Any, places: Sequence[int]) -> Any:
-    """The same request about the partitions at `places` only."""
+    """Return the request restricted to the partitions at `places`."""
     partitions = message.partitions
     if len(places) == len(partitions):
         return message
@@ -72,14 +72,14 @@ def cut(message: Any, places: Sequence[int]) -> Any:
 
 
 def failed(api: Api, message: Any, places: Sequence[int], error: FlyqError) -> PartialResponse:
-    """An answer that says `error` of every partition at `places`."""
+    """Return a response with `error` for every partition at `places`."""
     result, fields = SHAPES[api.key].result, error_fields(error)
     refs = [message.partitions[at] for at in places]
     return PartialResponse([result(topic_id=ref.topic_id, partition=ref.partition, **fields) for ref in refs])
 
 
 def fitting(api: Api, message: Any, places: Sequence[int], answer: PartialResponse, broker: int) -> PartialResponse:
-    """The answer, if it fits the piece that `broker` was asked about; else a failed one."""
+    """Return `answer` if it matches the partitions requested from `broker`, or else a response with errors."""
     partitions = message.partitions
     fits = len(answer.results) == len(places) and all(
         (result.topic_id, result.partition) == (partitions[at].topic_id, partitions[at].partition)
@@ -96,7 +96,7 @@ def fitting(api: Api, message: Any, places: Sequence[int], answer: PartialRespon
 def merge(
     api: Api, count: int, answers: Iterable[tuple[Sequence[int], PartialResponse]]
 ) -> tuple[m.Message, list[Buffer]]:
-    """The whole answer from those about pieces, each with its places; together they cover 0 to `count` - 1."""
+    """Merge partial responses into one message and payload. Their positions must cover 0 to `count` - 1."""
     results: list[Any] = [None] * count
     payloads: list[Sequence[Buffer]] = [()] * count
     for places, answer in answers:
@@ -109,7 +109,7 @@ def merge(
 
 
 def by_size(payload: Sequence[Buffer], sizes: Sequence[int]) -> list[list[Buffer]]:
-    """The payload in runs of `sizes` bytes, which add up to it; a buffer is cut only where it must be."""
+    """Split the payload into runs of `sizes` bytes, which must sum to its length. Buffers are sliced only if needed."""
     found: list[list[Buffer]] = []
     left = list(reversed(payload))
     for size in sizes:
