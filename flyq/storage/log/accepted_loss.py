@@ -22,8 +22,10 @@ from flyq.storage.segment.torn_tail import CUT_SUFFIX
 
 
 def open_whole_part(fs: FileSystem, folder: str, open_log: Callable[[], Log]) -> Log:
-    """What `open_log` returns once everything from the first damage on is given up. Raises `CorruptLog` when nothing is
-    whole (all records are still in the folder then), and `OSError`."""
+    """Open the log with `open_log`, discarding everything from the first corrupt batch on.
+
+    Raises `OSError`, or `CorruptLog` if nothing is intact; all records are then still in the directory.
+    """
     kept = ""
     while True:
         try:
@@ -40,7 +42,7 @@ def open_whole_part(fs: FileSystem, folder: str, open_log: Callable[[], Log]) ->
 
 
 def _read_all(log: Log) -> None:
-    """Opening looks at little of what was flushed. Raises `CorruptLog`; the log is closed then."""
+    """Verify every batch, since recovery trusts most flushed data. On damage, close the log and raise `CorruptLog`."""
     offset = log.log_start_offset
     try:
         while offset < log.log_end_offset:
@@ -53,34 +55,38 @@ def _read_all(log: Log) -> None:
 
 
 def _give_up(fs: FileSystem, folder: str, offset: int) -> tuple[bool, str]:
-    """Damage was met at `offset`: the segments behind it count no more, but are kept beside the log. Returns whether
-    that changes anything, and the first file that was kept."""
+    """Remove the segments made unusable by damage at `offset` from the log, keeping their files under another name.
+
+    Returns whether anything changed, and the path of the first renamed file or "".
+    """
     bases = segment_bases(fs.list_dir(folder))
     if not bases:
         return False, ""
     try:
         state = read_state(fs, folder)
     except (FileNotFoundError, CorruptState):
-        state = None  # then nothing is believed anyway
+        state = None  # recovery rebuilds the state
     before = [base for base in bases if base <= offset]
     if not before:
-        wanted = bases  # the damage is that something is missing in front of them
+        wanted = bases  # the damage is a missing segment before the first one
     elif state is not None and len(bases) > 1 and offset < state.log_start_offset:
-        wanted = bases[1:]  # nobody reads what is whole of the first one: it lies below the log's start
+        wanted = bases[1:]  # the intact part of the first segment is below the log start offset
     else:
         wanted = before
     gone = [base for base in bases if base not in wanted]
     kept = [f"{stem_of(folder, base)}{CUT_SUFFIX}{base}" for base in gone]
     for base, path in zip(gone, kept, strict=True):
         fs.rename(stem_of(folder, base) + LOG_SUFFIX, path)
-    fs.sync_dir(folder)  # before the state: until that is written the log is refused
+    fs.sync_dir(folder)  # first, because recovery rejects the log until the new state is written
     changed = state is not None and _lower_recovery_point(fs, folder, state, wanted)
     return changed or bool(gone), kept[0] if kept else ""
 
 
 def _lower_recovery_point(fs: FileSystem, folder: str, state: LogState, bases: list[int]) -> bool:
-    """The log consists of the segments that begin at `bases`, and the last one is to be checked from its beginning.
-    False if its state says so already."""
+    """Update the state file so that the log consists of the segments at `bases` and recovery scans all of the last.
+
+    Returns False if the state needed no change.
+    """
     first, last = bases[0], bases[-1]
     lowered = msgspec.structs.replace(
         state,
@@ -93,6 +99,6 @@ def _lower_recovery_point(fs: FileSystem, folder: str, state: LogState, bases: l
         lowered = msgspec.structs.replace(lowered, log_start_offset=first, start_epoch=-1)
     if lowered == state:
         return False
-    # another generation: the broker's checkpoint knows the old recovery point
+    # A new generation invalidates the old recovery point in the broker's checkpoint.
     write_state(fs, folder, msgspec.structs.replace(lowered, generation=state.generation + 1))
     return True

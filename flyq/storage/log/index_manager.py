@@ -41,14 +41,16 @@ class IndexManager:
         self._index_built_ms = -1
 
     def set_strategy(self, choice: tuple[str, Wants]) -> None:
-        """Requires the lock."""
+        """Switch to `choice`, a strategy's tag and its rule for indexing a batch. The caller holds the lock."""
         if choice[0] != self.choice[0]:
             self._stale_since_ms = self._clock.wall_ms()
         self.choice = choice
 
     def write_journal(self, at_least: int) -> None:
-        """Append new index entries to their files, if there are that many. A full disk does not matter: the entries
-        stay in memory and are scanned again after a crash."""
+        """Append pending index entries to the index files if there are `at_least` that many.
+
+        A full disk is ignored: the entries stay in memory, and recovery rebuilds them after a crash.
+        """
         active = self._segments.active
         if active.journal is None or active.pending_entries < at_least:
             return
@@ -59,12 +61,11 @@ class IndexManager:
                 self._status.fail(error, "writing the index")
 
     def stale_segments(self) -> int:
-        """What `reindex_step` is for: sealed segments whose index another strategy built, that has no good file, or
-        that is to be built anew."""
+        """Count the sealed segments whose index `reindex_step` has yet to rebuild."""
         return sum(bool(self.stale_reason(segment)) for segment in self._segments.all[:-1])
 
     def _gaps(self) -> list[IndexGap]:
-        """Of all segments, the active one too."""
+        """List the segments with a stale index, including the active one."""
         return [
             IndexGap(segment.base_offset, segment.next_offset, segment.size, reason)
             for segment in self._segments.all
@@ -81,14 +82,14 @@ class IndexManager:
         return ""
 
     def index_state(self) -> IndexState:
-        """Ranges without the index that the configuration asks for, and since when. No I/O."""
+        """Report which ranges lack the configured index, and since when. Does no I/O."""
         gaps = tuple(self._gaps())
         to_build = sum([gap.base_offset < self._segments.active.base_offset for gap in gaps])
         since_ms = self._stale_since_ms if gaps else -1
         return IndexState(self.choice[0], gaps, to_build, since_ms, self._index_built_ms)
 
     def rebuild_indexes(self) -> int:
-        """Let `reindex_step` build the indexes of all sealed segments anew, whatever they are; how many there are."""
+        """Schedule the indexes of all sealed segments for `reindex_step`, and return the number of segments."""
         with self._lock:
             self._status.check_usable()
             sealed = self._segments.all[:-1]
@@ -96,14 +97,16 @@ class IndexManager:
             return len(sealed)
 
     def _rebuild(self, why: dict[int, str]) -> None:
-        """Sealed segments by base offset; with the lock."""
+        """Schedule rebuilds. `why` maps base offsets of sealed segments to reasons. The caller holds the lock."""
         if why and not self._gaps():
             self._stale_since_ms = self._clock.wall_ms()
         self._to_rebuild |= why
 
     def reindex_step(self, max_segments: int = 1) -> bool:
-        """Worker: rebuild the indexes of up to `max_segments` stale sealed segments; True if there are more. Reads
-        go on with the old index until the new one is in place. Raises `CorruptLog`, `StorageFailed`."""
+        """Rebuild the indexes of up to `max_segments` stale sealed segments, and return whether more remain.
+
+        Runs in a worker. Reads use the old index until the new one is installed. Raises `CorruptLog`, `StorageFailed`.
+        """
         with self._lock:
             self._status.check_usable()
             choice = self.choice
@@ -118,7 +121,7 @@ class IndexManager:
         return len(stale) > max_segments
 
     def _reindex(self, segment: Segment, choice: tuple[str, Wants]) -> None:
-        """Reading a whole segment takes its time: only what follows holds the lock, which flushes need too."""
+        """Rebuild one index. The slow scan runs without the lock, which flushes also need."""
         try:
             fresh = segment.built_index(choice)
         except (CorruptLog, FileNotFoundError):
@@ -132,10 +135,12 @@ class IndexManager:
                 self._index_built_ms = self._clock.wall_ms()
 
     def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
-        """Worker: compare the indexes of the segments from the one that holds `offset` on with what they index, as far
-        as `max_bytes` of log go (one segment at least). What is wrong, and the offset to go on at, -1 = that was all.
-        `reindex_step` builds anew what is wrong. Raises `CorruptLog` when the log itself is damaged, `StorageFailed`,
-        `LogClosed`."""
+        """Check indexes against their segments, and schedule faulty sealed ones for `reindex_step`. Runs in a worker.
+
+        Starts at the segment that contains `offset` and covers up to `max_bytes` of log, but at least one segment.
+        Returns the faults and the offset to resume at, or -1 at the end of the log. Raises `CorruptLog` if the log
+        itself is damaged, `StorageFailed` or `LogClosed`.
+        """
         with self._lock:
             self._status.check_usable()
             segments = [segment for segment in self._segments.all if segment.next_offset > offset]
@@ -161,4 +166,4 @@ class IndexManager:
         except (CorruptLog, FileNotFoundError):
             if segment in self._segments.all:
                 raise
-            return ""  # deleted, or compacted, meanwhile
+            return ""  # the segment was deleted or compacted during the check

@@ -172,8 +172,10 @@ class Log:
         *,
         cache: FileCache | None = None,
     ) -> Log:
-        """Make the folder and an empty log at offset 0; both are durable, or there is no folder. Raises
-        `ForeignFolder` when there is one, `StorageFull`, `StorageFailed`."""
+        """Create the directory and an empty log at offset 0, atomically and durably.
+
+        Raises `ForeignFolder` if the directory exists, `StorageFull` or `StorageFailed`.
+        """
         if fs.exists(folder):
             raise ForeignFolder(f"{folder} already exists and was left unchanged", {"folder": folder})
         draft = folder + NEW_SUFFIX
@@ -184,7 +186,7 @@ class Log:
             for name, data in (*contents, (stem_of("", 0)[1:] + LOG_SUFFIX, b"")):
                 file = fs.open_append(f"{draft}/{name}", exclusive=True)
                 try:
-                    if data:  # the empty log file needs only its name
+                    if data:  # the directory sync is enough for the empty log file
                         if file.append([data]) != len(data):
                             raise OSError(28, "short write", file.path)
                         file.sync()
@@ -210,9 +212,12 @@ class Log:
         cache: FileCache | None = None,
         names_durable: bool = False,
     ) -> Log:
-        """Open and recover (S4); `report` says what was found. `names_durable`: a sync has covered
-        the folder since an earlier process changed it. Raises `ForeignFolder`, `CorruptLog` (details: folder, offset,
-        reason; the log's data is unchanged then), `StorageFull`, `StorageFailed`."""
+        """Open and recover a log (S4). Its `report` describes the repairs.
+
+        `names_durable` means that the directory has been synced since an earlier process last changed it. Raises
+        `ForeignFolder`, `StorageFull`, `StorageFailed`, or `CorruptLog` (details: folder, offset, reason), which leaves
+        the log's data unchanged.
+        """
         cache = FileCache() if cache is None else cache
         try:
             check_identity(fs, folder, identity)
@@ -225,9 +230,12 @@ class Log:
         return cls(fs, folder, identity, config, clock, cache, found)
 
     def close(self, clean: bool) -> None:
-        """Worker: close the files; idempotent. With `clean` everything is flushed first, and index entries are kept
-        for a quick start; the caller saves `recovery_point`. Raises `StorageFailed` (the files are closed then), also
-        for a failure that was met before: such a log is never closed cleanly (S3)."""
+        """Close the files. Runs in a worker and is idempotent.
+
+        With `clean`, first flush the log and save index entries and producer state for a fast restart; the caller then
+        saves `recovery_point`. A clean close raises `StorageFailed` if the log fails now or failed earlier (S3), but
+        still closes the files.
+        """
         with self._lock:
             if self._status.closed:
                 return
@@ -244,7 +252,10 @@ class Log:
                 self._segments.retire_all()
 
     def delete(self) -> None:
-        """Worker: close and remove the folder. Durable after the rename that comes first. Raises `StorageFailed`."""
+        """Close the log and remove its directory. Runs in a worker and raises `StorageFailed`.
+
+        The directory is renamed first, which makes the deletion atomic and durable.
+        """
         with self._lock:
             self._status.closed = True
             self._segments.retire_all()
@@ -259,7 +270,7 @@ class Log:
                 self._status.fail(error, "deleting the log")
 
     def _save_producers(self) -> None:
-        """A snapshot at the end saves the next start a scan; without room on the disk it scans."""
+        """Snapshot the producers to spare the next startup a scan, unless the disk is full."""
         if self._fs.exists(snapshot_path(self.folder, self._range.end)):
             return
         try:
@@ -282,12 +293,12 @@ class Log:
 
     @property
     def flushed_offset(self) -> int:
-        """Everything below is on the disk (FLO)."""
+        """The flushed log offset (FLO): everything below it is on disk."""
         return self._flushed
 
     @property
     def high_watermark(self) -> int:
-        """Consumers read below it. Setting a lower value does nothing; one beyond the end is refused (I7)."""
+        """The high watermark. Setting a lower value does nothing; one beyond the log end offset raises (I7)."""
         return self._high_watermark
 
     @high_watermark.setter
@@ -299,8 +310,11 @@ class Log:
             self._high_watermark_epoch = max(self.leader_epochs.latest, 0)
 
     def raise_high_watermark(self, value: int, learned_in: int) -> None:
-        """Raise it to `value`, which the leader epoch `learned_in` told (F5), though no record of it be here. A lower
-        value does nothing; one beyond the end is refused (I7)."""
+        """Advance the high watermark to `value`, as reported by the leader of epoch `learned_in` (F5).
+
+        The log need not contain a record of that epoch. A lower value does nothing; one beyond the log end offset
+        raises `OffsetOutOfRange` (I7).
+        """
         if value > self._range.end:
             raise OffsetOutOfRange(f"high watermark {value} exceeds the log end offset {self._range.end}")
         if value > self._high_watermark:
@@ -314,7 +328,7 @@ class Log:
 
     @property
     def start_learned(self) -> int:
-        """Leader epoch in which the log's start was last raised (F5); 0 = not known."""
+        """Leader epoch in which the log start offset last advanced (F5), or 0 if unknown."""
         return self._state.start_learned
 
     @property
@@ -324,7 +338,7 @@ class Log:
 
     @property
     def restarted_for(self) -> tuple[int, int]:
-        """(leader epoch, generation) for which this copy was last begun anew (F6); (-1, 0) = never."""
+        """The leader's (epoch, compaction generation) for which this replica was last reset (F6), or (-1, 0)."""
         return self._state.restart_epoch, self._state.restart_generation
 
     @property
@@ -340,20 +354,25 @@ class Log:
 
     @property
     def recovery_point(self) -> RecoveryPoint:
-        """What the broker should remember of this log outside its folder. May be asked while a worker truncates: the
-        generation is read first and raised last, so that a point of it never says too much."""
+        """The state that the broker checkpoints outside the log's directory.
+
+        Safe to read during a truncation: the generation is read first and incremented last, so a point never pairs
+        the new generation with the old offsets.
+        """
         generation = self._state.generation
         return RecoveryPoint(self._flushed, self._high_watermark, self._high_watermark_epoch, generation)
 
     @property
     def closed(self) -> bool:
-        """Was the log closed or deleted?"""
+        """Whether the log was closed or deleted."""
         return self._status.closed
 
     def producer_rows(self, start_offset: int) -> Sequence[tuple[int, int, int, bytes]]:
-        """Worker, unless `start_offset` is the log's end: what a copy of this log that starts at this batch must know
-        of its producers beforehand (F6); see `reset_to`. It is what stood there, not what is left of it in newer
-        windows: the batches behind may be cut yet. Raises `StorageFailed`, `CorruptLog`."""
+        """Return the producer state before the batch at `start_offset`, for a follower's `reset_to` (F6).
+
+        The state is restored as of that offset, not derived from the current one, because later batches may still be
+        truncated. Runs in a worker unless `start_offset` is the log end offset. Raises `StorageFailed`, `CorruptLog`.
+        """
         now_ms = self._now_ms()
         if start_offset >= self._range.end:
             return self.producers.rows(now_ms)
@@ -366,9 +385,11 @@ class Log:
         return self.producers.rows_then(found, now_ms)
 
     def subfolder(self, name: str) -> str:
-        """Worker: the folder `name` in the log's own, made if need be; what is in it is no part of the log. Never made
-        once the log was closed or deleted: another one may have the place. Raises `LogClosed`, `StorageFailed`,
-        `OSError`."""
+        """Return the path of a subdirectory for files that are not part of the log, creating it if needed.
+
+        Runs in a worker. Raises `LogClosed` after a close or deletion, because another log may own the path by then;
+        also `StorageFailed` and `OSError`.
+        """
         with self._lock:
             self._status.check_usable()
             path = f"{self.folder}/{name}"
@@ -381,21 +402,23 @@ class Log:
         return self.producers.active(self._now_ms(), self._clock.wall_ms())
 
     def expire_producers(self) -> int:
-        """Forget producers that were idle for too long (P4); returns how many. Call it where appends are called, and
-        not while a worker changes the log."""
+        """Expire idle producers (P4) and return their number.
+
+        Call this on the thread that appends, and not while a worker changes the log.
+        """
         return self.producers.expire(self._now_ms())
 
     def mark_flushed(self, end: int) -> None:
-        """The owner learned that everything below `end` is on the disk. Never while a worker truncates or resets."""
+        """Record that everything below `end` is on disk. Must not be called during a truncation or reset."""
         if end > self._flushed:
             self._flushed = min(end, self._range.end)
 
     def _now_ms(self) -> int:
-        """Milliseconds of a clock that never goes back: producers expire by it (P4)."""
+        """Return the monotonic time in milliseconds, used for producer expiry (P4)."""
         return int(self._clock.monotonic() * 1000)
 
     def _sync_active(self, *, always: bool = False) -> None:
-        """fsync the active segment; any error at all means that the log cannot be trusted (S3)."""
+        """Fsync the active segment. Any error, even a full disk, fails the log (S3)."""
         try:
             self._segments.active.sync(always=always)
         except OSError as error:
@@ -426,8 +449,7 @@ class Log:
     # -- Append, roll and flush -----------------------------------------------------------------------------------
 
     def ready_to_append(self, size: int, now_ms: int) -> bool:
-        """Can `append` of `size` bytes run at once? False: the active file is closed, a roll is due, or a cut is not
-        finished; then call `prepare_append` in a worker first."""
+        """Return whether `size` bytes can be appended now. If not, call `prepare_append` in a worker first."""
         return (
             self._segments.active.is_open
             and not self._roll_is_due(size, now_ms)
@@ -445,7 +467,7 @@ class Log:
         )
 
     def _longest_open_ms(self) -> int:
-        """A record that must be compacted by then must be in a sealed segment by then."""
+        """Return the age at which to roll. Only sealed segments are compacted, so the compaction lag limits it."""
         config = self.config
         if config.max_compaction_lag_ms != FOREVER and config.compacts:
             return min(config.segment_ms, config.max_compaction_lag_ms)
@@ -462,7 +484,10 @@ class Log:
         )
 
     def prepare_append(self, size: int, now_ms: int) -> None:
-        """Worker: open the active file, or roll. Raises `StorageFull`, `StorageFailed`, `LogClosed`."""
+        """Finish a pending truncation, roll if due, and open the active file. Runs in a worker.
+
+        Raises `StorageFull`, `StorageFailed`, `LogClosed`.
+        """
         with self._lock:
             self._status.check_usable()
             try:
@@ -475,7 +500,7 @@ class Log:
                 self._status.fail(error, "rolling a segment")
 
     def roll(self) -> None:
-        """Worker: seal the active segment and start a new one, unless it is empty. Raises as `prepare_append`."""
+        """Roll the active segment unless it is empty. Runs in a worker and raises like `prepare_append`."""
         with self._lock:
             self._status.check_usable()
             try:
@@ -486,9 +511,11 @@ class Log:
                 self._status.fail(error, "rolling a segment")
 
     def _roll(self) -> None:
-        """Each step is durable before the next; a crash between any two leaves what recovery handles: data without
-        a sealed index, a sealed index on the last segment, a producer snapshot at the log's end, an empty last segment,
-        an old recovery point."""
+        """Seal the active segment and start a new one, making each step durable before the next.
+
+        Recovery handles every state that a crash can leave: data without a sealed index, a sealed index on the last
+        segment, a producer snapshot at the log end offset, an empty last segment, or an old recovery point.
+        """
         old = self._segments.active
         self._sync_active(always=True)
         index = old.seal_index()
@@ -505,15 +532,15 @@ class Log:
         try:
             self._save(self._present_state())
         except OSError as error:
-            if not is_full(error):  # else the next checkpoint saves it; until then more is scanned after a crash
+            if not is_full(error):  # the next checkpoint saves the state; until then recovery only scans more
                 raise
         first = self._segments.all[0].base_offset
-        if first != self._snapshots_from:  # it looks through the folder: not for each segment of a long log
+        if first != self._snapshots_from:  # avoid listing the directory at every roll
             drop_snapshots(self._fs, self.folder, below=first)
             self._snapshots_from = first
 
     def _write_producers(self) -> None:
-        """P2: the producers' state at the log's end, which is on the disk. Raises `OSError`."""
+        """Snapshot the producers at the log end offset, which must be flushed (P2). Raises `OSError`."""
         write_snapshot(
             self._fs, snapshot_path(self.folder, self._range.end), self._range.end, self.producers.rows(self._now_ms())
         )
@@ -527,8 +554,11 @@ class Log:
         return limit_problem(self.producers, self._now_ms(), may_evict)
 
     def begin_epoch(self, leader_epoch: int, start_offset: int | None = None) -> None:
-        """Worker: make `leader_epoch` durable before its first append (S1), from `start_offset` (default: the end)
-        on. Nothing happens if it is the newest one already. Raises `FencedLeaderEpoch` for an older one."""
+        """Durably record that `leader_epoch` starts at `start_offset`, before the epoch's first append (S1).
+
+        Runs in a worker. `start_offset` defaults to the log end offset. Does nothing for the latest epoch, and raises
+        `FencedLeaderEpoch` for an older one.
+        """
         with self._lock:
             self._status.check_usable()
             try:
@@ -537,8 +567,10 @@ class Log:
                 self._status.fail(error, "writing the leader epoch")
 
     def forget_unused_epochs(self) -> None:
-        """Worker: epochs that were begun and wrote nothing are void, durably; a leader may then send records of an
-        older one. Raises `StorageFull`, `StorageFailed`."""
+        """Durably remove leader epochs that have no records, so that a leader can send records of an older epoch.
+
+        Runs in a worker. Raises `StorageFull`, `StorageFailed`.
+        """
         with self._lock:
             self._status.check_usable()
             try:
@@ -553,9 +585,11 @@ class Log:
         leader_epoch: int,
         now_ms: int,
     ) -> AppendResult:
-        """Stamp offsets and epoch into `data` in place (L2) and append it with one write. `batches` are (position in
-        `data`, header) of all its batches, checked before. All or nothing. Raises `StorageFull`, `StorageFailed`,
-        `LogClosed`, `FencedLeaderEpoch`; `NotReady` if `begin_epoch` was not called."""
+        """Stamp offsets and the leader epoch into `data` in place (L2), and append it with one all-or-nothing write.
+
+        `batches` holds the (position, header) of every batch in `data`, already validated. Raises `StorageFull`,
+        `StorageFailed`, `LogClosed`, `FencedLeaderEpoch`, or `NotReady` if `begin_epoch` was not called.
+        """
         if leader_epoch != self.leader_epochs.latest or leader_epoch < 0:
             self._refuse_epoch(leader_epoch)
         base = offset = self._range.end
@@ -567,8 +601,11 @@ class Log:
     def append_stamped(
         self, data: bytes | bytearray | memoryview, batches: Sequence[tuple[int, BatchHeader]], now_ms: int
     ) -> AppendResult:
-        """Append batches that carry their offsets: they must continue the log densely, in epochs begun before.
-        Raises as `append`, and `InvalidBatch`; nothing is written then."""
+        """Append batches that already have offsets and leader epochs.
+
+        The offsets must continue the log without a gap, and `begin_epoch` must have been called for each epoch. Raises
+        `InvalidBatch` or like `append`, in which case nothing is written.
+        """
         base = offset = self._range.end
         for _, header in batches:
             if header.base_offset != offset or header.last_offset_delta < 0:
@@ -583,7 +620,7 @@ class Log:
         return self._write(data, batches, base, offset, now_ms)
 
     def epochs_to_begin(self, batches: Sequence[tuple[int, BatchHeader]]) -> list[tuple[int, int]]:
-        """(epoch, start offset) pairs that `begin_epoch` must be called with before `append_stamped`."""
+        """Return the (epoch, start offset) pairs to pass to `begin_epoch` before `append_stamped`."""
         newest, result = self.leader_epochs.latest, []
         for _, header in batches:
             if header.leader_epoch > newest:
@@ -631,7 +668,7 @@ class Log:
         size = len(data)
         active.grow(size, end)
         self._range.end = end
-        return tuple.__new__(AppendResult, (base, end, size, newest))  # without the constructor's Python frame
+        return tuple.__new__(AppendResult, (base, end, size, newest))  # faster than the Python-level constructor
 
     def _refuse_epoch(self, epoch: int) -> None:
         latest = self.leader_epochs.latest
@@ -642,8 +679,10 @@ class Log:
         raise NotReady(f"leader epoch {epoch} has not started on {self.identity.topic_partition}")
 
     def sync(self) -> int:
-        """Worker: force to the disk what was appended before the call; returns the end offset that is durable now.
-        Raises `StorageFailed` on any error (S3): it is never retried, the broker must exit."""
+        """Fsync everything appended before the call, and return the end offset that is now durable.
+
+        Runs in a worker. Any error raises `StorageFailed`; the broker must then exit rather than retry (S3).
+        """
         with self._lock:
             self._status.check_usable()
             end = self._range.end
@@ -654,11 +693,11 @@ class Log:
     # -- Read -----------------------------------------------------------------------------------------------------
 
     def read(self, offset: int, max_bytes: int, up_to: int, *, cached_only: bool = False) -> ReadResult | None:
-        """Whole batches from the one that holds `offset` on, about `max_bytes` (but at least one batch), only those
-        whose last offset is below `up_to`, all verified (S5): checksum, density, leader epoch.
+        """Read about `max_bytes` of complete batches, but at least one, starting with the batch that contains `offset`.
 
-        With `cached_only` nothing waits for the disk: None when something is not in memory. Raises
-        `OffsetOutOfRange` (details: start, end), `CorruptLog`, `LogClosed`, `StorageFailed`.
+        Only batches whose last offset is below `up_to` are returned. Checksums, offset contiguity and leader epochs are
+        verified (S5). With `cached_only`, return None instead of waiting for the disk. Raises `OffsetOutOfRange`
+        (details: start, end), `CorruptLog`, `LogClosed`, `StorageFailed`.
         """
         for _ in range(READ_ATTEMPTS):
             if self._status.closed:
@@ -713,9 +752,11 @@ class Log:
         return self._reader.read_backwards(before, max_bytes, up_to)
 
     def verify_sealed(self, base_offset: int, pace: Callable[[int], None]) -> bool:
-        """Worker: read the sealed segment that begins at `base_offset` whole, and check it as reads do (S5). `pace` is
-        told how many bytes were read, often, and may raise. False = there is no such segment (any more). Raises
-        `CorruptLog`, `LogClosed`, `StorageFailed`."""
+        """Verify the whole sealed segment at `base_offset` as a read would (S5). Return False if it does not exist.
+
+        Runs in a worker. `pace` is called regularly with the number of bytes read, and may raise to cancel. Raises
+        `CorruptLog`, `LogClosed`, `StorageFailed`.
+        """
         self._status.check_usable()
         segment = next((segment for segment in self._segments.all[:-1] if segment.base_offset == base_offset), None)
         if segment is None:
@@ -723,7 +764,7 @@ class Log:
         try:
             verify(segment, self.leader_epochs, pace)
         except (Damage, OSError) as error:
-            with self._lock:  # who changes the log holds it: by now the segment is replaced, or nobody touched it
+            with self._lock:  # wait for a change in progress, which may have caused the error by replacing the segment
                 self._status.check_usable()
                 if segment not in self._segments.all:
                     return False
@@ -741,10 +782,17 @@ class Log:
     # -- Truncate and reset ---------------------------------------------------------------------------------------
 
     def truncate_to(self, offset: int, *, below_high_watermark: bool = False) -> None:
-        """Worker, appends parked: drop everything from the start of the batch that holds `offset` on (F5); durable
-        when it returns. Nothing happens at or beyond the end. Raises `OffsetOutOfRange` below the log's start, and
-        below the high watermark unless told so (I8; M5 has the one exception); `StorageFull` (nothing has changed),
-        `StorageFailed`, `CorruptLog`."""
+        """Durably remove the batch that contains `offset` and all later ones (F5).
+
+        Runs in a worker with appends paused. Does nothing at or beyond the log end offset.
+
+        Raises:
+            OffsetOutOfRange: `offset` is below the log start offset, or the truncation would go below the high
+                watermark (I8) without `below_high_watermark`, which is only for unclean recovery (M5).
+            StorageFull: The disk is full, and nothing has changed.
+            StorageFailed: An I/O error occurred.
+            CorruptLog: The part to keep is damaged.
+        """
         with self._lock:
             self._status.check_usable()
             if offset >= self._range.end:
@@ -766,11 +814,11 @@ class Log:
                 self._status.fail(error, "truncating", fatal=True)
 
     def _shortened(self, segment: Segment, offset: int) -> Segment:
-        """What `segment` will be when it ends before the batch that holds `offset`; nothing is changed."""
+        """Return a new `Segment` for the part of `segment` before the batch that contains `offset`. Changes no file."""
         fresh = self._new_segment(segment.base_offset)
         fresh.since_ms, fresh.written_ms = segment.since_ms, segment.written_ms
         if segment.index.tag == fresh.index.tag and isinstance(fresh.index, ActiveIndex):
-            with contextlib.suppress(IndexDamaged):  # then it is built from the log
+            with contextlib.suppress(IndexDamaged):  # `refill` then rebuilds the index from the log
                 fresh.index.load(*segment.index.raw(), below=offset - segment.base_offset - 1)
         damage = refill(fresh, segment.file(), segment.size, verify=False, below=offset)
         if damage is not None:
@@ -781,7 +829,7 @@ class Log:
         self, kept: tuple[Segment, ...], dropped: tuple[Segment, ...], fresh: Segment, producers: ProducerTable
     ) -> None:
         offset = fresh.next_offset
-        start = min(self._range.start, offset)  # less only if the start is inside the batch that goes (L10)
+        start = min(self._range.start, offset)  # lower only if the log starts inside the truncated batch (L10)
         state = msgspec.structs.replace(
             self._present_state(),
             log_start_offset=start,
@@ -821,10 +869,21 @@ class Log:
         restarted_for: tuple[int, int] = (-1, 0),
         producers: Rows = (),
     ) -> None:
-        """Worker, appends parked: drop everything and start empty at `offset` (F6, L10), durably. `previous_epoch`
-        is the epoch of record `offset - 1` if it is known; `learned_in` the leader epoch that asks for it, whose
-        tombstone horizon is taken over; `producers` the leader's `producer_rows(offset)`. Raises `StorageFull` (nothing
-        has changed), `StorageFailed`; `ValueError` for rows that cannot be."""
+        """Durably discard all records and restart the log at `offset` (F6, L10). Runs in a worker with appends paused.
+
+        Args:
+            offset: The new log start and end offset.
+            previous_epoch: The leader epoch of the record at `offset - 1`, if known.
+            learned_in: The epoch of the leader that requests the reset.
+            horizon: The leader's tombstone horizon.
+            restarted_for: The leader's (epoch, compaction generation).
+            producers: The leader's `producer_rows(offset)`.
+
+        Raises:
+            StorageFull: The disk is full, and nothing has changed.
+            StorageFailed: An I/O error occurred.
+            ValueError: `producers` is invalid.
+        """
         if offset < 0:
             raise OffsetOutOfRange(f"invalid log start offset {offset}")
         with self._lock:
@@ -840,7 +899,7 @@ class Log:
             table = ProducerTable()
             table.load(producers, self._now_ms())
             try:
-                self._finish_truncation()  # it may need the file that is written next
+                self._finish_truncation()  # an earlier reset may need the file that `prepare_reset` overwrites
                 prepare_reset(self._fs, self.folder, offset, producers)
             except OSError as error:
                 self._status.fail(error, "resetting")
@@ -865,8 +924,10 @@ class Log:
             self._finish_truncation()
 
     def _commit_truncation(self, state: LogState, offset: int, what: str) -> None:
-        """From now on a change is finished whatever happens; what stands above `offset` counts no more. A full disk
-        refuses it here, and nothing has changed: raises `StorageFull`."""
+        """Record a truncation or reset to `offset` in the state file, after which even a crash cannot undo it.
+
+        Raises `StorageFull` if it cannot be recorded; nothing has changed then.
+        """
         flushed, watermark = self._flushed, self._high_watermark
         self._flushed, self._high_watermark = min(flushed, offset), min(watermark, offset)
         try:
@@ -878,16 +939,22 @@ class Log:
             self._status.fail(error, what)
 
     def _saved_state_unchanged(self) -> bool:
-        """Is the state on the disk still one from before the change, which would be finished one day else? Every cut
-        raises the generation; other fields may differ: after a start, memory has the checkpoint's high watermark."""
+        """Return whether a failed save left the old state on disk, so that recovery will not apply the truncation.
+
+        Only the generation is compared, because every truncation and reset increments it. Other fields may differ
+        anyway: after startup, the high watermark in memory comes from the broker's checkpoint.
+        """
         try:
             return read_state(self._fs, self.folder).generation == self._state.generation
         except (OSError, CorruptState):
             return False
 
     def _finish_truncation(self) -> None:
-        """Note that the last cut is done; before that, make what a reset needs: an empty segment and its producers.
-        Until then a start would cut again, and take what was appended since. May be repeated. Raises `OSError`."""
+        """Clear a pending truncation or reset, first creating the empty segment and producer snapshot of a reset.
+
+        This must precede any append, or recovery would truncate again and lose the new records. Safe to repeat. Raises
+        `OSError`.
+        """
         pending, active = self._state.pending, self._segments.active
         if pending not in _TRUNCATIONS:
             return
@@ -903,9 +970,11 @@ class Log:
     # -- Retention ------------------------------------------------------------------------------------------------
 
     def advance_log_start(self, offset: int, learned_in: int = 0) -> None:
-        """Worker: readers start at `offset` from now on, durably (L10); whole segments below it can be deleted.
-        `learned_in` is the leader epoch that asks for it (F5). A lower offset than now does nothing. Raises
-        `OffsetOutOfRange` beyond the end, `StorageFull`, `StorageFailed`."""
+        """Durably advance the log start offset (L10), making the segments entirely below it deletable.
+
+        Runs in a worker. `learned_in` is the epoch of the leader that requests it (F5). A lower offset does nothing.
+        Raises `OffsetOutOfRange` beyond the log end offset, `StorageFull` or `StorageFailed`.
+        """
         with self._lock:
             self._status.check_usable()
             if offset > self._range.end:
@@ -914,7 +983,7 @@ class Log:
                 return
             if offset > self._flushed:
                 end = self._range.end
-                self._sync_active()  # or a power cut could leave a log that ends before its start
+                self._sync_active()  # or a power failure could leave a log that ends before its start
                 self._flushed = end
             try:
                 self._raise_start(offset, learned_in)
@@ -934,12 +1003,12 @@ class Log:
             )
         )
         self._range.start = offset
-        if offset > self._high_watermark:  # not `watermark`: the owner may have raised it since that was read (I7)
+        if offset > self._high_watermark:  # `watermark` may be stale: the event loop can advance it meanwhile (I7)
             self._high_watermark = offset
         try:
             self.leader_epochs.cut_start(offset)
         except OSError as error:
-            if not is_full(error):  # else the old entries stay; they are right too
+            if not is_full(error):  # on a full disk the old entries stay, and are still correct
                 raise
 
     @property
@@ -948,13 +1017,15 @@ class Log:
         return self._state.start_epoch
 
     def deletable_segments(self) -> int:
-        """Sealed segments that lie wholly below the log's start."""
+        """Count the sealed segments entirely below the log start offset."""
         return sum(segment.next_offset <= self._range.start for segment in self._segments.all[:-1])
 
     def delete_segments(self, count: int) -> DeletedSegments:
-        """Worker: take the oldest `count` sealed segments (never the active one) out of the log: the log's start is
-        raised durably, then their files are renamed; `purge_deleted` unlinks them later. Readers that hold them
-        finish. Raises `StorageFull`, `StorageFailed`."""
+        """Remove up to `count` of the oldest sealed segments from the log. Runs in a worker.
+
+        The log start offset is advanced durably, and then the files are renamed for `purge_deleted` to unlink later.
+        Reads in flight complete. Raises `StorageFull`, `StorageFailed`.
+        """
         with self._lock:
             self._status.check_usable()
             count = max(0, min(count, len(self._segments.all) - 1))
@@ -972,12 +1043,14 @@ class Log:
 
     @property
     def has_deleted(self) -> bool:
-        """Are there deleted segments whose files `purge_deleted` has yet to unlink?"""
+        """Whether `purge_deleted` has files left to unlink."""
         return bool(self._segments.deleted)
 
     def purge_deleted(self, now_ms: int, *, at_once: bool = False) -> int:
-        """Worker: unlink the files of segments deleted `file.delete.delay.ms` ago, or all `at_once`; returns the
-        bytes freed. Raises `StorageFailed`."""
+        """Unlink segments deleted at least `file.delete.delay.ms` ago, or all with `at_once`. Return the bytes freed.
+
+        Runs in a worker. Raises `StorageFailed`.
+        """
         with self._lock:
             self._status.check_usable()
             try:
@@ -986,8 +1059,10 @@ class Log:
                 self._status.fail(error, "unlinking deleted segments")
 
     def locate_retained(self, limits: RetentionLimits) -> int:
-        """Worker: the offset of a batch before which `limits` allow all records to be deleted, or 0. Raises
-        `CorruptLog`, `StorageFailed`, `LogClosed`."""
+        """Return the offset of a batch in the oldest segment before which `limits` allow deletion.
+
+        Returns 0 if `limits` are out of date. Runs in a worker. Raises `CorruptLog`, `StorageFailed`, `LogClosed`.
+        """
         with self._lock:
             self._status.check_usable()
             oldest = self._segments.all[0]
@@ -1013,8 +1088,11 @@ class Log:
         )
 
     def prepare_trim(self, pace: Callable[[int], None]) -> Prepared | None:
-        """Worker: write a replacement for the oldest segment, for `swap`, if at least half of it was deleted since
-        its last trim (S7). Raises as a compaction pass."""
+        """Write a trimmed replacement of the oldest segment for `swap` (S7).
+
+        Returns None unless the log start offset has passed half of the segment's size since its last trim. Runs in a
+        worker and raises like a compaction pass.
+        """
         self._settle_last_swap()
         with self._lock:
             if not self.may_trim:
@@ -1038,11 +1116,14 @@ class Log:
 
     @property
     def compacted_to(self) -> int:
-        """A pass has seen everything below."""
+        """The offset below which compaction has processed everything."""
         return self._state.compacted_to
 
     def compaction_view(self, now_ms: int) -> CompactionView:
-        """Worker: what the choice needs to know. Raises `LogClosed`, `CorruptLog`, `StorageFailed`."""
+        """Return the input for a compaction strategy.
+
+        Runs in a worker. Raises `LogClosed`, `CorruptLog`, `StorageFailed`.
+        """
         self._status.check_usable()
         segments, state = self._segments.all, self._state
         found = compactable(
@@ -1054,12 +1135,15 @@ class Log:
         return CompactionView(found, self.compacted_to, since, due)
 
     def compaction_backlog(self, now_ms: int) -> CompactionBacklog:
-        """Worker: what a pass could do now, and what it must leave. Raises `InvalidConfig`, and as the view."""
+        """Report what compaction can and cannot process now.
+
+        Runs in a worker. Raises `InvalidConfig` or like `compaction_view`.
+        """
         segments = self.segments
         return backlog_of(segments, self.compaction_view(now_ms), self.config, now_ms, self._high_watermark)
 
     def _first_timestamp(self, dirty: list[Segment], now_ms: int) -> int:
-        """That of the first batch that no pass has seen, capped by broker time."""
+        """Return the timestamp of the first uncompacted batch, capped by broker time."""
         if not dirty:
             return NO_TIMESTAMP
         try:
@@ -1068,7 +1152,7 @@ class Log:
                     first = fields[7] if fields[7] >= 0 else fields[8]  # a Kafka record may have no timestamp
                     return min(first, dirty[0].since_ms or dirty[0].newest_ms(now_ms))
         except (Damage, CorruptLog, FileNotFoundError):
-            pass  # whoever compacts, or reads, meets it
+            pass  # the next compaction pass or read reports the damage
         except OSError as error:
             self._status.read_failed(error)
         return dirty[0].newest_ms(now_ms)
@@ -1084,8 +1168,11 @@ class Log:
         keep_free: int = KEEP_FREE,
         keep_tombstones: bool = False,
     ) -> CompactionPass:
-        """Worker: a pass over the oldest `count` segments of a `compaction_view`. `salt` is random. Raises `LogClosed`,
-        `CorruptLog`, `StorageFull`, `StorageFailed`; `Abandoned` if retention has left fewer since."""
+        """Create a compaction pass over the oldest `count` segments of a `compaction_view`. Runs in a worker.
+
+        `salt` must be random. Raises `LogClosed`, `CorruptLog`, `StorageFull`, `StorageFailed`, or `Abandoned` if fewer
+        segments can be compacted by now, for example because retention deleted some.
+        """
         self._settle_last_swap()
         segments, state, config = self._segments.all, self._state, self.config
         found = compactable([segment.info_at(now_ms) for segment in segments], config, now_ms, self._high_watermark)
@@ -1115,8 +1202,10 @@ class Log:
         )
 
     def _settle_last_swap(self) -> None:
-        """A full disk may have kept the state from saying that the last swap, or cut, is done: then a start would do it
-        again, and must not find what a new pass has only begun to write."""
+        """Clear a finished swap or truncation that a full disk left pending in the state file.
+
+        Otherwise recovery would repeat it, and could swap in the incomplete files of a new pass.
+        """
         with self._lock:
             self._status.check_usable()
             try:
@@ -1127,21 +1216,26 @@ class Log:
                 self._status.fail(error, "finishing a swap")
 
     def _protected(self, segments: tuple[Segment, ...]) -> frozenset[int]:
-        """Base offsets of the last batches, before the end of `segments`, of every producer that is remembered. Of its
-        last batches below this or any later high watermark, those that lie in these segments are among them."""
+        """Return the base offsets of each unexpired producer's last batches before the end of `segments`.
+
+        Within `segments`, these include its last batches below the current or any later high watermark.
+        """
         now_ms = self._now_ms()
         table: ProducerTable
         try:
             table = restore(self._fs, self.folder, segments, segments[-1].next_offset, now_ms, [])
         except OSError as error:
-            self._status.check_usable()  # the folder may be gone with the partition
+            self._status.check_usable()  # the partition may have been deleted
             self._status.fail(error, "reading producer snapshots")
         return windows(self.producers.rows_then(table, now_ms))
 
     def swap(self, prepared: Prepared) -> bool:
-        """Worker, appends parked: put a compacted segment in the place of its sources, durably; readers of those finish
-        on them. False, and nothing has changed, when the log is not the one any more that was compacted. Raises
-        `StorageFull` (nothing has changed), `StorageFailed`, `LogClosed`."""
+        """Durably replace the source segments with the compacted one. Runs in a worker with appends paused.
+
+        Reads in flight complete on the old segments. Returns False and leaves the log unchanged if it was truncated or
+        reset, or a source was removed, since the pass began. Raises `StorageFull` (the log is unchanged),
+        `StorageFailed`, `LogClosed`.
+        """
         with self._lock:
             prepared.swapped = False
             self._status.check_usable()
@@ -1167,7 +1261,7 @@ class Log:
             return True
 
     def _place_of(self, prepared: Prepared) -> int:
-        """Where the sources stand among the segments, -1 = not all of them do any more."""
+        """Return the index of the first source segment, or -1 if the swap is no longer valid."""
         sources, segments = prepared.sources, self._segments.all
         if prepared.generation != self._state.generation or sources[-1].next_offset > self._high_watermark:
             return -1
@@ -1175,8 +1269,11 @@ class Log:
         return at if at >= 0 and segments[at : at + len(sources)] == sources else -1
 
     def _commit_swap(self, prepared: Prepared) -> None:
-        """From here on the swap is finished, whatever happens. The high watermark that is saved with it covers the
-        compacted part (S4), and the horizon is durable before it (S8). Raises as `swap`."""
+        """Record the swap in the state file, after which even a crash cannot undo it. Raises like `swap`.
+
+        The saved high watermark covers the compacted range (S4), and the tombstone horizon is durable before the swap
+        (S8).
+        """
         state = msgspec.structs.replace(
             self._present_state(),
             pending=SWAP,
@@ -1187,26 +1284,29 @@ class Log:
         try:
             self._save(state)
         except OSError as error:
-            # once the file may say so, its word is kept: by the next start
+            # If the state file may record the swap, keep the new files so that recovery can complete it.
             promised = not is_full(error) or read_state(self._fs, self.folder).pending == SWAP
             if not promised:
                 self._drop(prepared)
             self._status.fail(error, "swapping in a compacted segment", fatal=promised)
 
     def _drop(self, prepared: Prepared) -> None:
-        """Nobody needs what it wrote."""
-        with contextlib.suppress(OSError):  # else the next start does it
+        """Remove the files of an abandoned swap."""
+        with contextlib.suppress(OSError):  # recovery removes any that remain
             drop_swap_files(self._fs, prepared.segment.stem)
 
     def _swap_is_done(self) -> None:
         try:
             self._save(msgspec.structs.replace(self._present_state(), pending=NOTHING, pending_offset=0, swap_base=0))
         except OSError as error:
-            if not is_full(error):  # else the next start finds nothing left to do
+            if not is_full(error):  # the swap stays pending, and repeating it in recovery is harmless
                 raise
 
     def compacted(self, done: CompactionPass, now_ms: int) -> None:
-        """Worker: a pass is over, and all that it wrote is in place. Raises `StorageFull`, `StorageFailed`."""
+        """Save the progress of a pass once all its segments are swapped in.
+
+        Runs in a worker. Raises `StorageFull`, `StorageFailed`.
+        """
         with self._lock:
             self._status.check_usable()
             state = self._state
@@ -1222,23 +1322,28 @@ class Log:
     # -- Indexes --------------------------------------------------------------------------------------------------
 
     def apply_config(self, config: TopicConfig) -> None:
-        """Worker: limits hold at once; another index strategy holds for new segments at once and for old ones after
-        `reindex_step`. The newest one is old, too: see `renew_active`."""
+        """Apply a new topic configuration. Runs in a worker.
+
+        Limits take effect immediately. A new index strategy applies to new segments immediately, to sealed ones after
+        `reindex_step`, and to the active one after `renew_active`.
+        """
         choice = choice_of_log(config, self.identity.partition)
         with self._lock:
             self._indexes.set_strategy(choice)
             self.config = config
 
     def renew_active(self) -> None:
-        """Worker, while appends are parked: if another strategy indexes the active segment, go on in a new one. Raises
-        `StorageFailed`, `LogClosed`."""
+        """Switch the active segment to the configured index strategy, rolling it unless it is empty.
+
+        Runs in a worker with appends paused. Raises `StorageFailed`, `LogClosed`.
+        """
         with self._lock:
             if self._segments.active.index.tag == self._indexes.choice[0]:
                 return
             if not self._segments.active.size:
                 self._segments.active.begin_index(self._indexes.choice)
                 return
-            with contextlib.suppress(StorageFull):  # then it is stale until it is rolled for another reason
+            with contextlib.suppress(StorageFull):  # the index stays stale until the next roll
                 self.roll()
 
     def stale_segments(self) -> int:
@@ -1264,7 +1369,7 @@ class Log:
     # -- Statistics and checkpoints -------------------------------------------------------------------------------
 
     def describe(self) -> LogDescription:
-        """The log in numbers: segments, bytes, index density and staleness. No I/O."""
+        """Return the offsets, sizes and index statistics of the log and each segment. Does no I/O."""
         segments = tuple(self._describe(segment) for segment in self._segments.all)
         return LogDescription(
             self._range.start,
@@ -1280,7 +1385,7 @@ class Log:
         )
 
     def numbers(self) -> LogTotals:
-        """The log in a few sums; no I/O."""
+        """Return the log's totals. Does no I/O."""
         segments = self._segments.all
         indexes = [segment.index for segment in segments]
         return LogTotals(
@@ -1298,7 +1403,7 @@ class Log:
         )
 
     def segment_details(self, seconds: float) -> dict[int, SegmentDetails]:
-        """Worker: by base offset, what the disk tells of each segment. Records are counted for so long at the most."""
+        """Read each segment's details, by base offset, counting records for at most `seconds`. Runs in a worker."""
         until = self._clock.monotonic() + seconds
 
         def go_on() -> bool:
@@ -1308,8 +1413,10 @@ class Log:
         return {s.base_offset: details_of(self._fs, s, compacted_to, go_on) for s in self._segments.all}
 
     def checkpoint(self) -> None:
-        """Worker: write pending index entries and, if it changed, the state with the recovery point, durably. Raises
-        `StorageFull`, `StorageFailed`."""
+        """Write pending index entries, and durably save the state and its recovery point if they changed.
+
+        Runs in a worker. Raises `StorageFull`, `StorageFailed`.
+        """
         with self._lock:
             self._status.check_usable()
             self._indexes.write_journal(1)
@@ -1324,7 +1431,7 @@ class Log:
 
 @contextlib.contextmanager
 def _ignore_disk_full() -> Iterator[None]:
-    """A full disk is no failure of what is done here: it is made up for before the next append."""
+    """Suppress a disk-full error in a step that is repeated before the next append."""
     try:
         yield
     except OSError as error:

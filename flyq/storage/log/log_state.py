@@ -20,14 +20,22 @@ NOTHING, TRUNCATE, RESET, SWAP = "", "truncate", "reset", "swap"
 
 
 class LogState(msgspec.Struct, frozen=True):
-    """Offsets are absolute. `recovery_offset`: everything below was on the disk. `generation` counts truncations and
-    resets. `start_epoch`: epoch of record log_start_offset - 1 (L10), -1 unknown. `pending` names an unfinished
-    step that ends at `pending_offset`. `active_since_ms`: wall clock of the first append to the segment that starts
-    at `active_base` (for segment.ms), 0 = none yet. `start_learned`: the leader epoch in which log_start_offset was
-    last raised (F5). `tombstone_horizon`: highest offset below which tombstones are removed (S8); `restart_epoch` and
-    `restart_generation` name the leader's state for which this copy was last begun anew (F6). `compacted_to`: a pass of
-    compaction has seen everything below; `marks` say when (see `strategy`). A pending swap puts one compacted
-    segment, which begins at `swap_base`, in the place of those up to `pending_offset`."""
+    """The contents of `log.state`. Offsets are absolute.
+
+    Attributes:
+        start_epoch: The leader epoch of the record at `log_start_offset - 1` (L10), or -1 if unknown.
+        recovery_offset: Everything below this offset was flushed.
+        generation: Counts truncations and resets.
+        active_since_ms: Wall time of the first append to the segment at `active_base`, or 0. Used for `segment.ms`.
+        pending: An unfinished truncation, reset or swap, which ends at `pending_offset`.
+        start_learned: The leader epoch in which `log_start_offset` last advanced (F5).
+        tombstone_horizon: Tombstones may have been removed below this offset (S8).
+        restart_epoch: The leader epoch for which this replica was last reset (F6).
+        restart_generation: The leader's compaction generation at that reset.
+        compacted_to: Compaction has processed everything below this offset.
+        marks: (end offset, wall time) pairs that record when each range was first compacted.
+        swap_base: A pending swap replaces the segments from here to `pending_offset` with one compacted segment.
+    """
 
     log_start_offset: int = 0
     start_epoch: int = -1
@@ -48,13 +56,14 @@ class LogState(msgspec.Struct, frozen=True):
     swap_base: int = 0
 
     def flushed_to(self, point: RecoveryPoint) -> int:
-        """Below this offset damage is damage, from it on a torn tail (S4). The broker's point counts if the log was not
-        truncated since."""
+        """Return the offset below which an invalid batch is corruption rather than a torn tail (S4).
+
+        The broker's checkpointed `point` counts only if the log has not been truncated or reset since.
+        """
         return max(self.recovery_offset, point.offset if point.generation == self.generation else 0)
 
 
 def encode_state(state: LogState) -> bytes:
-    """The file's bytes."""
     return encode_checked(_KIND, msgspec.to_builtins(state))
 
 
@@ -92,7 +101,7 @@ def reset_state(state: LogState, offset: int, previous_epoch: int) -> LogState:
 
 
 def reset_epochs(state: LogState) -> tuple[EpochEntry, ...]:
-    """Epoch entries of an empty log: the epoch before its start, if known."""
+    """Return the leader epoch entries of an empty log: the epoch before its start, if known."""
     if state.start_epoch < 0 or state.log_start_offset == 0:
         return ()
     return (EpochEntry(state.start_epoch, state.log_start_offset - 1),)

@@ -85,7 +85,7 @@ class LogReader:
 
     @staticmethod
     def _located(segment: Segment, offset: int) -> ScanStart:
-        """Its index may have gone with it (S8)."""
+        """Look up `offset`, raising `SegmentChanged` if the index was replaced along with the segment (S8)."""
         try:
             return segment.locate(offset)
         except (CorruptLog, OSError):
@@ -149,7 +149,7 @@ class LogReader:
         )
 
     def _gone(self, segment: Segment, offset: int) -> NoReturn:
-        """A segment's file is not there: deleted meanwhile, or lost."""
+        """Handle a missing segment file: retry if it was deleted concurrently, and otherwise report corruption."""
         if self._status.closed:
             self._status.check_usable()
         if segment.retired or offset < self._range.start:
@@ -157,9 +157,11 @@ class LogReader:
         raise corrupt(segment, segment.base_offset, "the file is missing")
 
     def backwards(self, from_offset: int | None = None, chunk_bytes: int = MIB) -> Iterator[tuple[Buffer, Fields]]:
-        """Worker: batches that begin below `from_offset` (default: the end), newest first, down to the one that
-        holds the log's start; verified. Memory: `chunk_bytes` or one batch. Raises `CorruptLog`, `LogClosed`,
-        `StorageFailed`."""
+        """Yield verified batches that start below `from_offset`, newest first, down to the log start offset.
+
+        Runs in a worker. `from_offset` defaults to the log end offset. Buffers `chunk_bytes`, or one batch if larger.
+        Raises `CorruptLog`, `LogClosed`, `StorageFailed`.
+        """
         self._status.check_usable()
         end = self._range.end if from_offset is None else min(from_offset, self._range.end)
         changed = 0
@@ -177,8 +179,11 @@ class LogReader:
                     ) from None
 
     def read_backwards(self, before: int, max_bytes: int, up_to: int) -> list[Buffer]:
-        """Worker: the batches that come right before the offset `before`, oldest first: about `max_bytes`, but at least
-        one if there is one, and only those whose last offset is below `up_to`. Raises as `backwards`."""
+        """Return about `max_bytes` of the last batches that start below the offset `before`, oldest first.
+
+        Only batches whose last offset is below `up_to` count, and at least one is returned if any exists. Runs in a
+        worker and raises like `backwards`.
+        """
         found: list[Buffer] = []
         left = max_bytes
         for data, fields in self.backwards(before, min(max(max_bytes, 64 * KIB), MIB)):
@@ -205,13 +210,15 @@ class LogReader:
             except FileNotFoundError:
                 if segment.retired and segment.next_offset > self._range.start:
                     raise SegmentChanged from None
-                return  # deleted meanwhile, so it is below the log's start now
+                return  # deleted concurrently, so now below the log start offset
             except OSError as error:
                 self._status.read_failed(error)
 
     def offset_for_timestamp(self, timestamp_ms: int, up_to: int | None = None) -> tuple[int, int] | None:
-        """Worker: (offset, timestamp) of the first record, in the order of offsets, whose timestamp is at or above
-        `timestamp_ms`, below `up_to`; None if there is none. Raises `CorruptLog`, `LogClosed`, `StorageFailed`."""
+        """Return the (offset, timestamp) of the first record below `up_to` at or after `timestamp_ms`, or None.
+
+        "First" is in offset order. Runs in a worker. Raises `CorruptLog`, `LogClosed`, `StorageFailed`.
+        """
         for _ in range(READ_ATTEMPTS):
             self._status.check_usable()
             end = self._range.end if up_to is None else min(up_to, self._range.end)
@@ -247,7 +254,7 @@ class LogReader:
 
 
 def _behind(segment: Segment, damage: Damage) -> int:
-    """Where a reader that gives the damage up can go on: the next indexed batch, or the end of the segment."""
+    """Return the offset at which a reader can resume after `damage`: the next indexed batch or the segment's end."""
     following = segment.locate_position(damage.position).next_position
     if following is None:
         return segment.next_offset

@@ -34,7 +34,7 @@ from flyq.storage.segment.torn_tail import good_behind, keep_tail
 
 
 class Recovered(msgspec.Struct):
-    """A log as it was found, after repairs."""
+    """The state of a log after recovery."""
 
     state: LogState
     epochs: LeaderEpochCache
@@ -44,7 +44,7 @@ class Recovered(msgspec.Struct):
 
 
 class Recovery:
-    """One opening of one folder. `run` raises `CorruptLog` (details: folder, offset, reason) and `OSError`."""
+    """Recovers one log directory, once."""
 
     def __init__(
         self,
@@ -70,8 +70,8 @@ class Recovery:
         self._names_durable = names_durable
 
     def run(self) -> Recovered:
-        """Everything in order."""
-        # After a kill, names may be in the page cache only; nothing that a power cut could undo may be built upon.
+        """Recover the log. Raises `CorruptLog` (details: folder, offset, reason) or `OSError`."""
+        # After a process crash, directory entries may be only in the page cache. Sync them before relying on them.
         if not self._names_durable:
             self._fs.sync_dir(self._folder)
         self._names = self._fs.list_dir(self._folder)
@@ -105,7 +105,7 @@ class Recovery:
         self._report.recovery_offset = point
         return Recovered(state, epochs, segments, self._report, producers)
 
-    # -- state and names --------------------------------------------------------------------------------------
+    # -- State and segment files ------------------------------------------------------------------------------
 
     def _load_state(self) -> LogState:
         try:
@@ -129,7 +129,7 @@ class Recovery:
             )
 
     def _bases(self, state: LogState) -> list[int]:
-        """Base offsets of the segments that belong to the log; those wholly below its start are marked deleted."""
+        """Return the base offsets of the log's segments, marking those entirely below its start as deleted."""
         bases = segment_bases(self._names)
         start = state.log_start_offset
         if (not bases or bases[-1] < state.active_base) and state.pending == NOTHING:
@@ -145,7 +145,7 @@ class Recovery:
         return bases[first:]
 
     def _drop_above(self, bases: list[int], offset: int) -> list[int]:
-        """Finish the removal of segments of an interrupted truncation."""
+        """Complete an interrupted truncation by removing the segments above `offset`."""
         kept = [base for base in bases if base <= offset]
         if not kept:
             raise self._corrupt(offset, f"the segment containing offset {offset} is missing")
@@ -169,10 +169,10 @@ class Recovery:
         self._report.removed.append(f"all records, to complete an interrupted reset to offset {state.pending_offset}")
         return Recovered(state, epochs, (segment,), self._report, producers)
 
-    # -- segments ---------------------------------------------------------------------------------------------
+    # -- Segments ---------------------------------------------------------------------------------------------
 
     def _sealed(self, base: int, following: int, point: int) -> Segment:
-        """A segment that is not the last. Below the recovery point its index's footer is enough."""
+        """Load a sealed segment, without a scan if it is below the recovery point and matches its index footer."""
         stem = stem_of(self._folder, base)
         size = self._fs.file_size(stem + LOG_SUFFIX)
         footer = read_footer(self._fs, stem, OFFSETS)
@@ -193,7 +193,7 @@ class Recovery:
         return segment
 
     def _active(self, base: int, point: int, ceiling: int, epochs: LeaderEpochCache, state: LogState) -> Segment:
-        """The last segment: scanned from the recovery point, cut where it is torn."""
+        """Scan the last segment from the recovery point, and truncate a torn tail."""
         segment = Segment.new_active(self._fs, self._cache, self._folder, base, self._choice)
         assert isinstance(segment.index, ActiveIndex) and segment.journal is not None
         size = self._fs.file_size(segment.path)
@@ -203,7 +203,7 @@ class Recovery:
         believed = segment.index.entries > 0
         damage = self._scan_active(segment, size, ceiling, epochs)
         if damage is not None and damage.offset < point and believed:
-            # the index may have led astray: only the log counts
+            # The index may be wrong, so scan again without it.
             segment.index = ActiveIndex(*self._choice)
             damage = self._scan_active(segment, size, ceiling, epochs)
         if segment.next_offset < point:
@@ -216,7 +216,7 @@ class Recovery:
                 self._report.cut_kept = keep_tail(self._fs, self._folder, segment, size)
             segment.open_after_cut(segment.size).sync()
         elif segment.next_offset > point or state.pending:
-            segment.sync(always=True)  # after a kill the bytes, or the cut, may be in the page cache only
+            segment.sync(always=True)  # after a process crash, appends or a truncation may be only in the page cache
         segment.close_append()
         segment.mark_synced()
         assert isinstance(segment.index, ActiveIndex)
@@ -234,10 +234,10 @@ class Recovery:
         self._report.scanned_bytes += segment.size - from_position
         return damage
 
-    # -- epochs -----------------------------------------------------------------------------------------------
+    # -- Leader epochs ----------------------------------------------------------------------------------------
 
     def _load_epochs(self, sealed: list[Segment], last_base: int) -> LeaderEpochCache:
-        """The epoch file, or what the batches say when it is lost although there are batches."""
+        """Load the leader epoch file, or rebuild it from the batches if it is missing or corrupt."""
         stem = stem_of(self._folder, last_base)
         try:
             epochs = LeaderEpochCache.load(self._fs, self._folder)
@@ -269,10 +269,13 @@ class Recovery:
         finally:
             file.close()
 
-    # -- producers --------------------------------------------------------------------------------------------
+    # -- Producers --------------------------------------------------------------------------------------------
 
     def _producers(self, segments: tuple[Segment, ...], end: int) -> ProducerTable:
-        """P2. Snapshots beyond the end must not come back once other records stand there."""
+        """Restore the producer state (P2).
+
+        Snapshots beyond `end` are removed durably, or they would appear valid once new records reach their offsets.
+        """
         first, found = segments[0].base_offset, snapshot_offsets(self._names)
         if found and (found[0] < first or found[-1] > end):
             drop_snapshots(self._fs, self._folder, above=end)
@@ -283,10 +286,10 @@ class Recovery:
     def _now_ms(self) -> int:
         return int(self._clock.monotonic() * 1000)
 
-    # -- the end ----------------------------------------------------------------------------------------------
+    # -- Final steps ------------------------------------------------------------------------------------------
 
     def _remove_leftovers(self, bases: list[int]) -> None:
-        """Unlink what interrupted steps left: temporary files, deleted segments, indexes without a log."""
+        """Unlink the leftovers of interrupted operations: temporary files, deleted segments and orphaned indexes."""
         stems = {stem_of("", base)[1:] for base in bases}
         for name in self._fs.list_dir(self._folder):
             orphan = name.endswith(SEGMENT_SUFFIXES[1:]) and name.partition(".")[0] not in stems
@@ -295,7 +298,7 @@ class Recovery:
                 self._report.removed.append(name)
 
     def _settled(self, state: LogState, active: Segment) -> LogState:
-        """The state to go on with; saved if a step was finished, the file was lost or it says too much."""
+        """Return the recovered state, saving it if the file was lost, had a pending operation or is beyond the log."""
         end, watermark, epoch = active.next_offset, state.high_watermark, state.high_watermark_epoch
         if self._point.generation == state.generation and self._point.high_watermark > watermark:
             watermark, epoch = self._point.high_watermark, self._point.high_watermark_epoch
@@ -310,7 +313,7 @@ class Recovery:
             pending_offset=0,
             swap_base=0,
         )
-        # A high watermark beyond the end must not come back once other records stand there.
+        # A saved high watermark beyond the end must be overwritten, or it would later cover new, uncommitted records.
         if state.pending or self._state_lost or state.high_watermark > end:
             write_state(self._fs, self._folder, settled)
             return settled

@@ -75,7 +75,10 @@ class LogSegments:
 
 
 def mark_deleted(fs: FileSystem, stem: str) -> None:
-    """Rename a segment's files; the log file last, it decides. Raises `OSError`."""
+    """Rename a segment's files as deleted. Raises `OSError`.
+
+    The log file goes last, because it determines whether the segment exists.
+    """
     for suffix in reversed(SEGMENT_SUFFIXES):
         try:
             fs.rename(stem + suffix, stem + suffix + DELETED_SUFFIX)
@@ -84,11 +87,11 @@ def mark_deleted(fs: FileSystem, stem: str) -> None:
         except OSError as error:
             if not is_full(error):
                 raise
-            fs.unlink(stem + suffix)  # a full folder has no room for the longer name; deleting gives room
+            fs.unlink(stem + suffix)  # no space for the longer name, so delete the file now
 
 
 def drop_files(fs: FileSystem, folder: str, segments: list[str], indexes: list[str]) -> None:
-    """Unlink the files of `segments` (stems) and only the index files of `indexes`, durably."""
+    """Durably unlink all files of `segments` and only the index files of `indexes`. Both list paths without suffix."""
     for stem in segments:
         for suffix in SEGMENT_SUFFIXES:
             fs.unlink(stem + suffix)
@@ -109,6 +112,6 @@ def finish_reset(fs: FileSystem, folder: str) -> None:
 
 
 def segment_bases(names: Iterable[str]) -> list[int]:
-    """First offsets of the segments among the names in a log's folder, sorted."""
+    """Return the sorted base offsets of the segments in a directory listing."""
     stems = [name.removesuffix(LOG_SUFFIX) for name in names if name.endswith(LOG_SUFFIX)]
     return sorted(int(stem) for stem in stems if len(stem) == _NAME_DIGITS and stem.isascii() and stem.isdigit())

@@ -30,15 +30,17 @@ class LogStatus:
             raise LogClosed(f"the log of {self.topic_partition} is closed")
 
     def fail(self, error: OSError, what: str, *, fatal: bool = False) -> NoReturn:
-        """Raise what `error` means; after anything but a full disk the log accepts nothing more (S3). `fatal`: a full
-        disk neither, because a step was left half done; opening the log again finishes it."""
+        """Raise the storage error for `error`. Unless the disk is merely full, the log fails permanently (S3).
+
+        With `fatal`, a full disk also fails the log, because an operation is half done and needs recovery.
+        """
         problem = storage_error(error, f"{what} of {self.topic_partition}")
         if fatal or not is_full(error):
             problem = self.failure = StorageFailed(problem.message)
         raise problem from error
 
     def read_failed(self, error: OSError) -> NoReturn:
-        """Raise `CorruptLog` for bytes that the disk does not give back, else `StorageFailed`; the log goes on."""
+        """Raise `CorruptLog` for EIO and `StorageFailed` for other read errors, without failing the log."""
         if error.errno == errno.EIO:
             reason = f"disk read error: {error}"
             raise CorruptLog(

@@ -21,13 +21,15 @@ def refill(
     below: int = NO_END,
     check: Callable[[Fields], str] | None = None,
 ) -> Damage | None:
-    """Walk an active segment from its last index entry on and set its end, largest timestamp and missing entries by
-    what is in the file. Stops before the batch that holds offset `below`, at the end of the file, or where `scan` or
-    `check` (a reason, or "") finds damage, which is returned."""
+    """Scan an active segment from its last index entry, restoring its end, largest timestamp and missing entries.
+
+    Stops at the end of the file, before the batch that contains the offset `below`, or at damage, which is returned.
+    `check` returns the reason why a batch is invalid, or "".
+    """
     index = segment.index
     place = index.locate(MAX_RELATIVE)
     assert isinstance(index, ActiveIndex)
-    indexed = index.entries > 0  # the first batch of the walk has its entry already
+    indexed = index.entries > 0  # the first scanned batch already has an entry
     segment.max_timestamp = index.newest_time_below(place.relative)
     segment.size, segment.next_offset = place.position, segment.base_offset + place.relative
     try:
@@ -46,5 +48,5 @@ def refill(
     except Damage as damage:
         return damage
     finally:
-        index.drop_from(segment.size)  # the batch at the last entry may be the first that goes
+        index.drop_from(segment.size)  # the batch at the last entry may itself have been excluded
     return None

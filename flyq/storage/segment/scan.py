@@ -12,7 +12,7 @@ from flyq.model.limits import MAX_BATCH_BYTES, MIB
 from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE
 
 Fields: TypeAlias = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
-"""A batch header as it is unpacked; the places that are used by number:"""
+"""An unpacked batch header. The constants below are indexes into it."""
 BASE, LENGTH, EPOCH, F_MAGIC, CRC, DELTA, MAX_TIMESTAMP = 0, 1, 2, 3, 4, 6, 8
 PRODUCER_ID, PRODUCER_EPOCH, SEQUENCE, COUNT = 9, 10, 11, 12
 
@@ -21,7 +21,7 @@ _unpack = HEADER.unpack_from
 
 
 class Damage(Exception):
-    """Something that is not the batch that must stand there. `position` is in the file, `offset` the one expected."""
+    """An invalid batch. `position` is its file position, and `offset` the base offset expected there."""
 
     def __init__(self, position: int, offset: int, reason: str) -> None:
         super().__init__(f"at offset {offset} (position {position}): {reason}")
@@ -33,10 +33,11 @@ class Damage(Exception):
 def scan(
     file: File, start: int, end: int, expected: int, *, verify: bool = True, chunk: int = SCAN_CHUNK
 ) -> Iterator[tuple[int, Fields, memoryview]]:
-    """(position, fields, bytes) of each batch in `file[start:end]`; the first must have base offset `expected`.
+    """Yield the (position, fields, bytes) of each batch in `file[start:end]`.
 
-    Lengths, density and format are always checked, checksums if `verify`. Memory: `chunk` or one batch. Raises
-    `Damage` at the first byte that does not fit, after the good batches before it; `OSError`.
+    The first batch must have the base offset `expected`. Lengths, offset contiguity and format are always checked, and
+    checksums if `verify` is set. Buffers `chunk` bytes, or one batch if larger. Raises `OSError`, or `Damage` at the
+    first invalid batch after yielding the earlier ones.
     """
     position, need = start, 0
     while position < end:

@@ -29,11 +29,11 @@ _CLOCK_SKEW_MS = 60_000
 
 
 class ShortWrite(OSError):
-    """Fewer bytes were written than asked; the file was cut back."""
+    """A write was incomplete, and the file was truncated to its previous size."""
 
 
 class TruncationFailed(OSError):
-    """A failed write could not be cut back: what is behind the known end is not known."""
+    """Truncating after a failed write also failed, so the file may end in a partial batch."""
 
 
 def stem_of(folder: str, base_offset: int) -> str:
@@ -42,8 +42,11 @@ def stem_of(folder: str, base_offset: int) -> str:
 
 
 class Segment:
-    """Offsets [base_offset, next_offset) in `size` bytes. `retired` is set when another object or none takes the
-    segment's place. Methods raise `OSError` unless they say otherwise."""
+    """The offsets [base_offset, next_offset), stored in `size` bytes.
+
+    `retired` is set once the segment is replaced, removed or closed. `choice` is the index strategy: its tag and its
+    rule for indexing a batch. Methods raise `OSError` unless stated otherwise.
+    """
 
     def __init__(
         self, fs: FileSystem, cache: FileCache, folder: str, base_offset: int, choice: tuple[str, Wants]
@@ -65,7 +68,7 @@ class Segment:
         self.size = 0
         self.max_timestamp = NO_TIMESTAMP
         self.since_ms = 0
-        """Wall clock of the first append, 0 = none."""
+        """Wall time of the first append, or 0 if there was none."""
         self.written_ms = 0
         """Broker time at or after the last append, 0 = unknown."""
         self.last_used = 0
@@ -78,13 +81,13 @@ class Segment:
     def new_active(
         cls, fs: FileSystem, cache: FileCache, folder: str, base_offset: int, choice: tuple[str, Wants]
     ) -> Segment:
-        """An empty active segment in memory; its file is made by `create_file` or exists."""
+        """Return an empty active segment without touching the disk. Call `create_file` unless the file exists."""
         segment = cls(fs, cache, folder, base_offset, choice)
         segment.begin_index(choice)
         return segment
 
     def begin_index(self, choice: tuple[str, Wants]) -> None:
-        """The index of an active segment without batches."""
+        """Give an empty active segment a new index."""
         self._choice = choice
         self.index = ActiveIndex(*choice)
         self.journal = IndexJournal(self._fs, self.stem, self.base_offset, choice[0])
@@ -93,7 +96,7 @@ class Segment:
     def from_footer(
         cls, fs: FileSystem, cache: FileCache, folder: str, footer: Footer, choice: tuple[str, Wants]
     ) -> Segment:
-        """A sealed segment as its index file describes it; `choice` is for rebuilding that."""
+        """Return the sealed segment that an index footer describes. `choice` is used if the index must be rebuilt."""
         segment = cls(fs, cache, folder, footer.base_offset, choice)
         segment.next_offset = footer.next_offset
         segment.size = segment._synced_size = footer.log_size
@@ -113,7 +116,7 @@ class Segment:
         return SegmentInfo(self.base_offset, self.next_offset, self.size, self.max_timestamp, self.sealed)
 
     def info_at(self, now_ms: int) -> SegmentInfo:
-        """The segment as retention and compaction see it."""
+        """Return `info` with `newest_ms` as its timestamp, for retention and compaction."""
         return SegmentInfo(self.base_offset, self.next_offset, self.size, self.newest_ms(now_ms), self.sealed)
 
     def newest_ms(self, now_ms: int) -> int:
@@ -134,15 +137,15 @@ class Segment:
         modified_ms = self._fs.file_times(self.path).modified_ms if self.max_timestamp > now_ms else 0
         self.written_ms = modified_ms if modified_ms > 0 else now_ms
 
-    # -- files ----------------------------------------------------------------------------------------------
+    # -- Files ----------------------------------------------------------------------------------------------
 
     def create_file(self) -> None:
-        """Make the empty log file; its name is durable after the caller's `sync_dir`."""
+        """Create the empty log file. The caller syncs the directory."""
         self._append_file = self._fs.open_append(self.path, exclusive=True)
         self._cache.opened_for_append(self._token, self)
 
     def open_for_append(self) -> File:
-        """The file to append to, opened if need be. Raises `CorruptLog` when somebody else changed it."""
+        """Return the file to append to, opening it if needed. Raises `CorruptLog` if its size changed externally."""
         file = self._append_file
         if file is None:
             file = self._fs.open_append(self.path)
@@ -158,7 +161,7 @@ class Segment:
         return file
 
     def open_after_cut(self, size: int) -> File:
-        """Cut the file to `size`, the segment's own, and leave it open; durable after `sync`."""
+        """Truncate the file to `size`, the segment's size, and keep it open for appends. The caller syncs it."""
         file = self._fs.open_append(self.path)
         if file.size() > size:
             file.truncate(size)
@@ -168,13 +171,13 @@ class Segment:
 
     @property
     def is_open(self) -> bool:
-        """Is the file open for appending?"""
+        """Whether the file is open for appending."""
         return self._append_file is not None
 
     def close_if_clean(self) -> bool:
         """See `file_cache.ActiveFile`; called by another log's worker."""
         if self._synced_size == self.size:
-            self._append_file = None  # an append under way holds its own reference
+            self._append_file = None  # an append in flight holds its own reference
         return self._append_file is None
 
     def sync_for_eviction(self) -> None:
@@ -192,12 +195,12 @@ class Segment:
                 self._synced_size = max(size, self._synced_size)
 
     def close_append(self) -> None:
-        """Stop appending; the last reader's reference closes the file."""
+        """Release the append handle. The file closes when the last reader drops its reference."""
         self._append_file = None
         self._cache.closed_for_append(self._token)
 
     def file(self) -> File:
-        """The log file for reading, opened if need be. FileNotFoundError after it was unlinked."""
+        """Return the log file for reading, opening it if needed. Raises `FileNotFoundError` once it is unlinked."""
         return self._append_file or self._cache.get(self._token, self._open_read)
 
     def file_if_open(self) -> File | None:
@@ -206,23 +209,25 @@ class Segment:
 
     def _open_read(self) -> File:
         for path in (self.path, self.stem + LOG_SUFFIX):
-            with contextlib.suppress(FileNotFoundError):  # renamed between taking the name and opening it
+            with contextlib.suppress(FileNotFoundError):  # a concurrent swap or deletion may have renamed the file
                 return self._fs.open_read(path)
         return self._fs.open_read(self.stem + LOG_SUFFIX + DELETED_SUFFIX)
 
     def retire(self) -> None:
-        """Another object, or none, takes this one's place."""
+        """Mark the segment as no longer part of the log, and release its files."""
         self.retired = True
         self.close_append()
         self._cache.forget(self._token)
         if isinstance(self.index, SealedIndex):
             self.index.forget()
 
-    # -- appending ------------------------------------------------------------------------------------------
+    # -- Appending ------------------------------------------------------------------------------------------
 
     def write(self, data: Buffer) -> int:
-        """Append `data` whole or not at all; returns its position. After `OSError` (`ShortWrite` included) the file
-        has its old size; `TruncationFailed` when that could not be had."""
+        """Append all of `data` or nothing, and return its position.
+
+        After an `OSError`, including `ShortWrite`, the file has its old size, unless the error is `TruncationFailed`.
+        """
         file = self._append_file or self.open_for_append()
         position = self.size
         try:
@@ -236,7 +241,7 @@ class Segment:
         return position
 
     def _cut_back(self, file: File) -> None:
-        self._synced_size = -1  # until then the cut is in the page cache only
+        self._synced_size = -1  # the truncation needs a sync too
         try:
             file.truncate(self.size)
         except OSError as error:
@@ -249,13 +254,15 @@ class Segment:
             self.max_timestamp = max_timestamp
 
     def grow(self, size: int, next_offset: int) -> None:
-        """Show readers what was written and noted."""
+        """Publish written and indexed batches to readers."""
         self.size += size
         self.next_offset = next_offset
 
     def sync(self, *, always: bool = False) -> None:
-        """fsync everything appended before the call. `always`: even when nothing was appended, because a truncation
-        by an earlier process may be in the page cache only."""
+        """Fsync everything appended before the call.
+
+        With `always`, sync even a closed, clean file: an earlier process's truncation may be only in the page cache.
+        """
         size, file = self.size, self._append_file
         if file is None:
             if self._synced_size >= size and not always:
@@ -268,12 +275,12 @@ class Segment:
             self._synced_size = max(size, self._synced_size)
 
     def mark_synced(self) -> None:
-        """The bytes that are there now are on the disk."""
+        """Record that the segment's current contents are on disk."""
         self._synced_size = self.size
 
     @property
     def pending_entries(self) -> int:
-        """Index entries that only memory holds."""
+        """The number of index entries not yet written to the index files."""
         if self.journal is None or not isinstance(self.index, ActiveIndex):
             return 0
         return self.journal.pending(self.index)
@@ -284,39 +291,38 @@ class Segment:
             self.journal.write(self.index)
 
     def seal_index(self) -> SealedIndex:
-        """Write the index in its final form, durably; the segment itself stays active until `sealed_with`."""
+        """Durably write the sealed index. The segment stays active until `sealed_with` is called."""
         assert isinstance(self.index, ActiveIndex)
         footer = self.footer(self.index)
         if self.journal is not None:
-            self.journal.reset()  # its files are replaced
+            self.journal.reset()  # the sealed index replaces the journal's files
         write_sealed(self._fs, self._folder, self.stem, self.index.sealed(footer))
         return SealedIndex(self._fs, self._cache, self.stem, footer)
 
     def sealed_with(self, index: SealedIndex | ActiveIndex) -> None:
-        """From now on the segment is sealed."""
+        """Mark the segment as sealed, using `index`."""
         self.index = index
         self.journal = None
         self.sealed = True
         self.close_append()
 
     def swapped_in(self) -> None:
-        """A compacted segment's files have got their names."""
+        """Switch a compacted segment to its final file names after the swap has renamed them."""
         assert isinstance(self.index, ActiveIndex)
         self.suffix = LOG_SUFFIX
         self.index = SealedIndex(self._fs, self._cache, self.stem, self.footer(self.index))
 
     def footer(self, index: ActiveIndex) -> Footer:
-        """What its sealed index says of the segment."""
         return Footer(self.base_offset, self.next_offset, self.size, self.max_timestamp, index.entries, 0, index.tag)
 
-    # -- searching ------------------------------------------------------------------------------------------
+    # -- Searching ------------------------------------------------------------------------------------------
 
     def locate(self, offset: int) -> ScanStart:
-        """Where to start a forward scan for `offset`. A bad index is rebuilt first. Raises `CorruptLog`."""
+        """Return where to start scanning for `offset`, rebuilding a damaged index first. Raises `CorruptLog`."""
         return self._searched(lambda index: index.locate(offset - self.base_offset))
 
     def locate_cached(self, offset: int) -> ScanStart | None:
-        """The same, None unless the index is in memory."""
+        """Like `locate`, but return None if the index is damaged or not in memory."""
         index = self.index
         if isinstance(index, SealedIndex) and not index.is_mapped():
             return None
@@ -341,18 +347,18 @@ class Segment:
             self.rebuild_index(instead_of=index)
         try:
             return search(self.index)
-        except IndexDamaged:  # the disk does not give the new file back either: keep one in memory
+        except IndexDamaged:  # the rebuilt file is unreadable too, so keep the index in memory
             self.index = self.built_index(self._choice)
             return search(self.index)
 
     def scan(self, place: ScanStart, *, verify: bool = True) -> Iterator[tuple[int, Fields, memoryview]]:
-        """Batches from an indexed place to the end. Raises `Damage`."""
+        """Iterate over the batches from an index entry to the end of the segment. Raises `Damage`."""
         return scan(self.file(), place.position, self.size, self.base_offset + place.relative, verify=verify)
 
-    # -- indexes --------------------------------------------------------------------------------------------
+    # -- Indexes --------------------------------------------------------------------------------------------
 
     def built_index(self, choice: tuple[str, Wants]) -> ActiveIndex:
-        """A new index made from the log. Raises `CorruptLog` unless the log is whole and ends where it must."""
+        """Build an in-memory index from the log file. Raises `CorruptLog` on damage or an unexpected end offset."""
         index, newest, next_offset = ActiveIndex(*choice), NO_TIMESTAMP, self.base_offset
         try:
             for position, fields, _ in scan(self.file(), 0, self.size, self.base_offset):
@@ -369,9 +375,11 @@ class Segment:
     def rebuild_index(
         self, choice: tuple[str, Wants] | None = None, *, instead_of: ActiveIndex | SealedIndex | None = None
     ) -> None:
-        """Build the index of a sealed segment anew from its log: new files, renamed into place. Without room on
-        the disk it stays in memory. Raises `CorruptLog` when the log itself is damaged; the old index then stays.
-        `instead_of`: only if that one is still in use (another thread may have been faster)."""
+        """Rebuild a sealed segment's index and rename it into place, or keep it in memory if the disk is full.
+
+        Does nothing if another thread has already replaced the index `instead_of`. Raises `CorruptLog` and keeps the
+        old index if the log file is damaged.
+        """
         with self._rebuilding:
             old = self.index
             if instead_of is not None and old is not instead_of:
@@ -379,10 +387,10 @@ class Segment:
             self.install_index(self.built_index(choice or self._choice))
 
     def install_index(self, fresh: ActiveIndex) -> None:
-        """Write the index that `built_index` gave, and use it from now on."""
+        """Write an index from `built_index` to disk and start using it."""
         with self._rebuilding:
             old = self.index
-            if self.retired:  # the files are another's now
+            if self.retired:  # the file names may now belong to another segment
                 self.index = fresh
                 return
             footer = self.footer(fresh)
