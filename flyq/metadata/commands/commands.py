@@ -28,10 +28,10 @@ from flyq.model.limits import (
 
 MAX_BROKER_ID = 2**31 - 1
 MAX_PRODUCER_EPOCH = 32_767
-"""It is an i16 in the batch header."""
+"""The epoch is an i16 in the batch header."""
 MAX_PRODUCER_IDS_PER_BLOCK = 100_000
 MAX_PARTITIONS_PER_COMMAND = 5_000
-"""Bounds the work of one command; longer lists travel in several."""
+"""Bounds the work of one command. Longer lists are split over several commands."""
 
 BrokerId: TypeAlias = Annotated[int, Meta(ge=0, le=MAX_BROKER_ID)]
 BrokerKey: TypeAlias = Annotated[str, Meta(max_length=10, pattern=r"^[0-9]+\Z")]
@@ -51,7 +51,7 @@ Assignment: TypeAlias = Annotated[
 
 
 class CreateTopic(msgspec.Struct, frozen=True, tag="create-topic", forbid_unknown_fields=True):
-    """M7. The topic's id is the index of this command. `time_ms` is the proposer's wall clock."""
+    """M7: create a topic, whose id is the Raft index of this command. `time_ms` is the proposer's wall clock."""
 
     name: Annotated[str, Meta(max_length=4 * MAX_TOPIC_NAME)]
     partitions: Count
@@ -62,14 +62,14 @@ class CreateTopic(msgspec.Struct, frozen=True, tag="create-topic", forbid_unknow
 
 
 class DeleteTopic(msgspec.Struct, frozen=True, tag="delete-topic", forbid_unknown_fields=True, omit_defaults=True):
-    """M7. `time_ms`: the proposer's wall clock, for tombstones of committed offsets."""
+    """M7: delete a topic. `time_ms` is the proposer's wall clock, for the tombstones of committed offsets."""
 
     topic_id: TopicId
     time_ms: TimeMs = 0
 
 
 class AlterTopicConfigs(msgspec.Struct, frozen=True, tag="alter-topic-configs", forbid_unknown_fields=True):
-    """M5, M7. `expected` names what the keys must be set to before (None = not set), or is None: no comparison."""
+    """M5, M7: set and remove keys. `expected`, if given, holds the required current values, with None for unset."""
 
     topic_id: TopicId
     set: Configs = {}
@@ -78,7 +78,7 @@ class AlterTopicConfigs(msgspec.Struct, frozen=True, tag="alter-topic-configs", 
 
 
 class AddPartitions(msgspec.Struct, frozen=True, tag="add-partitions", forbid_unknown_fields=True):
-    """M7. From `expected_count` partitions, which must be the number now, to `count_total`."""
+    """M7: grow a topic to `count_total` partitions, if it now has `expected_count`."""
 
     topic_id: TopicId
     count_total: Count
@@ -96,9 +96,14 @@ class BrokerEndpoint(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class RegisterBroker(
     msgspec.Struct, frozen=True, tag="register-broker", forbid_unknown_fields=True, omit_defaults=True
 ):
-    """M1: a broker begins the life (`incarnation`, `nonce`). `tried`: the lives it may have begun since the last one
-    that it saw applied, this one included (B1). `lossy` and `damaged`: partitions that may have lost what was counted
-    (B3), or whose copy is damaged. `level`: the highest feature level that it speaks (M9)."""
+    """M1: register a new incarnation of a broker, identified by (`incarnation`, `nonce`).
+
+    Attributes:
+        tried: The incarnations that the broker may have registered, from the last one that it saw applied (B1).
+        lossy: Partitions whose replica may have lost records that it had acknowledged (B3).
+        damaged: Partitions whose replica is corrupt.
+        level: The highest feature level that the broker supports (M9).
+    """
 
     broker_id: BrokerId
     incarnation: Incarnation
@@ -115,14 +120,14 @@ class RegisterBroker(
 
 
 class FenceBroker(msgspec.Struct, frozen=True, tag="fence-broker", forbid_unknown_fields=True):
-    """M2: nobody heard the broker for a session."""
+    """M2: fence a broker whose heartbeats have been missing for a session timeout."""
 
     broker_id: BrokerId
     incarnation: Incarnation
 
 
 class UnfenceBroker(msgspec.Struct, frozen=True, tag="unfence-broker", forbid_unknown_fields=True):
-    """M2: the broker was heard again."""
+    """M2: unfence a broker whose heartbeats have resumed."""
 
     broker_id: BrokerId
     incarnation: Incarnation
@@ -168,7 +173,7 @@ class IsrProposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AlterIsr(msgspec.Struct, frozen=True, tag="alter-isr", forbid_unknown_fields=True):
-    """M3, for many partitions that `broker_id` leads; each is judged alone."""
+    """M3: change the ISRs of partitions that `broker_id` leads. Each proposal is validated independently."""
 
     broker_id: BrokerId
     proposals: Annotated[list[IsrProposal], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
@@ -183,14 +188,14 @@ class LedPartition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Resign(msgspec.Struct, frozen=True, tag="resign", forbid_unknown_fields=True):
-    """M4, for many partitions that `broker_id` leads; each is judged alone."""
+    """M4: give up the leadership of partitions that `broker_id` leads. Each is validated independently."""
 
     broker_id: BrokerId
     partitions: Annotated[list[LedPartition], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
 
 
 class DropReplica(msgspec.Struct, frozen=True, tag="drop-replica", forbid_unknown_fields=True):
-    """M4: `broker_id` found its copies damaged while running."""
+    """M4: remove from the ISR and ELR the replicas that `broker_id` found corrupt while running."""
 
     broker_id: BrokerId
     incarnation: Incarnation
@@ -198,7 +203,7 @@ class DropReplica(msgspec.Struct, frozen=True, tag="drop-replica", forbid_unknow
 
 
 class UncleanRecover(msgspec.Struct, frozen=True, tag="unclean-recover", forbid_unknown_fields=True):
-    """M5: an operator accepts what `broker_id` still has of a partition that nobody may lead."""
+    """M5: an operator elects `broker_id` for a leaderless partition, and accepts the loss of records that it lacks."""
 
     topic_id: TopicId
     partition: Number
@@ -219,7 +224,7 @@ class AcknowledgeLoss(msgspec.Struct, frozen=True, tag="acknowledge-loss", forbi
 
 
 class ElectPreferred(msgspec.Struct, frozen=True, tag="elect-preferred", forbid_unknown_fields=True):
-    """M8, for many partitions; each is judged alone."""
+    """M8: elect the preferred leaders of partitions. Each is validated independently."""
 
     partitions: Annotated[list[LedPartition], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
 
@@ -234,7 +239,10 @@ class PartitionTarget(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ReassignPartitions(msgspec.Struct, frozen=True, tag="reassign-partitions", forbid_unknown_fields=True):
-    """A1, A5. `throttle` is in bytes per second: 0 is unlimited, and None keeps that of a running reassignment."""
+    """A1, A5: start, change or cancel reassignments.
+
+    `throttle` is in bytes per second: 0 is unlimited, and None keeps that of a running reassignment.
+    """
 
     partitions: Annotated[list[PartitionTarget], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
     throttle: Annotated[int, Meta(ge=0, le=MAX_ID)] | None = None
@@ -242,7 +250,7 @@ class ReassignPartitions(msgspec.Struct, frozen=True, tag="reassign-partitions",
 
 
 class AlterClusterConfigs(msgspec.Struct, frozen=True, tag="alter-cluster-configs", forbid_unknown_fields=True):
-    """Cluster-wide values of topic configurations; as `AlterTopicConfigs`."""
+    """Change the cluster-wide topic defaults. The fields are as in `AlterTopicConfigs`."""
 
     set: Configs = {}
     remove: Annotated[list[ConfigName], Meta(max_length=200)] = []
@@ -258,21 +266,21 @@ class AlterBrokerConfigs(msgspec.Struct, frozen=True, tag="alter-broker-configs"
 
 
 class AllocateProducerIds(msgspec.Struct, frozen=True, tag="allocate-producer-ids", forbid_unknown_fields=True):
-    """M6: a block of `count` ids for a broker to give out."""
+    """M6: allocate a block of `count` ids, which the broker assigns to producers."""
 
     broker_id: BrokerId
     count: Annotated[int, Meta(ge=1, le=MAX_PRODUCER_IDS_PER_BLOCK)]
 
 
 class BumpProducerEpoch(msgspec.Struct, frozen=True, tag="bump-producer-epoch", forbid_unknown_fields=True):
-    """M6: the epoch behind `epoch` for the producer; past 32767 a new id."""
+    """M6: give the producer an epoch higher than `epoch`, or a new id after epoch 32,767."""
 
     producer_id: Annotated[int, Meta(ge=0, le=MAX_ID)]
     epoch: Annotated[int, Meta(ge=0, le=MAX_PRODUCER_EPOCH)]
 
 
 class SetFeatureLevel(msgspec.Struct, frozen=True, tag="set-feature-level", forbid_unknown_fields=True):
-    """M9."""
+    """M9: raise the cluster's feature level."""
 
     level: Level
 
@@ -307,14 +315,13 @@ Command: TypeAlias = (
 
 
 class _Wrapped(msgspec.Struct, frozen=True):
-    """msgspec remembers what it found out about a struct, and finds it out anew at each use of a bare union: that is
-    fifty times the work."""
+    """A wrapper for speed: msgspec caches a struct's type, but analyses a bare union on each use, 50 times slower."""
 
     command: Command
 
 
 def encode_command(command: Command) -> bytes:
-    """The command's bytes. Raises `InvalidRequest` when they are more than a command may have."""
+    """Encode a command. Raises `InvalidRequest` if it exceeds `MAX_COMMAND_BYTES`."""
     data = cbor.encode(msgspec.to_builtins(command, builtin_types=(bytes,)))
     if len(data) > MAX_COMMAND_BYTES:
         raise InvalidRequest(f"the command has {len(data)} bytes; at most {MAX_COMMAND_BYTES} are allowed")
@@ -322,7 +329,7 @@ def encode_command(command: Command) -> bytes:
 
 
 def decode_command(data: bytes) -> Command:
-    """The command in `data`. Raises `MalformedCbor` or `InvalidRequest`."""
+    """Decode a command. Raises `MalformedCbor` or `InvalidRequest`."""
     if len(data) > MAX_COMMAND_BYTES:
         raise InvalidRequest(f"the command has {len(data)} bytes; at most {MAX_COMMAND_BYTES} are allowed")
     value = cbor.decode(data)

@@ -9,7 +9,7 @@ from msgspec import Meta
 from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
 
 MAX_ID = 2**62
-"""Indexes, incarnations and times: beyond any that can occur, within a signed 64-bit integer."""
+"""The bound for indexes, incarnations and times. It exceeds any real value and fits in a signed 64-bit integer."""
 
 Number: TypeAlias = Annotated[int, Meta(ge=0, lt=MAX_PARTITIONS_PER_TOPIC)]
 Epoch: TypeAlias = Annotated[int, Meta(ge=0, le=2**31 - 1)]

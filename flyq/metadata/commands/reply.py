@@ -10,7 +10,7 @@ from flyq.model.errors import OK_CODE, FlyqError, error_from_code
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """Success with a payload of small facts, or a code of the error table with its message and details."""
+    """Either success with a small payload, or an error code with its message and details."""
 
     payload: dict[str, Any] = {}
     code: int = OK_CODE
@@ -19,15 +19,15 @@ class Reply(msgspec.Struct, frozen=True):
 
     @property
     def ok(self) -> bool:
-        """Did the command do what it says?"""
+        """Whether the command succeeded."""
         return self.code == OK_CODE
 
     def error(self) -> FlyqError | None:
-        """The typed error of a refusal."""
+        """Return the typed error, or None on success."""
         return None if self.ok else error_from_code(self.code, self.message, self.details)
 
     def unwrap(self) -> dict[str, Any]:
-        """The payload, or raise the error."""
+        """Return the payload, or raise the error."""
         error = self.error()
         if error is not None:
             raise error
@@ -35,5 +35,5 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 def refusal(error: FlyqError) -> Reply:
-    """The reply that says `error`."""
+    """Return the reply that rejects a command with `error`."""
     return Reply({}, error.code, error.message, error.details)

@@ -57,8 +57,13 @@ AclEntries: TypeAlias = Annotated[list[AclEntry], Meta(max_length=MAX_ACLS_PER_C
 class SwitchSecurity(
     msgspec.Struct, frozen=True, tag="switch-security", forbid_unknown_fields=True, omit_defaults=True
 ):
-    """On or off, for the whole cluster. With a `super_user`, that user is made, or given this password, and may do
-    everything. `first`: only where nothing was ever set. `secret`: 32 random bytes; the first ones stay."""
+    """Enable or disable access control for the whole cluster.
+
+    Attributes:
+        secret: 32 random bytes. Ignored if the cluster already has a secret.
+        super_user: A user to create, or to give this password, and to grant all permissions.
+        first: Fail if security has ever been configured.
+    """
 
     enabled: bool
     secret: Annotated[bytes, Meta(min_length=32, max_length=32)]
@@ -70,7 +75,7 @@ class SwitchSecurity(
 
 
 class CreateUser(msgspec.Struct, frozen=True, tag="create-user", forbid_unknown_fields=True, omit_defaults=True):
-    """Without `scram` it has no password: it comes by certificate or token."""
+    """Create a user. Without a SCRAM credential, the user can authenticate only by certificate or token."""
 
     name: UserName
     time_ms: TimeMs
@@ -88,7 +93,7 @@ class AlterUser(msgspec.Struct, frozen=True, tag="alter-user", forbid_unknown_fi
 
 
 class DeleteUser(msgspec.Struct, frozen=True, tag="delete-user", forbid_unknown_fields=True):
-    """With its tokens, rules and quota: a later user of the name starts with nothing."""
+    """Delete a user with its tokens, ACLs and quotas, so that a later user of that name inherits nothing."""
 
     name: UserName
 
@@ -106,7 +111,7 @@ class CreateToken(msgspec.Struct, frozen=True, tag="create-token", forbid_unknow
 
 
 class AlterToken(msgspec.Struct, frozen=True, tag="alter-token", forbid_unknown_fields=True, omit_defaults=True):
-    """None = as it is."""
+    """Change a token. Fields that are None stay unchanged."""
 
     token_id: TokenId
     expires_ms: TimeMs | None = None
@@ -115,20 +120,20 @@ class AlterToken(msgspec.Struct, frozen=True, tag="alter-token", forbid_unknown_
 
 
 class DeleteToken(msgspec.Struct, frozen=True, tag="delete-token", forbid_unknown_fields=True):
-    """It is not good for anything any more."""
+    """Revoke a token."""
 
     token_id: TokenId
 
 
 class AlterAcls(msgspec.Struct, frozen=True, tag="alter-acls", forbid_unknown_fields=True):
-    """Rules to take away, then rules to add, in one step. What is there, or not there, already is no error."""
+    """Atomically remove ACLs, then add ACLs. Removing an absent ACL or adding an existing one is not an error."""
 
     add: AclEntries = []
     remove: AclEntries = []
 
 
 class AlterQuota(msgspec.Struct, frozen=True, tag="alter-quota", forbid_unknown_fields=True):
-    """Limits to set and to take away; a quota without limits is gone. See `flyq.model.security.Quota`."""
+    """Set and remove limits. A quota without limits is deleted. See `flyq.model.security.Quota`."""
 
     subject: Annotated[str, Meta(min_length=1, max_length=4 * MAX_USER_NAME, pattern=r"^[!-~]+\Z")]
     set: Annotated[dict[Ascii, Annotated[int, Meta(ge=0, le=MAX_ID)]], Meta(max_length=50)] = {}

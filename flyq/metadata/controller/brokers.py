@@ -27,7 +27,7 @@ from flyq.model.limits import MAX_VOTERS
 
 
 def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -> Decision:
-    """M1: a life begins only behind the one before; what the broker had led or counted is judged anew."""
+    """Register a new, higher incarnation of a broker, and re-evaluate its leaderships and ISR memberships (M1)."""
     known = image.brokers.get(command.broker_id)
     _check_registration(image, command, known)
     endpoints = {name: Endpoint(at.host, at.port) for name, at in sorted(command.endpoints.items())}
@@ -83,7 +83,10 @@ def _reregistered(
     damaged: Collection[tuple[int, int]],
     fenced: Collection[int],
 ) -> PartitionState:
-    """M1 for one partition that the broker has a replica of."""
+    """Apply M1 to one partition of which the broker has a replica.
+
+    `old_life` means that the broker's data directory was wiped or restored, which makes all its replicas unclean.
+    """
     name = (partition.topic_id, partition.partition)
     unclean = old_life or name in lossy or name in damaged
     counted = broker_id in partition.isr or broker_id in partition.elr
@@ -93,12 +96,15 @@ def _reregistered(
     alone = partition.is_sole_replica(broker_id)
     if not (alone and counted and unclean) or name in damaged:
         return settled
-    # nobody else could ever lead: what is there is served, and the flag says that records may be missing
+    # No other replica could ever lead, so serve the remaining records and flag the possible loss.
     return recovered(settled, broker_id)
 
 
 def recovered(partition: PartitionState, broker_id: int) -> PartitionState:
-    """M5: `broker_id` leads with what it has; whoever learned a high watermark before starts anew (F5)."""
+    """Make `broker_id` the leader and only ISR member, in a new recovery epoch (M5).
+
+    The epoch tells other replicas that any high watermark that they learned earlier is no longer valid (F5).
+    """
     epoch = partition.leader_epoch + 1
     return msgspec.structs.replace(
         partition,
@@ -122,7 +128,7 @@ def _without_leader(partition: PartitionState) -> PartitionState:
 
 
 def fence_broker(image: MetadataImage, index: int, command: FenceBroker) -> Decision:
-    """M2. A wrong suspicion costs availability, never safety."""
+    """Fence a broker and remove it from every ISR (M2). Fencing a healthy broker costs availability, never safety."""
     broker = _in_life(image, command.broker_id, command.incarnation)
     if broker.fenced:
         return (), Reply({"fenced": True})
@@ -138,7 +144,7 @@ def fence_broker(image: MetadataImage, index: int, command: FenceBroker) -> Deci
 
 
 def unfence_broker(image: MetadataImage, index: int, command: UnfenceBroker) -> Decision:
-    """M2: partitions without a leader may have one again."""
+    """Unfence a broker, and try to elect a leader for each of its leaderless partitions (M2)."""
     broker = _in_life(image, command.broker_id, command.incarnation)
     if not broker.fenced:
         return (), Reply({"fenced": False})
@@ -175,7 +181,7 @@ def set_disk_state(image: MetadataImage, index: int, command: SetDiskState) -> D
 
 
 def set_feature_level(image: MetadataImage, index: int, command: SetFeatureLevel) -> Decision:
-    """M9: raised only when every registered broker has announced at least it."""
+    """Raise the feature level if every registered broker supports the new one (M9)."""
     if command.level == image.feature_level:
         return (), Reply({"level": command.level})
     if command.level < image.feature_level:
@@ -197,7 +203,7 @@ def _in_life(image: MetadataImage, broker_id: int, incarnation: int) -> BrokerSt
 def _each_partition(
     image: MetadataImage, broker_id: int, change: Callable[[PartitionState, int], PartitionState]
 ) -> list[Record]:
-    """Records of what `change` (partition, M -> partition) makes of every partition with a replica on the broker."""
+    """Apply `change(partition, min_insync)` to every partition with a replica on the broker, and return the records."""
     records: list[Record] = []
     for topic in image.topics_by_id.values():
         records += changed_partitions(

@@ -22,11 +22,11 @@ from flyq.model.errors import InvalidRequest, UnknownBroker
 from flyq.model.feature_levels import BROKER_CONFIG_LEVEL
 
 MAX_REMEMBERED_EPOCHS = 10_000
-"""Producers whose epoch was raised; a raise of a forgotten one gives a new id, which is as good."""
+"""The number of producers whose bumped epoch is stored. Bumping an evicted one allocates a new id, which is as safe."""
 
 
 def allocate_producer_ids(image: MetadataImage, index: int, command: AllocateProducerIds) -> Decision:
-    """M6: a block of ids that nobody ever had."""
+    """Allocate a block of ids that have never been used (M6)."""
     first = image.producers.next_id
     if first + command.count > MAX_ID:
         raise InvalidRequest("producer ids are exhausted")
@@ -35,8 +35,11 @@ def allocate_producer_ids(image: MetadataImage, index: int, command: AllocatePro
 
 
 def bump_producer_epoch(image: MetadataImage, index: int, command: BumpProducerEpoch) -> Decision:
-    """M6: the next epoch of the producer. Asked again with the same epoch it answers a higher one: nobody can tell a
-    repeated question from two producers that share an id, and a skipped epoch harms nobody."""
+    """Give the producer its next epoch, or a new id (M6).
+
+    A repeated request gets a higher epoch again, because a retry cannot be told from a second producer with the same
+    id. Skipping an epoch is harmless.
+    """
     producers = image.producers
     if command.producer_id >= producers.next_id:
         raise InvalidRequest(f"producer id {command.producer_id} was never allocated")
@@ -53,7 +56,7 @@ def bump_producer_epoch(image: MetadataImage, index: int, command: BumpProducerE
 
 
 def next_epoch(producers: ProducerIds, producer_id: int, epoch: int) -> int | None:
-    """Of a producer that is at `epoch`; None = it gets a new id instead."""
+    """Return the next epoch of a producer that is at `epoch`, or None if it must get a new id instead."""
     current = producers.epochs.get(producer_id)
     forgotten = current is None and len(producers.epochs) >= MAX_REMEMBERED_EPOCHS
     following = max(epoch, current or 0) + 1
@@ -61,13 +64,13 @@ def next_epoch(producers: ProducerIds, producer_id: int, epoch: int) -> int | No
 
 
 def _newest(epochs: dict[int, int]) -> dict[int, int]:
-    """The last ones that were raised; dictionaries keep that order."""
+    """Keep the `MAX_REMEMBERED_EPOCHS` most recently bumped producers, which are last in the dictionary."""
     surplus = len(epochs) - MAX_REMEMBERED_EPOCHS
     return dict(list(epochs.items())[surplus:]) if surplus > 0 else epochs
 
 
 def alter_cluster_configs(image: MetadataImage, index: int, command: AlterClusterConfigs) -> Decision:
-    """Compare-and-set; a changed min.insync.replicas settles every partition that it concerns (M5)."""
+    """Compare-and-set the topic defaults. If min.insync.replicas changes, run M0 on the affected partitions (M5)."""
     configs = altered_configs(image.configs, command, "the cluster", image.feature_level)
     if configs == image.configs:
         return (), Reply({"configs": configs})
@@ -78,7 +81,7 @@ def alter_cluster_configs(image: MetadataImage, index: int, command: AlterCluste
 
 
 def alter_broker_configs(image: MetadataImage, index: int, command: AlterBrokerConfigs) -> Decision:
-    """Remove keys, then set keys. Removing a key that is not set is no error."""
+    """Remove keys, then set keys. Removing a key that is not set is not an error."""
     if image.feature_level < BROKER_CONFIG_LEVEL:
         raise InvalidRequest(f"broker settings need feature level {BROKER_CONFIG_LEVEL}; upgrade all brokers first")
     if command.broker_id != ALL_BROKERS and command.broker_id not in image.brokers:

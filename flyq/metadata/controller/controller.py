@@ -82,7 +82,7 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
 
 
 def handle(image: MetadataImage, index: int, command: Command) -> Decision:
-    """What `command`, committed at `index`, does to `image`. A refusal has no records."""
+    """Return the records and reply for `command`, committed at `index`. A rejected command has no records."""
     try:
         return _HANDLERS[type(command)](image, index, command)
     except FlyqError as error:

@@ -19,7 +19,7 @@ from flyq.model.errors import NotEnoughBrokers
 
 
 def create_offsets_topic(image: MetadataImage, index: int, command: CreateOffsetsTopic) -> Decision:
-    """O5. Asked again it changes nothing, whatever the number of partitions."""
+    """Create `__consumer_offsets` (O5). If it exists, change nothing, even if the partition count differs."""
     groups = image.groups
     if groups is not None:
         return (), Reply({"topic_id": groups.topic_id, "partitions": len(groups.partitions)})
@@ -40,7 +40,7 @@ def _excluded(brokers: Iterable[int], fenced: Collection[int], impaired: Collect
 
 
 def elected(number: int, brokers: Iterable[int], excluded: Collection[int]) -> int | None:
-    """The first broker that is not excluded, in the partition's order."""
+    """Return the first broker that is not excluded, starting at position `number` in the ring of brokers."""
     ring = sorted(brokers)
     start = number % len(ring) if ring else 0
     return next((broker for broker in ring[start:] + ring[:start] if broker not in excluded), None)
@@ -49,7 +49,10 @@ def elected(number: int, brokers: Iterable[int], excluded: Collection[int]) -> i
 def coordinators_after(
     image: MetadataImage, brokers: Collection[int], fenced: Collection[int], *, registered: int | None = None
 ) -> tuple[Record, ...]:
-    """What a change of brokers to these changes; `registered` begins a new life."""
+    """Return the records for the coordinator changes that the new `brokers` and `fenced` sets cause.
+
+    `registered` is a broker that is starting a new incarnation. The partitions that it keeps get a new leader epoch.
+    """
     if image.groups is None:
         return ()
     changes = []

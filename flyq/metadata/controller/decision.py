@@ -11,7 +11,7 @@ from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState,
 from flyq.metadata.image.records import PartitionsChanged, Record
 
 Decision: TypeAlias = tuple[tuple[Record, ...], Reply]
-"""Records and reply; a refusal has no records."""
+"""The records and reply for a command. A rejected command has no records."""
 
 
 def change_isr(
@@ -23,7 +23,7 @@ def change_isr(
     unclean: int | None = None,
     fenced: Collection[int] | None = None,
 ) -> PartitionState:
-    """M0 with the brokers that are fenced in `image` (or the given ones)."""
+    """Run M0 with the image's impaired brokers and, unless `fenced` is given, its fenced brokers."""
     fenced = image.fenced if fenced is None else fenced
     return apply_isr_change(
         partition, new_isr, min_insync=min_insync, fenced=fenced, impaired=image.impaired, unclean=unclean
@@ -31,7 +31,7 @@ def change_isr(
 
 
 def changed_partitions(topic: TopicState, partitions: Sequence[PartitionState]) -> list[Record]:
-    """The record of those in `partitions` that are not as they were; none when all are."""
+    """Return one record for those of `partitions` that differ from the topic's, or no record if none does."""
     moved = tuple(new for new in partitions if new is not topic.partitions[new.partition])
     return [PartitionsChanged(topic.topic_id, moved)] if moved else []
 

@@ -27,7 +27,7 @@ from flyq.model.limits import MAX_OFFSETS_PARTITION_BYTES
 
 
 class PartitionDraft:
-    """One offsets partition, under the command `index`."""
+    """The pending changes that the command at `index` makes to one offsets partition."""
 
     def __init__(self, partition: OffsetsPartition, index: int) -> None:
         self.index = index
@@ -38,18 +38,18 @@ class PartitionDraft:
 
     @property
     def next_offset(self) -> int:
-        """Where the next record of the log will stand."""
+        """The log offset of the next record to be written."""
         return self._before.next_offset + len(self.written)
 
     def group(self, group_id: bytes) -> GroupDraft:
-        """The group, which may not be there (yet)."""
+        """Return the draft of a group, which need not exist yet."""
         draft = self._groups.get(group_id)
         if draft is None:
             draft = self._groups[group_id] = GroupDraft(group_id, self._before.groups.get(group_id), self)
         return draft
 
     def check_room(self, more: int) -> None:
-        """Raises `GroupFull` when all groups of the partition would cost too much."""
+        """Raise `GroupFull` if `more` bytes would take the partition's group state over its limit."""
         if more > 0 and self._before.size + self.grown + more > MAX_OFFSETS_PARTITION_BYTES:
             raise GroupFull(
                 f"the group state in __consumer_offsets partition {self._before.number} has reached the limit of "
@@ -57,7 +57,7 @@ class PartitionDraft:
             )
 
     def record(self, image: MetadataImage, tombstones_below: int = 0) -> tuple[GroupsChanged, ...]:
-        """What has changed; nothing when nothing has."""
+        """Return the record of the pending changes, or an empty tuple if there are none."""
         groups, size = [], self._before.size + self.grown
         # Unused groups without a configuration must not take the space that active ones need.
         has_room = size <= MAX_OFFSETS_PARTITION_BYTES // 2
@@ -117,7 +117,7 @@ class GroupDraft:
 
     @property
     def is_configured(self) -> bool:
-        """A stored assignor alone does not count, because any joining member can set it."""
+        """Whether the group has a configuration. A stored assignor alone does not count: any member can set it."""
         changed = self.configs is not self._base.configs
         return any(changed or key != ASSIGNOR for key in self.configs)
 
@@ -128,7 +128,7 @@ class GroupDraft:
     # -- members --------------------------------------------------------------------------------------------
 
     def member(self, member_id: bytes) -> MemberState | None:
-        """The member, if it is one."""
+        """Return the member with this id, if any."""
         if self._members and member_id in self._members:
             return self._members[member_id]
         return self._base.members.get(member_id)
@@ -139,16 +139,16 @@ class GroupDraft:
         return any(member.kafka or member.classic for member in self._base.members.values())
 
     def of_instance(self, instance: bytes) -> MemberState | None:
-        """The static member of this name."""
+        """Return the static member with this instance id, if any."""
         name = self._instances[instance] if instance in self._instances else self._base.instances.get(instance)
         return None if name is None else self.member(name)
 
     def owner(self, key: PartitionKey) -> bytes | None:
-        """The member that the partition is assigned to."""
+        """Return the id of the member to which the partition is assigned, if any."""
         return self._owners[key] if key in self._owners else self._base.owners.get(key)
 
     def set_member(self, member: MemberState) -> None:
-        """Add it, or put it in place of the one of its id. Raises `GroupFull`."""
+        """Add or replace a member. Raises `GroupFull`."""
         before = self.member(member.member_id)
         more = member_cost(member) - (member_cost(before) if before else 0)
         self._partition.check_room(more + (0 if self.before else 1_000))
@@ -161,7 +161,7 @@ class GroupDraft:
         self._members[member.member_id] = member
 
     def remove_member(self, member: MemberState, time_ms: int) -> None:
-        """It is one."""
+        """Remove a member, which must be in the group."""
         self._partition.grown -= member_cost(member)
         self._own(member.member_id, member.assigned, {})
         self._members[member.member_id] = None
@@ -182,26 +182,29 @@ class GroupDraft:
     # -- offsets --------------------------------------------------------------------------------------------
 
     def entry(self, key: PartitionKey) -> OffsetEntry | None:
-        """The committed offset."""
+        """Return the committed offset of a partition, if any."""
         if self._offsets and key in self._offsets:
             return self._offsets[key]
         return self._base.offsets.get(key)
 
     @property
     def emptied_ms(self) -> int:
-        """When the last member went."""
+        """When the last member left."""
         return self._emptied_ms
 
     def keys_of_topic(self, topic_id: int) -> Iterator[PartitionKey]:
-        """Committed offsets of one topic."""
+        """Iterate over the topic's partitions that had a committed offset before this command."""
         return (key for key in self._base.offsets if key[0] == topic_id)
 
     def all_keys(self) -> list[PartitionKey]:
-        """All committed offsets, sorted: what is written must be the same on every broker."""
+        """Return the partitions that had a committed offset before this command.
+
+        They are sorted, so that every broker writes their records in the same order.
+        """
         return sorted(self._base.offsets)
 
     def write(self, key: PartitionKey, entry: OffsetEntry) -> None:
-        """Commit; `entry` stands at the partition's `next_offset`. Raises `GroupFull`."""
+        """Store a committed offset. Its `log_offset` must be the partition's `next_offset`. Raises `GroupFull`."""
         before = self.entry(key)
         more = entry_cost(entry) - (entry_cost(before) if before else 0)
         self._partition.check_room(more + (0 if self.before else 1_000))
@@ -210,7 +213,7 @@ class GroupDraft:
         self._partition.written.append(WrittenOffset(self.group_id, *key, entry, entry.time_ms))
 
     def erase(self, key: PartitionKey, time_ms: int) -> None:
-        """Take the offset away, if there is one."""
+        """Delete a committed offset, if it exists, and write a tombstone."""
         before = self.entry(key)
         if before is not None:
             self._partition.grown -= entry_cost(before)
@@ -227,7 +230,7 @@ class GroupDraft:
     # -- outcome --------------------------------------------------------------------------------------------
 
     def after(self, *, keep_unused: bool) -> GroupState | None:
-        """The group as it is now; the one before when nothing has changed, None when it has vanished (O4)."""
+        """Return the group's new state: `before` itself if nothing changed, or None if the group is removed (O4)."""
         base = self._base
         if self._remove_if_unused and base.is_unused:
             return None

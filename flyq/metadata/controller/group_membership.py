@@ -28,7 +28,7 @@ from flyq.model.names import group_text
 
 
 def groups_of(image: MetadataImage) -> GroupsImage:
-    """Raises `NotReady` when there are none yet."""
+    """Return the groups. Raises `NotReady` if `__consumer_offsets` does not exist yet."""
     if image.groups is None:
         raise NotReady("consumer groups are not initialized yet: __consumer_offsets does not exist")
     return image.groups
@@ -41,8 +41,10 @@ def check_kafka_level(image: MetadataImage) -> None:
 
 
 def coordinated(partition: OffsetsPartition, leader_epoch: int, index: int) -> PartitionDraft:
-    """The partition, for a command of the coordinator of `leader_epoch`. Raises `NotCoordinator` when it is not that
-    epoch any more: whatever an earlier coordinator has still under way is dead (O4)."""
+    """Return a draft of the partition for a command from its coordinator in `leader_epoch`.
+
+    Raises `NotCoordinator` if that epoch is not current, which fences an earlier coordinator's commands in flight (O4).
+    """
     if partition.leader_epoch != leader_epoch:
         raise NotCoordinator(
             f"partition {partition.number} of __consumer_offsets is in leader epoch {partition.leader_epoch}, not "
@@ -53,7 +55,7 @@ def coordinated(partition: OffsetsPartition, leader_epoch: int, index: int) -> P
 
 
 def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision:
-    """A new member, with nothing, or with what the static member before it had."""
+    """Add a member. It starts without partitions, unless it inherits those of an absent static member."""
     partition = groups_of(image).partition_of(command.group)
     draft = coordinated(partition, command.leader_epoch, index)
     group = draft.group(command.group)
@@ -93,7 +95,10 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
 
 
 def _inherited(group: GroupDraft, instance: bytes | None, epoch: int) -> dict[PartitionKey, int]:
-    """What the member of the same instance had, which is gone with that. Raises `UnreleasedInstance`."""
+    """Remove the absent static member with this instance id, and return its assignment for its successor.
+
+    Raises `UnreleasedInstance` if that member has not left.
+    """
     holder = None if instance is None else group.of_instance(instance)
     if instance is None or holder is None:
         return {}
@@ -107,14 +112,16 @@ def _inherited(group: GroupDraft, instance: bytes | None, epoch: int) -> dict[Pa
 
 
 def _shared_topics(group: GroupDraft, topics: tuple[str, ...]) -> tuple[str, ...]:
-    """The same tuple as another member's, where it is equal: members mostly subscribe to the same."""
+    """Reuse another member's topic tuple if it is equal. This saves memory, as most subscriptions are the same."""
     first = next(iter(group.before.members.values()), None) if group.before else None
     return first.topics if first is not None and first.topics == topics else topics
 
 
 def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision:
-    """Another assignment, and so another epoch. A partition that somebody else has is given to nobody: it changes
-    hands by a command that takes and one that gives."""
+    """Replace a member's assignment, which gives it a new epoch.
+
+    Assigning another member's partition fails. A move takes two commands: one revokes the partition, one assigns it.
+    """
     draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     member = group.member(command.member)
@@ -144,7 +151,7 @@ def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision
 
 
 def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> Decision:
-    """The member is gone, or (`away`) only its instance's name and assignment are left of it."""
+    """Remove a member. With `away`, only mark a static member as absent: it keeps its instance id and assignment."""
     draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     member = group.member(command.member)
@@ -160,7 +167,7 @@ def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> De
 
 
 def set_group(image: MetadataImage, index: int, command: SetGroup) -> Decision:
-    """Compare-and-set of the group's configuration."""
+    """Compare-and-set the group's configuration."""
     draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     if command.time_ms is not None and image.feature_level < UNUSED_GROUPS_LEVEL:

@@ -47,7 +47,7 @@ C = TypeVar("C", Commit, KafkaCommit)
 
 
 def commit_offsets(image: MetadataImage, index: int, command: CommitOffsets) -> Decision:
-    """O1. The reply tells for each commit and partition `[code, index of the entry that is there now]`."""
+    """Commit offsets (O1). The reply has `[code, Raft index of the current entry]` for each commit and partition."""
     return apply_commits(image, index, command.commits, _commit)
 
 
@@ -81,7 +81,7 @@ def _commit(
     current = group.entry(key)
     there = current.index if current is not None else 0
     if current is not None and current.member == commit.member and current.seq >= commit.seq:
-        return OK_CODE, there  # a retry: done, or overtaken by the same member's newer one
+        return OK_CODE, there  # a retry of a commit that was applied, or that the same member has superseded
     code = missing_partition(image, key) or (
         _refused_member(group, commit, key)
         if wanted.previous is None
@@ -113,7 +113,7 @@ def missing_partition(image: MetadataImage, key: tuple[int, int]) -> int:
 
 
 def _refused_member(group: GroupDraft, commit: Commit, key: tuple[int, int]) -> int:
-    """Why the member may not commit there; `OK_CODE`: it may."""
+    """Return the error code that rejects a member's commit to the partition, or `OK_CODE`."""
     member = group.member(commit.member)
     if member is None or member.away:
         return UnknownMember.code
@@ -126,12 +126,15 @@ def _refused_member(group: GroupDraft, commit: Commit, key: tuple[int, int]) -> 
 def _refused_nonmember(
     image: MetadataImage, group: GroupDraft, commit: Commit, previous: int, current: OffsetEntry | None
 ) -> int:
-    """A start offset never replaces an entry, and never makes a first commit fail."""
+    """Return the error code that rejects a non-member's commit, or `OK_CODE`.
+
+    A start offset never replaces an entry, and never makes a first commit fail.
+    """
     there = current.index if current is not None else 0
     if image.feature_level >= START_OFFSETS_LEVEL:
         if commit.member == START_MEMBER:
             if current is None and group.had_kafka_members:
-                return GroupHasMembers.code  # they would take it for a commit, and might skip records
+                return GroupHasMembers.code  # Kafka clients would treat it as a commit, and might skip records
             return OK_CODE if current is None else OffsetConflict.code
         if previous == 0 and current is not None and current.member == START_MEMBER:
             there = 0
@@ -139,15 +142,17 @@ def _refused_nonmember(
 
 
 def _refused_stranger(group: GroupDraft, previous: int, there: int) -> int:
-    """The same for a consumer without membership."""
+    """Require that the group is empty, and that `previous` equals `there`, the index of the current entry."""
     if group.member_count:
         return GroupHasMembers.code
     return OK_CODE if previous == there else OffsetConflict.code
 
 
 def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> Decision:
-    """All or nothing. What an earlier member or consumer has under way does not come after it: members are gone, and
-    others compare."""
+    """Set or delete offsets of an empty group atomically.
+
+    No commit in flight can overwrite the reset: former members are rejected, and non-members use compare-and-set.
+    """
     draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = _without_members(draft, command.group)
     for reset in command.offsets:
@@ -178,7 +183,10 @@ def _reset(image: MetadataImage, draft: PartitionDraft, group: GroupDraft, reset
 
 
 def rewind_offsets(image: MetadataImage, index: int, command: RewindOffsets) -> Decision:
-    """O10. An entry keeps its index, so that the next commit of a consumer without membership still succeeds."""
+    """Move offsets back after a data loss (O10).
+
+    An entry keeps its index, so that the next commit of a non-member still succeeds.
+    """
     if image.feature_level < DATA_LOSS_LEVEL:
         raise InvalidRequest(f"rewinding offsets needs feature level {DATA_LOSS_LEVEL}")
     groups, key = groups_of(image), (command.topic_id, command.partition)
@@ -216,7 +224,7 @@ def _without_members(draft: PartitionDraft, group_id: bytes) -> GroupDraft:
 
 
 def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Decision:
-    """A tombstone for each of its offsets."""
+    """Delete an empty group, and write a tombstone for each of its offsets."""
     draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = _without_members(draft, command.group)
     if group.before is None:
@@ -231,8 +239,11 @@ def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Deci
 
 
 def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> Decision:
-    """Each entry is judged again: it may have been committed, or its group joined, since the coordinator looked. An
-    offset's age counts from its commit, or from when its group emptied, whichever came later."""
+    """Delete the listed offsets and unused groups if they are still expired, and drop old tombstones.
+
+    Each entry is checked again, because a commit or a join may have happened since the coordinator listed it. An
+    offset's age counts from its commit or from when its group became empty, whichever is later.
+    """
     groups = groups_of(image)
     if command.partition >= len(groups.partitions):
         raise InvalidRequest(
@@ -263,7 +274,7 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
 
 
 def _expire_deleted_topics(partition: OffsetsPartition, draft: PartitionDraft, command: ExpireOffsets) -> None:
-    """An entry names a deleted topic by its former id."""
+    """Forget the expired deleted topics that the command's entries name by their former topic id."""
     named = {(group_id, topic_id) for group_id, topic_id, _ in command.entries}
     for group_id in sorted({group_id for group_id, _ in named}):
         group = partition.groups.get(group_id)

@@ -17,7 +17,7 @@ from flyq.model.feature_levels import KAFKA_LEVEL, START_OFFSETS_LEVEL
 from flyq.model.ids import KAFKA_MEMBERS, START_MEMBER
 
 MAX_START_OFFSETS = 100_000
-"""Of one command. More would stall every broker and could use up the space of all groups."""
+"""The limit for one command. More would stall every broker and could use up the space of all groups."""
 
 
 def topic_created(image: MetadataImage, index: int, topic: TopicState) -> tuple[Record, ...]:
@@ -65,12 +65,18 @@ def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: 
 
 
 def _consumes(group: GroupState, topic: TopicState) -> bool:
-    """Subscribing is not enough: a group that never commits would return to its start offsets on every restart."""
+    """Whether the group has an offset in the topic.
+
+    A subscription does not count: a group that never commits would return to its start offsets on every restart.
+    """
     return any(key[0] == topic.topic_id for key in group.offsets)
 
 
 def _needs_start_offsets(image: MetadataImage, group: GroupState, topic: TopicState) -> bool:
-    """Kafka clients expect `auto.offset.reset` to decide where they start, so their commits do not count."""
+    """Whether the group has an offset in the topic that a Kafka client did not commit.
+
+    Kafka clients expect `auto.offset.reset` to decide where they start.
+    """
     ignored = KAFKA_MEMBERS if image.feature_level >= KAFKA_LEVEL else ()
     return any(key[0] == topic.topic_id and entry.member not in ignored for key, entry in group.offsets.items())
 

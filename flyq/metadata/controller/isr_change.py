@@ -1,4 +1,4 @@
-"""Apply an ISR change to a partition and elect its leader (M0). No other module elects leaders."""
+"""Apply an ISR change to a partition and elect its leader (M0)."""
 
 from __future__ import annotations
 
@@ -18,9 +18,11 @@ def apply_isr_change(
     impaired: Collection[int] = (),
     unclean: int | None = None,
 ) -> PartitionState:
-    """Apply rule M0. `min_insync` is M; `unclean` is a broker whose copy may have lost something, which
-    the ELR may not keep. Nobody outside ISR and ELR is ever elected, and an `impaired` broker only as a last resort
-    (M12). Returns `partition` itself if nothing changes."""
+    """Set the ISR, update the ELR and elect a leader by rule M0. Return `partition` itself if nothing changes.
+
+    `min_insync` is M. `unclean` is a broker whose replica may have lost records, and is excluded from the ELR. Only ISR
+    and ELR members are elected, and an `impaired` broker only as a last resort (M12).
+    """
     known = {*partition.isr, *partition.elr}
     isr = set(new_isr)
     elr = set() if len(isr) >= min_insync else known - isr - {unclean}
@@ -51,5 +53,5 @@ def _first(order: tuple[int, ...], members: Collection[int], fenced: Collection[
 
 
 def _ordered(partition: PartitionState, members: Collection[int]) -> tuple[int, ...]:
-    """In replica order, so that equal sets are equal tuples on every broker."""
+    """Return `members` in replica order, so that equal sets are equal tuples on every broker."""
     return tuple(broker for broker in partition.replicas if broker in members)

@@ -71,7 +71,7 @@ def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup
 
 
 def commit_kafka_offsets(image: MetadataImage, index: int, command: CommitKafkaOffsets) -> Decision:
-    """O9. The reply is that of `commit_offsets`."""
+    """Commit the offsets of Kafka clients (O9). The reply is like that of `commit_offsets`."""
     check_kafka_level(image)
     return apply_commits(image, index, command.commits, _commit)
 
@@ -144,7 +144,10 @@ def _check_epoch(group: GroupDraft, member: MemberState, commit: KafkaCommit, ke
 
 
 def delete_offsets(image: MetadataImage, index: int, command: DeleteOffsets) -> Decision:
-    """The proposer has checked that no member subscribed to the topics at `seen`."""
+    """Delete offsets that have not been committed again since the Raft index `seen`.
+
+    The proposer has checked that no member subscribed to their topics at that index.
+    """
     check_kafka_level(image)
     draft = PartitionDraft(groups_of(image).partition_of(command.group), index)
     group = draft.group(command.group)

@@ -34,8 +34,10 @@ Transition = Callable[[PartitionState, int, Named], PartitionState]
 
 
 def alter_isr(image: MetadataImage, index: int, command: AlterIsr) -> Decision:
-    """M3: applied at exactly the epochs that it names. A refused proposal uses up its partition epoch, so every copy
-    of it is dead."""
+    """Apply each ISR proposal that names the current leader and partition epochs (M3).
+
+    Such a proposal increments the partition epoch even if it is rejected, so a delayed duplicate has no effect.
+    """
 
     def transition(partition: PartitionState, min_insync: int, proposal: IsrProposal) -> PartitionState:
         if (
@@ -55,7 +57,7 @@ def alter_isr(image: MetadataImage, index: int, command: AlterIsr) -> Decision:
 
 
 def _may_join(image: MetadataImage, partition: PartitionState, proposal: IsrProposal) -> bool:
-    """Every added member is a replica, unfenced, and still in the life that the leader saw."""
+    """Whether every added member is an unfenced replica that is still in the incarnation that the leader saw."""
     if not set(proposal.isr) <= set(partition.replicas):
         return False
     for member in set(proposal.isr) - set(partition.isr):
@@ -66,7 +68,7 @@ def _may_join(image: MetadataImage, partition: PartitionState, proposal: IsrProp
 
 
 def resign(image: MetadataImage, index: int, command: Resign) -> Decision:
-    """M4: only when somebody else may lead."""
+    """Remove the leader from the ISR of each partition that has another unfenced ISR or ELR member (M4)."""
 
     def transition(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
         if partition.leader != command.broker_id or partition.leader_epoch != named.leader_epoch:
@@ -81,8 +83,10 @@ def resign(image: MetadataImage, index: int, command: Resign) -> Decision:
 
 
 def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Decision:
-    """M4: the damaged copy counts for nothing from now on. The leader epoch rises in any case, so that the broker can
-    see when its proposal was applied (S5)."""
+    """Remove a broker's corrupt replicas from the ISR and ELR (M4).
+
+    The leader epoch is incremented even if the leader stays, so that the broker can see that this was applied (S5).
+    """
     broker = image.brokers.get(command.broker_id)
     if broker is None or broker.incarnation != command.incarnation:
         raise MetadataConflict(f"broker {command.broker_id} is not registered with incarnation {command.incarnation}")
@@ -102,7 +106,7 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
 
 
 def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -> Decision:
-    """M8: back to the first replica, if it is in sync, live and not impaired."""
+    """Elect each partition's first replica if it is in the ISR, unfenced and not impaired (M8)."""
 
     def transition(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
         first = partition.replicas[0]
@@ -125,7 +129,10 @@ def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -
 
 
 def unclean_recover(image: MetadataImage, index: int, command: UncleanRecover) -> Decision:
-    """M5: audited by being a command. Compare-and-set on everything that the operator saw."""
+    """Elect a replica of a leaderless partition, if the epochs and incarnation that the operator saw are current (M5).
+
+    The command in the Raft log serves as the audit record.
+    """
     partition = image.partition(PartitionId(command.topic_id, command.partition))
     if partition is None:
         raise UnknownTopicId(f"partition {command.topic_id}/{command.partition} does not exist")
@@ -143,7 +150,7 @@ def unclean_recover(image: MetadataImage, index: int, command: UncleanRecover) -
 
 
 def acknowledge_loss(image: MetadataImage, index: int, command: AcknowledgeLoss) -> Decision:
-    """M5. No epoch changes, because replication does not depend on the flag."""
+    """Clear `data_loss_possible` (M5). No epoch changes, because replication does not depend on the flag."""
     if image.feature_level < DATA_LOSS_LEVEL:
         raise InvalidRequest(f"acknowledging a loss needs feature level {DATA_LOSS_LEVEL}")
     partition = image.partition(PartitionId(command.topic_id, command.partition))
@@ -161,7 +168,10 @@ def acknowledge_loss(image: MetadataImage, index: int, command: AcknowledgeLoss)
 
 
 def _decide_each(image: MetadataImage, entries: Iterable[Named], transition: Transition[Named]) -> Decision:
-    """Each entry against what the entries before it have left; the reply tells which changed something."""
+    """Apply `transition` for each entry in order, so that an entry sees the effects of earlier ones.
+
+    The reply has one `changed` flag per entry.
+    """
     states: dict[PartitionId, PartitionState] = {}
     results = []
     for entry in entries:

@@ -8,12 +8,13 @@ from flyq.metadata.image.image import BrokerState, MetadataImage
 
 
 def place(brokers: Sequence[BrokerState], first: int, count: int, replication_factor: int) -> list[tuple[int, ...]]:
-    """Replicas of `count` partitions, the preferred leader in front. `replication_factor` <= number of brokers.
+    """Return the replicas of `count` partitions, each with its preferred leader first.
 
-    Leaders go round the ring of brokers, starting at place `first`, so that consecutive partitions (and topics, when
-    `first` counts on) have different leaders. Followers are the next on the ring behind a shift that grows with each
-    round, so that a broker's followers are spread too; brokers in racks not used yet come first. A broker that names
-    no rack is a rack of its own."""
+    `replication_factor` must not exceed the number of brokers. Leaders are assigned round-robin from ring position
+    `first`, so consecutive partitions have different leaders, also across topics if `first` keeps counting. Followers
+    are the next brokers on the ring after a shift that grows with each round, which spreads each leader's followers.
+    Brokers in unused racks are preferred, and a broker without a rack counts as its own rack.
+    """
     ring = _ring(brokers)
     size = len(ring)
     placed = []
@@ -26,8 +27,10 @@ def place(brokers: Sequence[BrokerState], first: int, count: int, replication_fa
 
 
 def place_behind(brokers: Sequence[BrokerState], leader: int, at_least: int) -> int:
-    """The `first` of `place`, from `at_least` on, at which the first leader is the next on the ring behind `leader`: a
-    topic that grows goes on round the ring."""
+    """Return the lowest `first` for `place`, from `at_least` on, whose first leader follows `leader` on the ring.
+
+    The new partitions of a topic then continue its round-robin order.
+    """
     ids = [broker.broker_id for broker in _ring(brokers)]
     after = (ids.index(leader) + 1) % len(ids) if leader in ids else 0
     return at_least + (after - at_least) % len(ids)
@@ -71,7 +74,7 @@ def _choose(initial: Sequence[BrokerState], others: Sequence[BrokerState], count
 
 
 def _ring(brokers: Sequence[BrokerState]) -> list[BrokerState]:
-    """By id, but dealt out rack by rack, so that neighbours are in different racks where that can be."""
+    """Order the brokers by id, interleaved by rack, so that neighbours are in different racks where possible."""
     racks: dict[tuple[int, str], list[BrokerState]] = {}
     for broker in sorted(brokers, key=lambda b: b.broker_id):
         racks.setdefault(_rack(broker), []).append(broker)

@@ -84,7 +84,7 @@ def _check_target(image: MetadataImage, state: PartitionState, target: tuple[int
 
 
 def _check_removal(image: MetadataImage, state: PartitionState, kept: tuple[int, ...]) -> None:
-    """A5: a new replica may be the only one that has some committed records."""
+    """Refuse to drop new replicas that may be the only ones with some committed records (A5)."""
     dropped = set(state.replicas) - set(kept)
     if dropped and state.leader is None:
         raise MetadataConflict("its new replicas cannot be removed while it has no leader")
@@ -123,7 +123,7 @@ def _with_replicas(
     reassignment: Reassignment | None,
     leader: int | None,
 ) -> PartitionState:
-    """A6: removing a replica starts a leader epoch, so that its acknowledgements never count again."""
+    """Replace the replicas. Removing one starts a leader epoch, so that its acknowledgements never count again (A6)."""
     dropped = [broker for broker in state.replicas if broker not in replicas]
     after = replace(state, replicas=replicas, reassignment=reassignment, leader=leader)
     after = change_isr(image, after, [broker for broker in state.isr if broker in replicas], image.min_insync(after))

@@ -55,11 +55,11 @@ from flyq.model.security import (
 
 TOO_MANY_ACLS = f"a cluster can have at most {MAX_ACLS} ACLs; combine them with prefixes or *"
 EXPIRED_FOR_MS = 30 * 24 * 60 * 60 * 1000
-"""So long an expired token is still shown; then the next new one takes it away."""
+"""How long an expired token is still listed. After that, creating any token removes it."""
 
 
 def switch_security(image: MetadataImage, index: int, command: SwitchSecurity) -> Decision:
-    """See the command."""
+    """Enable or disable access control, and optionally create the super user or set its password."""
     view = _view(image)
     if command.first and view.index:
         raise MetadataConflict("security is already initialized; authenticate as an existing user")
@@ -75,7 +75,7 @@ def switch_security(image: MetadataImage, index: int, command: SwitchSecurity) -
 
 
 def create_user(image: MetadataImage, index: int, command: CreateUser) -> Decision:
-    """Raises `UserExists`, `InvalidName`."""
+    """Create a user. Raises `UserExists` or `InvalidName`."""
     view = _view(image)
     name = check_user_name(command.name)
     if view.user(name) is not None:
@@ -86,7 +86,10 @@ def create_user(image: MetadataImage, index: int, command: CreateUser) -> Decisi
 
 
 def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision:
-    """Connections that logged in with the old password have to do so again. Raises `UnknownUser`."""
+    """Change a user's credentials. Raises `UnknownUser`.
+
+    Connections that authenticated with the old password must authenticate again.
+    """
     view = _view(image)
     user = _user(view, command.name)
     scram, sha512 = user.scram, user.scram_sha512
@@ -101,7 +104,7 @@ def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision
 
 
 def delete_user(image: MetadataImage, index: int, command: DeleteUser) -> Decision:
-    """Raises `UnknownUser`."""
+    """Delete a user with its tokens, ACLs and quotas. Raises `UnknownUser`."""
     view = _view(image)
     name = _user(view, command.name).name
     principal = user_principal(name)
@@ -117,7 +120,7 @@ def delete_user(image: MetadataImage, index: int, command: DeleteUser) -> Decisi
 
 
 def create_token(image: MetadataImage, index: int, command: CreateToken) -> Decision:
-    """Raises `UnknownUser`, and `MetadataConflict` for an id that is taken."""
+    """Create a token and remove long-expired ones. Raises `UnknownUser`, or `MetadataConflict` if the id is in use."""
     view = _view(image)
     principal = user_principal(_user(view, command.user).name)
     if view.token(command.token_id) is not None:
@@ -138,7 +141,7 @@ def create_token(image: MetadataImage, index: int, command: CreateToken) -> Deci
 
 
 def alter_token(image: MetadataImage, index: int, command: AlterToken) -> Decision:
-    """Raises `UnknownToken`."""
+    """Change a token's expiry, scopes or note. Raises `UnknownToken`."""
     view = _view(image)
     wanted = {
         "expires_ms": command.expires_ms,
@@ -151,13 +154,13 @@ def alter_token(image: MetadataImage, index: int, command: AlterToken) -> Decisi
 
 
 def delete_token(image: MetadataImage, index: int, command: DeleteToken) -> Decision:
-    """Raises `UnknownToken`."""
+    """Delete a token. Raises `UnknownToken`."""
     view = _view(image)
     return _changed(view, index, tokens=_without(view.tokens, _token(view, command.token_id).token_id))
 
 
 def alter_acls(image: MetadataImage, index: int, command: AlterAcls) -> Decision:
-    """Reply: how many were `added` and `removed`. Raises `InvalidName`."""
+    """Remove ACLs, then add ACLs. The reply has the counts `added` and `removed`. Raises `InvalidName`."""
     view = _view(image)
     unwanted = set(map(_acl, command.remove))
     kept = tuple(acl for acl in view.acls if acl not in unwanted) if unwanted else view.acls
@@ -169,7 +172,7 @@ def alter_acls(image: MetadataImage, index: int, command: AlterAcls) -> Decision
 
 
 def alter_quota(image: MetadataImage, index: int, command: AlterQuota) -> Decision:
-    """Reply: the `limits` that are set now."""
+    """Remove and set the limits of a quota. The reply has the resulting `limits`."""
     view = _view(image)
     known = view.quotas.get(command.subject)
     present = dict(known.limits) if known is not None else {}
@@ -184,11 +187,11 @@ def alter_quota(image: MetadataImage, index: int, command: AlterQuota) -> Decisi
     return _changed(view, index, {"limits": limits}, quotas=quotas)
 
 
-# -- parts ------------------------------------------------------------------------------------------------
+# -- helpers ----------------------------------------------------------------------------------------------
 
 
 def _view(image: MetadataImage) -> SecurityView:
-    """What is set now. Raises `InvalidRequest` while an older broker may have to follow (M9)."""
+    """Return the security state. Raises `InvalidRequest` if the feature level is too low to change it (M9)."""
     if image.feature_level < SECURITY_LEVEL:
         raise InvalidRequest(
             f"users and ACLs require feature level {SECURITY_LEVEL}, but the cluster is at level {image.feature_level}"
@@ -210,8 +213,10 @@ def _changed(view: SecurityView, index: int, reply: Mapping[str, Any] | None = N
 
 
 def super_users(view: SecurityView) -> set[str]:
-    """Principals that a rule allows everything, and none denies to change rules. A user who is not there is none of
-    them: nobody can log in as him. Whether security is on does not matter."""
+    """Return the principals that an ACL allows everything, and that no ACL forbids to change ACLs.
+
+    Users that do not exist are excluded, because they cannot log in. It does not matter whether security is enabled.
+    """
     allowed, denied = set(), set()
     for acl in view.acls:
         if acl.allow and acl.resource_kind is ResourceKind.ALL and acl.operation is Operation.ALL:
@@ -234,7 +239,7 @@ def _everything(principal: str) -> Acl:
 
 
 def _with(acls: tuple[Acl, ...], more: Iterable[Acl]) -> tuple[Acl, ...]:
-    """Sorted, each once."""
+    """Return `acls` and `more`, sorted and without duplicates."""
     known = set(acls)
     return tuple(sorted([*acls, *{acl for acl in more if acl not in known}]))  # cheap: most of it is in order
 
@@ -246,7 +251,7 @@ def _without(items: Mapping[str, Any], key: str) -> dict[str, Any]:
 
 
 def _copy(items: Mapping[str, Any]) -> dict[str, Any]:
-    """`dict()` would look up each key through the proxy, which is many times slower."""
+    """Copy a mapping. `dict()` would look up each key through the proxy, which is many times slower."""
     return items.copy() if isinstance(items, MappingProxyType) else dict(items)
 
 

@@ -32,7 +32,7 @@ from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
 
 
 def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Decision:
-    """M7: topic_id := index; fails if the name lives."""
+    """Create a topic whose id is the command's Raft index (M7). Fails if the name is in use."""
     name = check_topic_name(command.name)
     if is_internal(name):
         raise InternalTopic(f"the name {name!r} is reserved for an internal topic")
@@ -81,7 +81,7 @@ def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Deci
 
 
 def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicConfigs) -> Decision:
-    """Compare-and-set; a changed min.insync.replicas settles every partition in the same command (M5)."""
+    """Compare-and-set the configuration. If min.insync.replicas changes, run M0 on the affected partitions (M5)."""
     topic = _living(image, command.topic_id)
     configs = altered_configs(topic.configs, command, f"topic {topic.name!r}", image.feature_level)
     if configs == topic.configs:
@@ -136,7 +136,10 @@ def _assigned(image: MetadataImage, assignment: list[list[int]], count: int, fac
 def _new_partitions(
     image: MetadataImage, topic: TopicState, first: int, placed: list[tuple[int, ...]]
 ) -> tuple[PartitionState, ...]:
-    """M7: ISR := replicas, then apply_isr_change(unfenced replicas); so the first leader epoch is 1."""
+    """Build partitions numbered from `first` (M7).
+
+    Each starts leaderless in epoch 0. M0 then reduces its ISR to the unfenced replicas and elects a leader in epoch 1.
+    """
     fenced, configs = image.fenced, image.effective_configs(topic)
     made = []
     for number, replicas in enumerate(placed, first):
