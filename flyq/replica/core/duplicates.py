@@ -14,7 +14,10 @@ from flyq.storage.producers.sequence_check import NEW
 
 
 class Repeated(NamedTuple):
-    """`batches` of a request and, for each, the offset of its copy or `NEW`. `end` stands behind the last copy."""
+    """The batches of a request that contains duplicates.
+
+    For each batch, `judged` has its base offset in the log, or `NEW`. `end` is the offset after the last duplicate.
+    """
 
     batches: Sequence[tuple[int, BatchHeader]]
     judged: Sequence[int]
@@ -22,11 +25,11 @@ class Repeated(NamedTuple):
 
     @property
     def fresh(self) -> bool:
-        """Is there anything to append?"""
+        """Whether any batch is new and must be appended."""
         return NEW in self.judged
 
     def cut_out(self, data: memoryview) -> tuple[memoryview, list[tuple[int, BatchHeader]]]:
-        """The bytes of the batches to append, one behind the other, and their positions and headers."""
+        """Return the new batches as one buffer, with their positions and headers."""
         fresh = [batch for batch, offset in zip(self.batches, self.judged, strict=True) if offset == NEW]
         first, last = fresh[0], fresh[-1]
         if last[0] + last[1].size - first[0] == sum(header.size for _, header in fresh):
@@ -39,8 +42,10 @@ class Repeated(NamedTuple):
         return memoryview(joined), found
 
     def places(self, base: int) -> tuple[int, int, tuple[int, ...]]:
-        """(offset of the first record, of the one behind the last, of each batch if they are not dense) when the new
-        ones were appended from `base` on."""
+        """Return the request's (base offset, next offset, batch offsets), with new batches appended from `base`.
+
+        The batch offsets are empty if the batches are contiguous.
+        """
         offsets: list[int] = []
         dense, following = True, -1
         for (_, header), offset in zip(self.batches, self.judged, strict=True):
@@ -53,7 +58,7 @@ class Repeated(NamedTuple):
 
 
 def repeated(batches: Sequence[tuple[int, BatchHeader]], judged: Sequence[int]) -> Repeated:
-    """Of a judgement."""
+    """Combine batches with the result of their sequence check, which must have found a duplicate."""
     ends = [
         offset + header.last_offset_delta + 1
         for (_, header), offset in zip(batches, judged, strict=True)

@@ -28,16 +28,15 @@ from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, ReplicaLog
 
 MAX_PARTITIONS_PER_COMMAND = 1_000
-"""Of one command; the rest travels in further ones."""
 SWEEP_SECONDS = 5.0
-"""All replicas are looked at that often, whether or not something touched them."""
+"""The interval at which every replica's deadlines are checked, even without input."""
 MAX_EARLY = 10_000
-"""Pushes that are kept for logs that are not open yet."""
+"""The most pushes kept for logs that are not open yet."""
 _AT_ONCE = float("-inf")
 
 
 class Outputs(msgspec.Struct, frozen=True):
-    """What one input led to. `frames` are (peer, frame)."""
+    """The work that the driver must carry out. `frames` are (peer, frame) pairs."""
 
     frames: list[tuple[int, PeerFrame]]
     steps: list[tuple[PartitionId, Step]]
@@ -51,25 +50,24 @@ _NOTHING = Outputs([], [], [], [], [], None)
 
 
 class ReplicationEngine:
-    """See the module."""
+    """Routes inputs to a broker's replicas and batches their outputs."""
 
     def __init__(self, shared: ReplicationState, now: Now) -> None:
         self.replicas: dict[PartitionId, Replica] = {}
         self.shared = shared
         self._links = shared.links
         self._early: dict[PartitionId, tuple[int, PartitionPush]] = {}
-        """Sender and newest push of partitions whose log is not open here yet: a leader that knew sooner of a new topic
-        would ask again only after half a second. However old it is by then, its leader epoch is judged as ever (F1)."""
+        """The sender and latest empty push for each partition whose log is not open yet. Dropping it would delay a new
+        topic by the leader's 0.5 s retry. A stale push is harmless, because its leader epoch is still checked (F1)."""
         self._active: dict[PartitionId, float] = {}
-        """Replicas for which time may do something, and not before when: those that an input has touched, at once,
-        until they are at rest."""
+        """When `tick` must next check each replica. An input makes its replica due at once; idle ones are removed."""
         self._heartbeats_at = self._looked_at = self._swept_at = now.seconds
         self._update_links(now)
 
     # -- metadata -----------------------------------------------------------------------------------------------
 
     def apply(self, image: MetadataImage, delta: Delta, now: Now) -> None:
-        """Metadata is `image` now; `delta` is what changed, on this broker and of brokers."""
+        """Apply new metadata. `delta` has the changes to this broker's partitions and to the brokers."""
         self.shared.set_image(image)
         rates_changed = self.shared.copying.update(image, self.shared.me)
         if delta.brokers:
@@ -106,7 +104,7 @@ class ReplicationEngine:
                 self._links[broker] = Link(self.shared.me, self.shared.incarnation, now.seconds)
 
     def add(self, log: ReplicaLog, state: PartitionState, min_insync: int, now: Now) -> Replica:
-        """A log is open: take it up in the role that metadata gives it."""
+        """Start replicating an opened log, in the role that the metadata assigns."""
         self._active[state.id] = _AT_ONCE
         replica = self.replicas[state.id] = Replica(self.shared, log, state, min_insync, now)
         if state.id in self._early:
@@ -114,19 +112,19 @@ class ReplicationEngine:
         return replica
 
     def remove(self, partition: PartitionId) -> None:
-        """The partition was deleted or moved away. Pending requests fail."""
+        """Remove a replica that was deleted or reassigned. Its pending requests fail."""
         replica = self.replicas.pop(partition, None)
         if replica is not None and replica.role is not None:
             replica.role.end()
 
     def configure(self, partition: PartitionId, config: TopicConfig, now: Now) -> None:
-        """The configuration of the partition's topic has changed."""
+        """Apply a changed topic configuration to a partition."""
         replica = self._touched(partition)
         if replica is not None:
             replica.configure(config, now)
 
     def _touched(self, partition: PartitionId) -> Replica | None:
-        """The replica, about to be given something."""
+        """Return the replica, if there is one, and have the next tick check it."""
         replica = self.replicas.get(partition)
         if replica is not None:
             self._active[partition] = _AT_ONCE
@@ -135,11 +133,11 @@ class ReplicationEngine:
     # -- requests -----------------------------------------------------------------------------------------------
 
     def leader(self, partition: PartitionId) -> Leader:
-        """The leader role of a partition. Raises `NotLeader`, `PartitionOffline`."""
+        """Return a partition's leader role. Raises `NotLeader` or `PartitionOffline`."""
         return self.known(partition).leader
 
     def known(self, partition: PartitionId) -> Replica:
-        """The replica, about to be given something to do. Raises `NotLeader` when there is none here."""
+        """Return the replica and have the next tick check it. Raises `NotLeader` if this broker has none."""
         replica = self.replicas.get(partition)
         if replica is None:
             raise NotLeader(f"broker {self.shared.me} has no replica of partition {partition}")
@@ -155,7 +153,7 @@ class ReplicationEngine:
     # -- messages, steps, time ----------------------------------------------------------------------------------
 
     def received(self, frame: PeerFrame, now: Now) -> None:
-        """A frame of a peer that its connection has shown to be `frame.sender`."""
+        """Handle a peer's frame. The caller has verified that its connection belongs to `frame.sender`."""
         link = self._links.get(frame.sender)
         if link is None:
             return
@@ -163,7 +161,7 @@ class ReplicationEngine:
         if not link.heard(frame):
             return
         if is_new_life:
-            self.peer_lost(frame.sender, now)  # what it was sent before it took part (B1) is gone
+            self.peer_lost(frame.sender, now)  # the peer dropped the frames sent before it registered (B1)
         for push in frame.pushes:
             replica = self._touched(push.id)
             if replica is not None:
@@ -176,7 +174,7 @@ class ReplicationEngine:
                 replica.acknowledged(frame.sender, frame.incarnation, ack, now)
 
     def peer_lost(self, peer: int, now: Now) -> None:
-        """The connection to `peer` broke: what was under way is sent again."""
+        """Resend the pushes in flight to `peer`, whose connection broke."""
         if peer in self._links:
             self._links[peer].lost()
         for replica in self.replicas.values():
@@ -190,7 +188,7 @@ class ReplicationEngine:
             replica.step_done(step, result, now)
 
     def tick(self, now: Now) -> None:
-        """Time has passed."""
+        """Run the timers that are due."""
         if now.seconds - self._swept_at >= SWEEP_SECONDS:
             self._swept_at = now.seconds
             self._active.update(dict.fromkeys(self.replicas, _AT_ONCE))
@@ -209,7 +207,7 @@ class ReplicationEngine:
             self._look_around(now)
 
     def _look_around(self, now: Now) -> None:
-        """L8: a leader that cannot reach enough followers, though metadata reaches it, gives way."""
+        """Resign the partitions with too few reachable followers, provided that the controller is reachable (L8)."""
         if not self.shared.lease.held(now.seconds):
             return
         reached = {peer for peer, link in self._links.items() if link.is_reached(now.seconds)}
@@ -219,17 +217,17 @@ class ReplicationEngine:
         for replica in self.replicas.values():
             if isinstance(replica.role, Leader) and len(replica.state.replicas) > 1:
                 others = live.intersection(replica.state.replicas)
-                # a fenced one is out of everybody's reach: to resign for it would help nobody
+                # Fenced followers do not count: another leader could not use them either.
                 if len(others & reached) < min(replica.min_insync - 1, len(others)):
                     replica.role.resign(now)
 
     @property
     def at_rest(self) -> bool:
-        """Is no replica waiting for time to pass?"""
+        """Whether no replica has a pending deadline."""
         return not self._active
 
     def take(self, now: Now) -> Outputs:
-        """Everything that has come together since the last call."""
+        """Return and clear the outputs collected since the last call."""
         out, frames = self.shared.out, []
         if not out and now.seconds < self._heartbeats_at:
             return _NOTHING
@@ -250,7 +248,7 @@ class ReplicationEngine:
         return outputs
 
     def _commands(self, out: Outbox) -> list[Command]:
-        """Lists of proposals: one command carries many partitions."""
+        """Batch the partitions' proposals into metadata commands."""
         me, incarnation, size = self.shared.me, self.shared.incarnation, MAX_PARTITIONS_PER_COMMAND
         alter, resign, drop = out.isr_proposals, out.resigns, out.drops
         if not (alter or resign or drop):

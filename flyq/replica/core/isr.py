@@ -14,7 +14,7 @@ from flyq.replica.core.messages import NONE
 from flyq.replica.core.progress import Progress
 
 LAG_SECONDS = 5.0
-"""replica.lag.time.max: a member that was not caught up for that long is proposed to leave."""
+"""Like replica.lag.time.max.ms: the leader proposes to remove a member that has not been caught up for this long."""
 PROPOSE_AGAIN_SECONDS = 1.0
 NEARLY_CAUGHT_UP_SECONDS = 0.25
 """A10: the high watermark may wait for a new replica that is at most this far behind."""
@@ -23,13 +23,12 @@ HOLD_SECONDS = 1.0
 
 
 def quorum(isr: Iterable[int], proposed: Iterable[int] | None) -> frozenset[int]:
-    """Q: the ISR and whoever an unresolved proposal would add, for the proposal may have been applied already."""
+    """Return the quorum (Q): the ISR plus the members of an unresolved proposal, which may already be committed."""
     return frozenset(isr) | frozenset(proposed or ())
 
 
 def least(own: int, me: int, members: Collection[int], position: Callable[[int], int]) -> int:
-    """min(own, position of every other member); `NONE` if one has no position. So it is never beyond what any member
-    of Q has."""
+    """Return the minimum of `own` and the other members' positions, or `NONE` if one of them has no position."""
     lowest = own
     for member in members:
         if member != me:
@@ -44,14 +43,17 @@ def least(own: int, me: int, members: Collection[int], position: Callable[[int],
 def new_high_watermark(
     own: int, me: int, isr: Collection[int], members: Collection[int], min_insync: int, position: Callable[[int], int]
 ) -> int:
-    """L5: where the high watermark may stand; `NONE` = it does not move (too few in sync, or a member unheard of)."""
+    """Return the offset to which the high watermark may advance (L5).
+
+    Returns `NONE` if the ISR is too small or a quorum member has no position.
+    """
     if len(isr) < min_insync:
         return NONE
     return least(own, me, members, position)
 
 
 class IsrProposer:
-    """The proposal of one leader epoch."""
+    """Tracks a leader's one unresolved ISR proposal."""
 
     def __init__(self) -> None:
         self.proposal: IsrProposal | None = None
@@ -63,11 +65,11 @@ class IsrProposer:
 
     @property
     def proposed(self) -> tuple[int, ...]:
-        """Members that the unresolved proposal names."""
+        """The members of the unresolved proposal."""
         return tuple(self.proposal.isr) if self.proposal is not None else ()
 
     def resolved_by(self, state: PartitionState) -> bool:
-        """Metadata has come to `state`: is the proposal settled, one way or the other?"""
+        """Clear the proposal if `state` has a higher partition epoch, and return whether it was cleared."""
         if self.proposal is None or state.partition_epoch <= self.proposal.partition_epoch:
             return False
         self.proposal, self.barrier, self.held_until = None, NONE, None
@@ -85,7 +87,7 @@ class IsrProposer:
         self.proposal, self.barrier, self.held_until, self.withdrawn_at = None, NONE, None, now
 
     def propose(self, state: PartitionState, isr: Iterable[int], incarnations: Mapping[int, int]) -> None:
-        """Make the one proposal."""
+        """Open a proposal to change the ISR to `isr`."""
         members = [broker for broker in state.replicas if broker in set(isr)]
         self.proposal = IsrProposal(
             state.topic_id,
@@ -98,14 +100,14 @@ class IsrProposer:
         self._sent_at = float("-inf")
 
     def due(self, now: float) -> IsrProposal | None:
-        """What is to be sent now, for the first time or again."""
+        """Return the proposal if it must be sent or resent now."""
         if self.proposal is None or self.held_until is not None or now - self._sent_at < PROPOSE_AGAIN_SECONDS:
             return None
         self._sent_at = now
         return self.proposal
 
     def next_due(self) -> float:
-        """When `due` may have something."""
+        """Return when the proposal must next be sent, or when its hold expires."""
         if self.held_until is not None:
             return self.held_until
         return self._sent_at + PROPOSE_AGAIN_SECONDS if self.proposal is not None else float("inf")
@@ -114,7 +116,10 @@ class IsrProposer:
 def may_join(
     progress: Progress, position: int, *, fenced: bool, high_watermark: int, first_own: int, log_start: int
 ) -> bool:
-    """L7: unfenced, `position` (match) at or above the high watermark and LESO, and the log start followed."""
+    """Return whether a follower may join the ISR (L7, A3).
+
+    It must be unfenced, have reached the high watermark and LESO (`first_own`), and have adopted the log start offset.
+    """
     if fenced or position == NONE or progress.must_flush:
         return False
     return position >= high_watermark and position >= first_own and progress.log_start >= log_start
@@ -127,5 +132,5 @@ def without_impaired(isr: Collection[int], me: int, impaired: Collection[int], m
 
 
 def must_leave(progress: Progress, log_end: int, now: float) -> bool:
-    """L7: not caught up for too long."""
+    """Return whether a follower has lagged for too long to stay in the ISR (L7)."""
     return progress.matched < log_end and now - progress.caught_up_at > LAG_SECONDS

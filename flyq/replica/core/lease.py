@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 BEAT_SECONDS = 0.3
 LEASE_SECONDS = 1.0
-"""Less than a session (1.5 s): who is fenced has lost its lease before."""
+"""Shorter than a session (1.5 s), so that a broker loses its lease before its session expires."""
 MAX_OPEN = 16
-"""Heartbeats without an answer that are remembered."""
+"""The most unacknowledged heartbeats that are remembered."""
 
 
 class BrokerHeartbeat(NamedTuple):
@@ -24,7 +24,7 @@ class BrokerHeartbeat(NamedTuple):
 
 
 class Lease:
-    """One broker's. Times are seconds."""
+    """A broker's lease and heartbeat schedule. Times are in seconds."""
 
     def __init__(self, incarnation: int) -> None:
         self._incarnation = incarnation
@@ -34,7 +34,7 @@ class Lease:
         self._next = float("-inf")
 
     def beat(self, now: float, applied_index: int) -> BrokerHeartbeat | None:
-        """The heartbeat that is due now, if one is."""
+        """Return a heartbeat if one is due."""
         if now < self._next:
             return None
         self._next = now + BEAT_SECONDS
@@ -45,13 +45,13 @@ class Lease:
         return BrokerHeartbeat(self._number, self._incarnation, applied_index)
 
     def answered(self, number: int) -> None:
-        """The Raft leader has answered heartbeat `number`."""
+        """Renew the lease after the Raft leader has acknowledged heartbeat `number`."""
         sent = self._sent.pop(number, None)
         if sent is not None:
             self._newest_answered = max(self._newest_answered, sent)
 
     def held(self, now: float) -> bool:
-        """May this broker still believe its metadata to be new enough?"""
+        """Return whether the lease is valid, so that the broker may treat its metadata as current."""
         return now - self._newest_answered < LEASE_SECONDS
 
     @property
@@ -61,8 +61,7 @@ class Lease:
 
 
 class EndlessLease(Lease):
-    """Of a broker that is alone: nobody else can lead."""
+    """The lease of a broker without peers. It never expires, because no other broker can lead."""
 
     def held(self, now: float) -> bool:
-        """Always."""
         return True

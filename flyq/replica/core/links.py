@@ -15,22 +15,25 @@ from flyq.replica.core.messages import MAX_ENTRIES, PartitionAck, PartitionPush,
 
 HEARTBEAT_SECONDS = 0.1
 UNREACHED_SECONDS = 3.0
-"""L8: a follower that nothing has reached for that long does not count."""
+"""A peer is unreachable if it has confirmed no frame that was sent within this time (L8)."""
 FRAME_BYTES = MIB
-"""Of pushes that share a frame. A peer deals with a frame in one go, and of small batches a MiB has ten thousand."""
+"""Limits the pushes that share a frame. A peer processes a frame without yielding, and 1 MiB can be 10,000 batches."""
 CATCH_UP_BYTES = 8 * MIB
-"""Under way to a peer for all partitions together in which nobody waits for it; what somebody waits for does not
-count, or they would never catch up beside partitions that are written all the time."""
+"""Limits in-flight catch-up pushes, those to replicas outside the quorum, per peer and across partitions. Pushes to
+quorum members do not count, or busy partitions would starve the replicas that are catching up."""
 ROOM_SECONDS = 0.02
-"""One that has much to deal with is sent more after that, at the earliest."""
+"""The minimum wait before a partition tries again to push to a backlogged peer."""
 TURN_SECONDS = 0.0005
-"""Between two partitions that look what a peer has dealt with: it may never answer, and thousands may wait for it."""
+"""Spaces the retries of partitions that wait for one peer: there may be thousands, and it may never respond."""
 _REMEMBERED = 4_096
-"""Frames under way to a peer: all that are sent in 3 s (L8), unless it is more than a thousand a second."""
+"""The most in-flight frames tracked per peer. Covers 3 s (L8) at a thousand frames a second."""
 
 
 class _Sent(msgspec.Struct, frozen=True, gc=False):
-    """A frame. `at`: who has it has all that was sent until then; `pushed`: bytes of catching up until it."""
+    """A frame in flight.
+
+    Its echo confirms everything sent up to the time `at`, and a running total of `pushed` catch-up bytes.
+    """
 
     seq: int
     at: float
@@ -38,11 +41,11 @@ class _Sent(msgspec.Struct, frozen=True, gc=False):
 
 
 class Link:
-    """One peer. `seq` numbers the frames to it; frames from an older incarnation than the newest heard are dropped."""
+    """Numbers the frames to one peer and tracks which of them it has processed."""
 
     def __init__(self, me: int, incarnation: int, now: float) -> None:
         self.reached_at = now
-        """When the newest frame that the peer has shown to have was sent."""
+        """The send time of the newest frame that the peer has confirmed."""
         self.heard_incarnation = 0
         self._me = me
         self._incarnation = incarnation
@@ -51,7 +54,7 @@ class Link:
         self._sent_at = self._seen_at = self._turn = float("-inf")
         self._heard_seq = 0
         self._pushed = self._framed = self._seen = 0
-        """Bytes of pushes that nobody waits for: all, those that are in frames, those that the peer has dealt with."""
+        """Running totals of catch-up bytes: queued, packed into frames, and confirmed by the peer."""
 
     @property
     def heartbeat_at(self) -> float:
@@ -59,11 +62,11 @@ class Link:
         return self._sent_at + HEARTBEAT_SECONDS
 
     def heartbeat_due(self, now: float) -> bool:
-        """Has nothing been sent for too long?"""
+        """Return whether nothing has been sent for a heartbeat interval."""
         return now - self._sent_at >= HEARTBEAT_SECONDS
 
     def frames(self, pushes: list[PartitionPush], acks: list[PartitionAck], now: float) -> list[PeerFrame]:
-        """Pack pushes and acks into as few frames as their limits allow; at least one."""
+        """Pack pushes and acks into as few frames as the limits allow, but at least one."""
         result: list[PeerFrame] = []
         before, self._sent_at = self._sent_at, now
         if len(pushes) <= 1 and len(acks) <= MAX_ENTRIES and self._framed == self._pushed:
@@ -75,28 +78,29 @@ class Link:
                     break
                 size += push.size
                 taken += 1
-            self._framed = min(self._framed + size, self._pushed)  # as if they came before what somebody waits for
+            self._framed = min(self._framed + size, self._pushed)  # counted as if catch-up pushes came first
             first, pushes = tuple(pushes[:taken]), pushes[taken:]
             some, acks = tuple(acks[:MAX_ENTRIES]), acks[MAX_ENTRIES:]
-            # only who has the last of them has all that was sent until now
+            # Only the echo of the last frame confirms everything sent up to now.
             result.append(self._frame(first, some, before if pushes or acks else now))
         return result
 
     def _frame(self, pushes: tuple[PartitionPush, ...], acks: tuple[PartitionAck, ...], at: float) -> PeerFrame:
         self._seq += 1
         if len(self._sent) == _REMEMBERED:
-            self._sent.pop()  # not the oldest: of a peer that is further behind nothing would ever count as seen
+            self._sent.pop()  # keep the oldest entries, or the echoes of a lagging peer would never match one
         self._sent.append(_Sent(self._seq, at, self._framed))
         return PeerFrame(self._me, self._incarnation, self._seq, self._heard_seq, pushes, acks)
 
     def heard(self, frame: PeerFrame) -> bool:
-        """Take note of a frame; False when it is of an older life of the peer than one heard before."""
+        """Record a received frame. Returns False if it is from an outdated incarnation and must be dropped."""
         if frame.incarnation < self.heard_incarnation:
             return False
         if frame.incarnation > self.heard_incarnation:
             self.heard_incarnation, self._heard_seq = frame.incarnation, 0
         self._heard_seq = max(self._heard_seq, frame.seq)
-        while self._sent and self._sent[0].seq <= frame.echo <= self._seq:  # beyond it: of this broker's life before
+        # An echo above `_seq` refers to this broker's previous incarnation.
+        while self._sent and self._sent[0].seq <= frame.echo <= self._seq:
             sent = self._sent.popleft()
             self._seen_at = sent.at
             if sent.at > self.reached_at:
@@ -106,32 +110,32 @@ class Link:
         return True
 
     def pushed(self, size: int) -> None:
-        """A push with `size` bytes, for which nobody waits, will be in one of the next frames."""
+        """Account for a catch-up push of `size` bytes that is queued for the next frames."""
         self._pushed += size
 
     def has_room(self) -> bool:
-        """For pushes that nobody waits for: has the peer dealt with most of those it was sent?"""
+        """Return whether another catch-up push may be sent."""
         return self._pushed - self._seen < CATCH_UP_BYTES
 
     def next_turn(self, now: float) -> float:
-        """When a partition that must wait for the peer may look again: one after the other."""
+        """Return a retry time for a partition that is waiting for the peer, staggered after the previous one."""
         self._turn = max(now + ROOM_SECONDS, self._turn + TURN_SECONDS)
         return self._turn
 
     def has_seen(self, at: float) -> bool:
-        """Has the peer dealt with all that was sent until then?"""
+        """Return whether the peer has processed everything sent up to the time `at`."""
         return self._seen_at >= at
 
     def lost(self) -> None:
-        """The connection broke: nothing is under way any more, and nobody waits for it."""
+        """Forget the frames in flight and the retry schedule, because the connection broke."""
         self._sent.clear()
         self._seen = self._pushed
         self._turn = float("-inf")
 
     def noted(self, now: float) -> None:
-        """Metadata says something new of the peer: it has the whole time to be reached."""
+        """Restart the reachability timeout, because the peer's metadata has changed."""
         self.reached_at = max(self.reached_at, now)
 
     def is_reached(self, now: float) -> bool:
-        """L8."""
+        """Return whether the peer counts as reachable (L8)."""
         return now - self.reached_at < UNREACHED_SECONDS

@@ -23,22 +23,26 @@ from flyq.records.header import BatchHeader, check_batch
 
 VERSION = 2
 MAX_ENTRIES = 2_000
-"""Pushes and acks of one frame, each: bounds the work of one decode."""
+"""The most pushes in one frame, and the most acks. Bounds the work of decoding it."""
 MAX_BATCHES_PER_PUSH = 100_000
-"""Bounds the headers that one push makes the receiver look at."""
+"""Bounds the number of batch headers that a follower parses for one push."""
 NONE: Final = -1
-"""No offset, no epoch."""
+"""An absent or unknown offset or epoch."""
 _TOP = 2**62
 
 OK, GAP, DIVERGED, FENCED, NOT_READY = range(5)
-"""Codes of an ack (F1, F3); everything but `OK` is a nack."""
+"""Ack codes (F1, F3). Every code except `OK` is a rejection (nack)."""
 
 
 class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """L3. `first_own` is the leader's LESO. `data` are whole batches, the first of which begins at `prev_offset` + 1;
-    `prev_epoch` is the epoch of `prev_offset`, -1 = not known (below the leader's log start). `round` numbers the
-    leader's attempts to find where the logs part, and comes back in the ack. `producers`, in a push that begins at the
-    leader's log start: a producer snapshot of that offset, for whoever begins anew there (F6); empty = no producers."""
+    """Batches and offsets that a leader sends to a follower (L3).
+
+    `first_own` is the leader epoch start offset (LESO). `data` holds whole batches, starting at `prev_offset` + 1.
+    `prev_epoch` is the epoch of `prev_offset`, or -1 if it is unknown (below the leader's log start). `horizon` and
+    `generation` are the leader's tombstone horizon and compaction generation (S8). `round` counts the leader's rewinds,
+    and the ack echoes it. In a push from the leader's log start, `producers` is the producer snapshot at that offset,
+    for a follower that resets its log (F6). It is empty if there are no producers.
+    """
 
     topic_id: int
     partition: int
@@ -56,20 +60,24 @@ class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def id(self) -> PartitionId:
-        """The partition."""
         return tuple.__new__(PartitionId, (self.topic_id, self.partition))
 
     @property
     def size(self) -> int:
-        """Bytes of its payload."""
+        """The payload size in bytes."""
         return len(self.data) + len(self.producers)
 
 
 class PartitionAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """F6, or a nack. Ack: `matched`, `flushed` (<= matched), own `log_start` and `high_watermark`. Nack: `at` is where
-    the leader should go on (GAP: the own end, or 0 = from the leader's start; DIVERGED: start of the run of `epoch`,
-    which `asked` belongs to here) or, for FENCED and NOT_READY, the own leader epoch. `asked` is the push's
-    prev_offset."""
+    """A follower's acknowledgement (F6) or rejection of a push.
+
+    An ack carries the follower's `matched`, `flushed` (<= `matched`), `log_start` and `high_watermark`.
+    A rejection carries the push's `prev_offset` in `asked`. The meaning of `at` depends on the code:
+
+    - `GAP`: the follower's log end offset, or 0 to resume from the leader's log start.
+    - `DIVERGED`: the first offset of `epoch`, which is the epoch of `asked` in the follower's log.
+    - `FENCED`, `NOT_READY`: the follower's leader epoch.
+    """
 
     topic_id: int
     partition: int
@@ -86,13 +94,15 @@ class PartitionAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def id(self) -> PartitionId:
-        """The partition."""
         return tuple.__new__(PartitionId, (self.topic_id, self.partition))
 
 
 class PeerFrame(msgspec.Struct, frozen=True, gc=False):
-    """`seq` numbers the sender's frames to this peer in this incarnation; `echo` is the highest seq that it has from
-    the peer (0 = none): so each side knows what got through (L8)."""
+    """The pushes and acks that one broker sends to another in one message.
+
+    `seq` numbers the sender's frames to this peer within its incarnation. `echo` is the highest `seq` received from the
+    peer, or 0, so that each side knows which of its frames arrived (L8).
+    """
 
     sender: int
     incarnation: int
@@ -103,7 +113,7 @@ class PeerFrame(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Range(NamedTuple):
-    """An integer field and what it may be (inclusive)."""
+    """An integer field and its inclusive bounds."""
 
     name: str
     low: int
@@ -111,12 +121,12 @@ class _Range(NamedTuple):
 
     @property
     def code(self) -> str:
-        """Its width in `struct`."""
+        """The field's `struct` format character."""
         return "i" if self.high < 2**31 else "q"
 
 
 class _Form:
-    """A row of integers, with what each may be."""
+    """A fixed layout of range-checked integers."""
 
     def __init__(self, what: str, *fields: _Range) -> None:
         self.packed = struct.Struct(">" + "".join(field.code for field in fields))
@@ -127,7 +137,7 @@ class _Form:
         self._high = tuple(field.high for field in fields)
 
     def checked(self, values: tuple[int, ...]) -> tuple[int, ...]:
-        """`values`, each in its range. Raises `InvalidRequest`."""
+        """Return `values`, or raise `InvalidRequest` if one is out of range."""
         if all(map(le, self._low, values)) and all(map(le, values, self._high)):
             return values
         for number, (name, low, high) in zip(values, self._fields, strict=True):
@@ -181,20 +191,22 @@ _HEAD = _Form(
 
 
 def to_keep(data: Buffer) -> Buffer:
-    """The same bytes, for whoever keeps them: a small part of something large is copied, or all of it would stay."""
+    """Return `data` for retention, copying it if it is a small slice that would keep a large buffer alive."""
     return data if len(data) * 2 >= memoryview(memoryview(data).obj).nbytes else bytes(data)
 
 
 def asks_only(push: PartitionPush) -> PartitionPush | None:
-    """A push that brings nothing, for whoever keeps it: without its empty slices, which keep a frame's whole payload.
-    None = it brings something."""
+    """Return a copy of an empty push for retention, or None if the push has a payload.
+
+    The copy drops the empty slices, which would keep the frame's whole payload alive.
+    """
     if push.data or push.producers:
         return None
     return msgspec.structs.replace(push, data=b"", producers=b"")
 
 
 def encode_frame(frame: PeerFrame) -> tuple[bytes, list[Buffer]]:
-    """(head, payload parts). The caller keeps frames within `MAX_ENTRIES` and `MAX_PEER_PAYLOAD`."""
+    """Return (head, payload parts). The caller keeps frames within `MAX_ENTRIES` and `MAX_PEER_PAYLOAD`."""
     heads = [
         _FIXED.pack(VERSION, frame.sender, frame.incarnation, frame.seq, frame.echo, len(frame.pushes), len(frame.acks))
     ]
@@ -211,7 +223,7 @@ def encode_frame(frame: PeerFrame) -> tuple[bytes, list[Buffer]]:
 
 
 def decode_frame(head: Buffer, payload: Buffer) -> PeerFrame:
-    """The frame; its pushes' data are slices of `payload`. Raises `InvalidRequest`."""
+    """Decode a frame, or raise `InvalidRequest`. The data of its pushes are slices of `payload`."""
     if len(head) < _FIXED.size or len(payload) > MAX_PEER_PAYLOAD:
         raise InvalidRequest(
             f"invalid replication frame size: head of {len(head)} bytes, payload of {len(payload)} bytes"
@@ -241,9 +253,11 @@ def decode_frame(head: Buffer, payload: Buffer) -> PeerFrame:
 
 
 def pushed_batches(push: PartitionPush) -> list[tuple[int, BatchHeader]]:
-    """(position, header) of the batches in a push, verified as a leader must have sent them (S5): checksums, dense
-    from `prev_offset` + 1, epochs that never fall, the leader's own from LESO on and only there. Raises `CorruptBatch`,
-    `InvalidBatch`."""
+    """Validate the batches of a push (S5) and return the (position, header) of each.
+
+    Checksums must match, offsets must be contiguous from `prev_offset` + 1, and epochs must not decrease. Exactly the
+    batches from LESO on must have the leader's epoch. Raises `CorruptBatch` or `InvalidBatch`.
+    """
     found: list[tuple[int, BatchHeader]] = []
     data, at, expected, epoch = push.data, 0, push.prev_offset + 1, push.prev_epoch
     while at < len(data):

@@ -20,28 +20,34 @@ from flyq.storage.producers.snapshot import Rows
 
 
 class Now(msgspec.Struct, frozen=True, gc=False):
-    """Time as an input. `seconds` counts suspend and never goes back (CLOCK_BOOTTIME); `wall_ms` is since 1970 and may
-    jump."""
+    """The current time, passed to the state machines as an input.
+
+    `seconds` is monotonic and includes suspend (CLOCK_BOOTTIME). `wall_ms` is Unix time and may jump.
+    """
 
     seconds: float
     wall_ms: int
 
 
 class Step(msgspec.Struct, frozen=True, gc=False):
-    """Something that may wait for the disk."""
+    """A log operation that may block on the disk, and therefore runs in a worker."""
 
 
 class Sync(Step, frozen=True):
-    """Flush what is appended; result: the end offset that is durable. `generation` comes back: a completion from before
-    a truncation says nothing of what stands there now."""
+    """Flush the log. Result: the durable end offset.
+
+    `generation` identifies a flush requested before a truncation, whose result must be ignored.
+    """
 
     generation: int
 
 
 class ReadAhead(Step, frozen=True):
-    """Read batches for a push that the page cache does not hold, or that begins at the log's start; result:
-    `(ReadResult, rows)`. `rows`: what was known of producers before the first of these batches, when it begins at or
-    below the log's start (F6); else None."""
+    """Read batches for a push that is not in the page cache or that begins at the log start.
+
+    Result: `(ReadResult, rows)`. If the first batch begins at or below a non-zero log start offset, `rows` is the
+    producer state before that batch (F6). Otherwise it is None.
+    """
 
     peer: int
     round: int
@@ -50,11 +56,11 @@ class ReadAhead(Step, frozen=True):
 
 
 class MarkUnflushed(Step, frozen=True):
-    """B3: before the first append under `interval` or `os`."""
+    """List the partition in the `unflushed` marker, before its first append under `interval` or `os` (B3)."""
 
 
 class FlushAll(Step, frozen=True):
-    """L1 at a recovery epoch: the whole log is durable; result: its end."""
+    """Flush the whole log before leading in a recovery epoch (L1). Result: the log end offset."""
 
 
 class Prepare(Step, frozen=True):
@@ -64,29 +70,32 @@ class Prepare(Step, frozen=True):
 
 
 class Roll(Step, frozen=True):
-    """Seal the active segment, which is old, and start a new one."""
+    """Seal the active segment because of its age, and start a new one."""
 
 
 class BeginEpoch(Step, frozen=True):
-    """S1: the epoch is durable before its first append, at offset `start`."""
+    """Durably record a leader epoch before its first append, at offset `start` (S1)."""
 
     epoch: int
     start: int
 
 
 class ForgetEpochs(Step, frozen=True):
-    """Epochs that were begun here and wrote nothing are void."""
+    """Drop the leader epochs that were begun in this log but have no records (F4)."""
 
 
 class Truncate(Step, frozen=True):
-    """F5: cut from the start of the batch that holds `offset`."""
+    """Truncate from the start of the batch that holds `offset` (F5)."""
 
     offset: int
 
 
 class Reset(Step, frozen=True):
-    """F6: drop everything, begin empty at `offset`, behind a record of `previous_epoch`; take over the horizon and
-    what the leader knows of producers there."""
+    """Discard the log and restart it empty at `offset` (F6).
+
+    `previous_epoch` is the epoch of the preceding record, and `learned_in` the current leader epoch. The log adopts the
+    leader's tombstone horizon and its producer state at `offset`.
+    """
 
     offset: int
     previous_epoch: int
@@ -97,37 +106,41 @@ class Reset(Step, frozen=True):
 
 
 class SetAside(Step, frozen=True):
-    """F5, S5: the copy is put aside; result: a new, empty log."""
+    """Move the log to `set-aside/` (F5, S5). Result: a new, empty log."""
 
 
 class MoveStart(Step, frozen=True):
-    """L10: the log starts at `offset`, durably; what lies wholly below is deleted; result: segments deleted."""
+    """Durably advance the log start offset (L10). Result: the number of segments deleted below it."""
 
     offset: int
     learned_in: int
 
 
 class Swap(Step, frozen=True):
-    """S8: a compacted segment takes the place of those it was made from, which readers finish on; result: whether it
-    did. It does not if the log is not the one any more that was compacted."""
+    """Replace segments with their compacted version (S8). Reads in progress finish on the old segments.
+
+    Result: whether they were replaced. They are not if they have changed since compaction or the disk is full.
+    """
 
     prepared: Prepared
 
 
 class ApplyConfig(Step, frozen=True):
-    """Other limits and policies, in the order that B3 asks for; result: the end offset, all of it flushed."""
+    """Apply a topic configuration, in the order that B3 requires, and flush. Result: the log end offset."""
 
     config: TopicConfig
 
 
 class MarkDamaged(Step, frozen=True):
-    """S5: say durably that this copy met damage."""
+    """Durably record that this replica is damaged (S5)."""
 
 
 class WriteOutcome(msgspec.Struct, frozen=True, gc=False):
-    """The outcome of the produce or DeleteRecords request `request`: offsets [base_offset, next_offset) or an error.
-    `offsets` are those of its batches when they do not follow each other (some were in the log already). One for every
-    request; for acks=0 it says only that its bytes are free."""
+    """The outcome of a produce or DeleteRecords request: offsets [base_offset, next_offset), or an error.
+
+    `offsets` has the base offset of each batch if duplicates make the batches non-contiguous. Every request gets one
+    outcome. For acks=0, it only signals that the request's buffer is free.
+    """
 
     request: Any
     base_offset: int = NONE
@@ -147,30 +160,29 @@ def _same_round(one: PartitionAck, other: PartitionAck) -> bool:
 
 
 class Outbox:
-    """Gathers what all partitions of a broker put out during one input. `partition` ids go with each entry."""
+    """Collects the outputs of all of a broker's partitions until the driver takes them."""
 
     def __init__(self) -> None:
         self.reset()
 
     def reset(self) -> None:
-        """Start with new, empty collections; the old ones belong to whoever took them."""
+        """Start new collections. The old ones are not cleared, because they were handed to the driver."""
         self.pushes: dict[int, list[PartitionPush]] = {}
         self.acks: dict[int, list[PartitionAck]] = {}
         self.pumps: dict[PartitionId, None] = {}
-        """Partitions led here whose followers may have to be sent something: once, when all inputs of this moment are
-        in, so that appends, acks and news of a partition share a push."""
+        """Led partitions that may have something to push. Pushes are built when the outputs are taken, so that several
+        appends and offset updates share one push."""
         self.steps: list[tuple[PartitionId, Step]] = []
         self.answers: list[WriteOutcome] = []
         self.isr_proposals: list[IsrProposal] = []
         self.resigns: list[LedPartition] = []
         self.drops: list[LedPartition] = []
         self.advanced: list[PartitionId] = []
-        """Partitions whose high watermark rose: readers may be waiting."""
+        """Partitions whose high watermark advanced. Fetches may be waiting for them."""
         self.fatal: FlyqError | None = None
-        """The process must end, with this reason (I8, S3)."""
+        """The error with which the broker must stop (I8, S3)."""
 
     def __bool__(self) -> bool:
-        """Is there anything in it?"""
         return bool(
             self.pushes
             or self.pumps
@@ -185,12 +197,14 @@ class Outbox:
         )
 
     def push(self, peer: int, push: PartitionPush) -> None:
-        """To a follower."""
+        """Queue a push to a follower."""
         self.pushes.setdefault(peer, []).append(push)
 
     def ack(self, peer: int, ack: PartitionAck) -> None:
-        """To a leader. What it says replaces what the one before said of the same partition in the same round: it only
-        rises (F6)."""
+        """Queue an ack to a leader.
+
+        Acks are cumulative (F6), so one replaces the last queued ack if that is for the same partition and round.
+        """
         acks = self.acks.setdefault(peer, [])
         if acks and acks[-1].code == ack.code == OK and _same_round(acks[-1], ack):
             acks[-1] = ack
@@ -198,5 +212,5 @@ class Outbox:
             acks.append(ack)
 
     def fail(self, error: FlyqError) -> None:
-        """The first reason counts."""
+        """Record a fatal error. Only the first is kept."""
         self.fatal = self.fatal or error

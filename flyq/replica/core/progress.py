@@ -13,20 +13,22 @@ from flyq.replica.core.copying import Copy
 from flyq.replica.core.messages import NONE
 
 RESEND_SECONDS = 0.5
-"""A push that was not answered for that long is sent again (over TCP it is only lost with its connection)."""
+"""How long the leader waits for an ack before it asks again. TCP loses a push only when the connection breaks."""
 NOT_READY_SECONDS = 0.1
-"""A follower whose metadata is behind is asked again after that."""
+"""The backoff after a follower reports that its metadata is behind."""
 WATERMARK_SECONDS = 0.02
-"""Between two pushes that bring nothing but a high watermark. While records keep coming it travels with them: pushes of
-its own and their acks were half of all frames."""
+"""The minimum interval between pushes that carry only a high watermark. Under steady writes it travels with the
+records; separate pushes and their acks would double the number of frames."""
 WINDOW_PUSHES = 16
 WINDOW_BYTES = 4 * 1024 * 1024
-"""Pushes to one follower of one partition under way: hides the round trip, bounds what a follower must hold."""
+"""Limits in-flight pushes per follower and partition. The window hides latency and bounds the follower's memory."""
 
 
 class Progress:
-    """One follower in one incarnation. `probing`: it is not known yet that the logs agree up to `next`; one push at a
-    time then."""
+    """The leader's state for one incarnation of a follower.
+
+    While `probing`, the logs are not yet known to match up to `next`, and only one push is in flight.
+    """
 
     __slots__ = (
         "base",
@@ -60,27 +62,27 @@ class Progress:
         self.incarnation = incarnation
         self.matched = self.flushed = self.log_start = self.high_watermark = NONE
         self.next = self.base = log_end
-        """Where the next push begins; where the last probe did."""
+        """The start offsets of the next push and of the last probe."""
         self.throttles: tuple[Throttle, ...] = ()
         """A8: the limits that replace the broker's own while the follower is outside the quorum."""
         self.round = 0
         self.probing = True
         self.waiting = False
-        """While probing: a push is unanswered."""
+        """Whether a probe awaits its response."""
         self.reading = False
-        """A worker reads for the next push."""
+        """Whether a worker is reading batches for the next push."""
         self.in_flight: deque[tuple[int, int]] = deque()
         self.in_flight_bytes = 0
         self.sent_at = self.not_before = self.look_at = float("-inf")
-        """When the last push went out; no further one before; when to look again whether it should have answered."""
+        """The time of the last push, the earliest time of the next, and when to check again for an overdue ack."""
         self.told = (NONE, NONE)
-        """High watermark and log start of the last push."""
+        """The high watermark and log start offset in the last push."""
         self.watermark_at = float("-inf")
-        """From then on a high watermark is worth a push of its own."""
+        """The earliest time for a push that carries only a high watermark."""
         self.caught_up_at = self.mark_time = now
         self.mark_end = log_end
         self.last_matched, self.moved_at = NONE, now
-        """The latest `matched` that it reported, which a reset lowers, and when that last changed."""
+        """The follower's latest reported `matched`, which a reset lowers, and when that last changed."""
         self.copy: Copy | None = None
         """Set while a reassignment is adding this follower."""
 
@@ -90,7 +92,7 @@ class Progress:
         return self.copy is not None and self.flushed < self.copy.flush_target
 
     def may_send(self, now: float) -> bool:
-        """Is there room in the window?"""
+        """Return whether the window and the backoff allow another push."""
         if self.reading or now < self.not_before:
             return False
         if self.probing:
@@ -98,7 +100,7 @@ class Progress:
         return len(self.in_flight) < WINDOW_PUSHES and self.in_flight_bytes < WINDOW_BYTES
 
     def sent(self, end: int, size: int, told: tuple[int, int], now: float) -> None:
-        """A push went out that ends at `end` and carries `size` bytes."""
+        """Record a push of `size` bytes that ends at offset `end`."""
         self.next, self.told, self.sent_at = end, told, now
         self.waiting = self.probing
         if size:
@@ -108,7 +110,7 @@ class Progress:
                 self.watermark_at = now + WATERMARK_SECONDS
 
     def acknowledged(self, matched: int, flushed: int, log_start: int, high_watermark: int) -> None:
-        """L4: positions only rise."""
+        """Record an ack and free its part of the window. Positions never decrease (L4)."""
         if matched > self.matched:
             self.matched = matched
         if flushed > self.flushed:
@@ -121,8 +123,7 @@ class Progress:
             self.in_flight_bytes -= self.in_flight.popleft()[1]
 
     def rewind(self, offset: int, not_before: float = float("-inf")) -> None:
-        """Go on from `offset`, and look first whether the logs agree there. Answers to earlier rounds do not move
-        it again."""
+        """Start a new round that probes at `offset`. Rejections from earlier rounds are then ignored."""
         self.round += 1
         self.next = self.base = offset
         self.probing, self.waiting, self.reading = True, False, False
@@ -131,7 +132,7 @@ class Progress:
         self.in_flight_bytes = 0
 
     def note_caught_up(self, log_end: int, now: float) -> None:
-        """L7: `caught_up_at` is the latest time at which the follower had all that the leader had then."""
+        """Update `caught_up_at`: the latest time whose leader log end offset the follower has reached (L7)."""
         if self.matched >= log_end:
             self.caught_up_at, self.mark_end, self.mark_time = now, log_end, now
         elif self.matched >= self.mark_end:

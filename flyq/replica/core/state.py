@@ -17,8 +17,11 @@ from flyq.replica.core.tail import Tails
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """Bytes of one push, of appends that wait in a partition, and of pushes that a follower holds; most that is sent
-    in a second to followers that are not in sync, all together (0 = no limit)."""
+    """Size and rate limits of replication.
+
+    `push_bytes` limits one push, `queued_bytes` a partition's queued appends, and `held_*` the pushes that a follower
+    has yet to apply. `catch_up_bytes_per_second` is shared by all followers outside the quorum; 0 means no limit.
+    """
 
     push_bytes: int = 1024 * 1024
     queued_bytes: int = 64 * 1024 * 1024
@@ -28,7 +31,7 @@ class Limits(msgspec.Struct, frozen=True):
 
 
 class ReplicationState:
-    """One per broker and life."""
+    """The state shared by all replicas in one incarnation of a broker."""
 
     def __init__(self, me: int, incarnation: int, image: MetadataImage, *, limits: Limits | None = None) -> None:
         self.me = me
@@ -36,7 +39,7 @@ class ReplicationState:
         self.set_image(image)
         self.out = Outbox()
         self.links: dict[int, Link] = {}
-        """By peer."""
+        """Keyed by peer id."""
         self.tails = Tails()
         self.lease = Lease(incarnation)
         self.limits = limits or Limits()
@@ -44,7 +47,7 @@ class ReplicationState:
         self.copying = Copying()
         self.copying.update(image, me)
         self.admit: Callable[[int], bool] = lambda size: True
-        """S7: whether the disk has room for so many bytes of records."""
+        """Returns whether the disk has room for this many bytes of records (S7)."""
 
     def set_image(self, image: MetadataImage) -> None:
         """Apply newer metadata."""
@@ -52,10 +55,10 @@ class ReplicationState:
         self.may_evict_producers = all(broker.level >= EVICTION_LEVEL for broker in image.brokers.values())
 
     def incarnation_of(self, broker: int) -> int:
-        """INC(broker) in the metadata applied here; 0 = not registered."""
+        """Return a broker's incarnation in the local metadata, or 0 if it is not registered."""
         state = self.image.brokers.get(broker)
         return state.incarnation if state is not None else 0
 
     def is_fenced(self, broker: int) -> bool:
-        """Is it, in the metadata applied here?"""
+        """Return whether a broker is fenced in the local metadata."""
         return broker in self.image.fenced

@@ -37,7 +37,7 @@ FOREVER = float("inf")
 
 
 class ReplicaLog(Protocol):
-    """See `storage.log.Log`, whose meanings these have."""
+    """The non-blocking part of `flyq.storage.log.log.Log`, which documents these members."""
 
     config: TopicConfig
     leader_epochs: LeaderEpochCache
@@ -75,7 +75,7 @@ class ReplicaLog(Protocol):
 
 
 class Store:
-    """See the module. `out` takes the steps."""
+    """A replica's log and its in-flight steps. Steps are requested through `out`."""
 
     def __init__(self, partition: PartitionId, log: ReplicaLog, out: Outbox) -> None:
         self.id = partition
@@ -86,7 +86,7 @@ class Store:
         self.replace(log)
 
     def replace(self, log: ReplicaLog) -> None:
-        """Another log, or the first one. B3: it is marked before anything is appended that no flush covers."""
+        """Start using `log`. Under `interval` or `os`, it is marked unflushed before any append (B3)."""
         self.log = log
         self.flush = FlushPolicy(log.config, log.flushed_offset)
         self.policy = self.flush.policy
@@ -96,34 +96,37 @@ class Store:
 
     @property
     def own(self) -> int:
-        """L5: FLO under `group`, else LEO."""
+        """This replica's position (L5): the flushed offset under `group`, otherwise the log end offset."""
         return self.log.flushed_offset if self.policy == "group" else self.log.log_end_offset
 
     def exclusive(self, step: Step) -> None:
-        """Ask for a step that parks appends until it is done."""
+        """Request a step that blocks appends until it completes."""
         assert self.busy is None, f"{step} was requested while {self.busy} is in flight"
         self.busy = step
         self.out.steps.append((self.id, step))
 
     def repeat(self) -> None:
-        """Ask again for the step that is under way: it found the disk full, and can be done in parts."""
+        """Retry the exclusive step after it found the disk full. The step must be able to resume partial work."""
         if self.busy is not None:
             self.out.steps.append((self.id, self.busy))
 
     def appended(self, result: AppendResult, now: Now) -> None:
-        """The log has grown."""
+        """Record an append, and request a flush if one is due."""
         self.flush.appended(result.next_offset, result.size, now.seconds)
         self.flush_if_due(now)
 
     def flush_if_due(self, now: Now) -> None:
-        """S2: one flush at a time; what is appended meanwhile shares the next one."""
+        """Request a due flush unless a step is in flight. Appends during a flush share the next one (S2)."""
         if self.syncing is None and self.busy is None and self.flush.due(now.seconds):
             self.syncing = Sync(self.generation)
             self.out.steps.append((self.id, self.syncing))
 
     def synced(self, step: Sync, end: int) -> bool:
-        """A flush has ended; True if it says something about the log as it is now. Not while a worker cuts it: a
-        checkpoint would claim what is about to go. If there is no room for the cut, the next flush says it again."""
+        """Record a completed flush, and return whether it applies to the current log.
+
+        A flush is also ignored during a truncation or reset, because a checkpoint would then cover records that are
+        about to be removed. If a full disk prevents the truncation, the next flush reports the offset again.
+        """
         self.syncing = None
         if step.generation != self.generation or isinstance(self.busy, Truncate | Reset):
             return False
@@ -131,7 +134,7 @@ class Store:
         return True
 
     def finished(self, step: Step, result: object) -> None:
-        """An exclusive step is done. For what changes the log's end, flushes asked for before are void."""
+        """Record a completed exclusive step. A truncation, reset or set-aside invalidates earlier flushes."""
         assert step is self.busy, f"{step} completed, but {self.busy} is in flight"
         self.busy = None
         if isinstance(step, Truncate | Reset):
@@ -148,7 +151,7 @@ class Store:
             self._flushed(self.log.flushed_offset)
 
     def failed(self, step: Step) -> None:
-        """An exclusive step could not be done, and has changed nothing (a full disk)."""
+        """Clear an exclusive step that failed. After a full disk, the log is unchanged."""
         if step is self.busy:
             self.busy = None
 
@@ -157,14 +160,14 @@ class Store:
         self.flush.flushed(self.log.flushed_offset)
 
     def next_flush(self) -> float:
-        """When `flush_if_due` may have something to do."""
+        """Return when `flush_if_due` must next be called."""
         deadline = self.flush.deadline()
         return FOREVER if deadline is None or self.syncing is not None or self.busy is not None else deadline
 
     def epoch_of(self, offset: int) -> int:
-        """epoch(offset), `NONE` where it is not known."""
+        """Return the leader epoch of an offset, or `NONE` if it is unknown."""
         return self.log.leader_epochs.epoch_at(offset) if offset >= 0 else NONE
 
     def fail(self, error: FlyqError) -> None:
-        """The process must end."""
+        """Report an error that must stop the broker."""
         self.out.fail(error)

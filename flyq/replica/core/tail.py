@@ -26,7 +26,7 @@ class BatchRange(msgspec.Struct, frozen=True, gc=False):
 
 
 class Tails:
-    """The bound that the tails of one broker share."""
+    """Enforces the size limits that all of a broker's tail caches share."""
 
     def __init__(self, max_bytes: int = MAX_BYTES, max_appends: int = MAX_APPENDS) -> None:
         self.size = 0
@@ -36,24 +36,24 @@ class Tails:
         self._number = 0
 
     def new(self) -> Tail:
-        """For one leader."""
+        """Create the cache for one leader role."""
         self._number += 1
         return Tail(self, self._number)
 
     def added(self, tail: Tail, start: int, size: int) -> None:
-        """`tail` keeps one more; the oldest give way."""
+        """Account for a new entry of `tail`, and evict the broker's oldest entries while over a limit."""
         self._kept[tail.number, start] = (tail, size)
         self.size += size
         while self.size > self._max_bytes or len(self._kept) > self._max_appends:
             next(iter(self._kept.values()))[0].drop_first()
 
     def dropped(self, tail: Tail, start: int) -> None:
-        """`tail` keeps one less."""
+        """Account for an entry that `tail` has removed."""
         self.size -= self._kept.pop((tail.number, start))[1]
 
 
 class Tail:
-    """Of one partition in one leader epoch."""
+    """The latest appends of one partition in one leader epoch."""
 
     def __init__(self, tails: Tails, number: int) -> None:
         self.number = number
@@ -65,28 +65,30 @@ class Tail:
         return len(self._pieces)
 
     def add(self, data: memoryview, start: int, following: int) -> None:
-        """Appended at `start`."""
+        """Cache an append of the offsets [start, following)."""
         self._pieces.append(BatchRange(to_keep(data), start, following))
         self._tails.added(self, start, len(data))
 
     def drop_first(self) -> None:
-        """The oldest one goes."""
+        """Evict the oldest append."""
         self._tails.dropped(self, self._pieces.popleft().start_offset)
         self._last = None
 
     def drop_below(self, offset: int) -> None:
-        """All that lies below is not asked for any more."""
+        """Evict the appends that lie entirely below `offset`."""
         while self._pieces and self._pieces[0].next_offset <= offset:
             self.drop_first()
 
     def clear(self) -> None:
-        """The log has changed, or is led no more."""
+        """Evict everything, because the log has changed or the leader epoch has ended."""
         while self._pieces:
             self.drop_first()
 
     def read(self, offset: int, max_bytes: int) -> BatchRange | None:
-        """From the batch that begins at `offset` on, about `max_bytes` (at least one append); None when it is not kept.
-        Followers that are equally far get the same buffer."""
+        """Return about `max_bytes` of appends from `offset`, or None if no cached append begins there.
+
+        At least one append is returned. Followers at the same offset share one buffer.
+        """
         last = self._last
         if last is not None and last.start_offset == offset:
             return last
