@@ -47,17 +47,17 @@ from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.epochs import LeaderEpochCache
 
 _FROM_YOUR_START: Final = 0
-"""A GAP at 0 asks the leader to go on from its log start, whatever that is."""
+"""A GAP at 0 asks the leader to resume from its log start offset."""
 
 Batches = list[tuple[int, BatchHeader]]
 
 
 class LogsDisagree(StorageFailed):
-    """I8: the leader asks for what would take committed records away; the process must end and be looked at."""
+    """The leader asked to truncate committed records (I8). The broker must stop so that an operator can investigate."""
 
 
 class Follower:
-    """`leader` is None while nobody leads; then every push is refused."""
+    """The follower role. While the partition has no leader, `leader` is None and every push is rejected."""
 
     def __init__(self, shared: ReplicationState, store: Store, state: PartitionState) -> None:
         self.leader_epoch = state.leader_epoch
@@ -73,14 +73,14 @@ class Follower:
         self._last_ack: tuple[int, int, int, int] | None = None
 
     def end(self) -> None:
-        """Another leader or epoch: what was held is void (I10)."""
+        """End the role and drop the pushes that were not yet applied (I10)."""
         self._held.clear()
         self._held_bytes = 0
 
-    # -- pushes in ----------------------------------------------------------------------------------------------
+    # -- receiving pushes ---------------------------------------------------------------------------------------
 
     def pushed(self, sender: int, push: PartitionPush, now: Now) -> None:
-        """F1, then all that the push asks for."""
+        """Check a push's leader epoch and batches (F1), then apply or queue it."""
         if push.leader_epoch != self.leader_epoch or sender != self.leader:
             code = FENCED if push.leader_epoch <= self.leader_epoch else NOT_READY
             self._nack(sender, push, code, self.leader_epoch)
@@ -88,18 +88,18 @@ class Follower:
         try:
             batches = pushed_batches(push)
         except (CorruptBatch, InvalidBatch):
-            return  # damaged on its way, or no leader's: it comes again
+            return  # corrupted in transit or invalid; the leader will resend it
         limits = self._shared.limits
         if self._held and (len(self._held) >= limits.held_pushes or self._held_bytes + push.size > limits.held_bytes):
-            return  # the leader finds the gap
+            return  # the queue is full; the leader will detect the gap
         self._held.append((push, batches))
         self._held_bytes += push.size
         self.work(now)
-        if self._held and self._held[-1][0] is push:  # it waits for the disk, without the other pushes of its frame
+        if self._held and self._held[-1][0] is push:  # it waits for the disk, and must not keep its whole frame alive
             self._held[-1] = replace(push, data=to_keep(push.data), producers=to_keep(push.producers)), batches
 
     def work(self, now: Now) -> None:
-        """Do what the held pushes ask for until a step is needed or none is left. Raises `CorruptLog` (S5)."""
+        """Apply queued pushes until one needs a step or none is left. Raises `CorruptLog` (S5)."""
         while self._held and self._store.busy is None:
             push, batches = self._held[0]
             try:
@@ -110,7 +110,7 @@ class Follower:
                 self._store.fail(error)
                 return
             except FlyqError:
-                done = True  # a full disk, or a log that does not take it: nothing was written, the leader asks again
+                done = True  # the disk is full or the log rejected the push; nothing was written and the leader retries
             if done:
                 self._held.popleft()
                 self._held_bytes -= push.size
@@ -118,7 +118,7 @@ class Follower:
             self._follow_start()
 
     def _validate_push(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
-        """True when the push is dealt with, False when a step has to come first."""
+        """Validate and apply a push. Returns True when it is finished, or False if a step must run first."""
         log = self._store.log
         if self._start_is_void(push):
             return self._set_aside()
@@ -135,47 +135,57 @@ class Follower:
         return self._take(push, batches, now)
 
     def _strays(self, push: PartitionPush) -> int:
-        """F2: from LESO on the leader has only records of its own epoch; where others begin here, `NONE` = nowhere."""
+        """Return where a stale tail begins, or `NONE`. From LESO on, all records must have the leader's epoch (F2)."""
         log = self._store.log
         z = max(push.first_own, log.log_start_offset)
         stray = log.log_end_offset > z and self._store.epoch_of(z) < push.leader_epoch
         return z if stray else NONE
 
     def _start_is_void(self, push: PartitionPush) -> bool:
-        """F5: the own start was learned before an unclean recovery and is beyond the leader's."""
+        """Return whether the local log start predates an unclean recovery and exceeds the leader's (F5)."""
         log = self._store.log
         return log.log_start_offset > push.log_start and log.start_learned < self._recovery_epoch
 
     def _must_restart(self, push: PartitionPush, start: int) -> bool:
-        """F6: behind the leader's start, or behind its tombstone horizon and not begun anew for it yet (S8). A log
-        start may lie within a batch: who has begun at that batch is behind the start, and does not begin again."""
+        """Return whether the log must be reset (F6).
+
+        It must if it ends below the leader's log start, or below a tombstone horizon that it has not yet reset for
+        (S8). The log start may lie inside a batch, so a log that is empty at the base of that batch is not reset again.
+        """
         log = self._store.log
         if log.log_end_offset < push.log_start and not log.log_start_offset == log.log_end_offset == start:
             return True
         return log.log_end_offset < push.horizon and log.restarted_for != (push.leader_epoch, push.generation)
 
     def _restart(self, push: PartitionPush, start: int) -> bool:
-        """F6: drop everything and begin at the leader's start, with a push that begins there. Where records follow, one
-        of them must show at which batch: the start may lie within it (L10)."""
+        """Discard the log and restart at the leader's log start (F6).
+
+        The push must begin there. If records follow, it must contain a batch, because the log start may lie inside the
+        batch and the log must restart at its base offset (L10).
+        """
         if start > push.log_start or (not push.data and push.high_watermark > start):
             return self._nack(self._leader(), push, GAP, _FROM_YOUR_START)
         log = self._store.log
-        # what ends below the leader's start may go: the batch that holds the start may begin far below it (a hole)
+        # A log that ends below the leader's start or horizon may be discarded even if `start` is below its high
+        # watermark: the batch that holds the leader's start may be a compaction hole that begins far earlier.
         if start < log.high_watermark and log.log_end_offset >= max(push.horizon, push.log_start):
             return self._below_watermark(start)
         try:
             producers = decode_snapshot(bytes(push.producers), "a push", start) if len(push.producers) else ()
             ProducerTable().load(producers, 0)
         except (CorruptState, ValueError):
-            return True  # damaged on its way: it comes again
+            return True  # corrupted in transit; the leader will resend it
         self._store.exclusive(
             Reset(start, push.prev_epoch, push.leader_epoch, push.horizon, push.generation, producers)
         )
         return False
 
     def _agrees_before(self, push: PartitionPush, batches: Batches) -> bool:
-        """F3: is the record before the push the leader's? What lies below the own start counts as matching. Where the
-        leader does not know the epoch (below its own start), the first batch must show it."""
+        """Return whether the record before the push matches the leader's (F3).
+
+        Offsets below the local log start count as matching. If the leader does not know that record's epoch, because it
+        is below the leader's log start, the epoch of the first batch is compared instead.
+        """
         log = self._store.log
         if push.prev_offset < log.log_start_offset:
             return True
@@ -189,7 +199,7 @@ class Follower:
         )
 
     def _diverged(self, push: PartitionPush, start: int) -> bool:
-        """F3: say where the run of epochs begins; L10: below its start the leader has nothing to go back to."""
+        """Report the diverging epoch and its start (F3), or reset if the leader cannot rewind any further (L10)."""
         if start <= push.log_start:
             return self._restart(push, start)
         epochs = self._store.log.leader_epochs
@@ -199,7 +209,7 @@ class Follower:
     # -- the log ------------------------------------------------------------------------------------------------
 
     def _take(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
-        """F4: skip what is here with the same epoch, truncate where it is not, append the rest."""
+        """Skip batches that the log has with the same epoch, truncate at a mismatch, and append the rest (F4)."""
         log = self._store.log
         log_start, log_end = log.log_start_offset, log.log_end_offset
         first_new = len(batches)
@@ -233,8 +243,10 @@ class Follower:
         return True
 
     def _refuse_records(self, push: PartitionPush) -> bool:
-        """S7: without room for the batches, still follow the log start, which frees space. The local log was verified
-        up to its end. An acknowledgement would only bring the same batches again at once."""
+        """Drop the batches for lack of space, but still follow the leader's log start, which frees space (S7).
+
+        The local log has been verified up to its end. No ack is sent: the leader would resend the batches at once.
+        """
         log = self._store.log
         self.matched = max(self.matched, log.log_end_offset)
         log.raise_high_watermark(min(push.high_watermark, self.matched), self.leader_epoch)
@@ -242,18 +254,18 @@ class Follower:
         return True
 
     def _append(self, data: memoryview, batches: Batches, now: Now) -> bool:
-        """False when a step has to come first."""
+        """Append batches. Returns False if a step must run before all of them can be appended."""
         store, log = self._store, self._store.log
         first = batches[0][1]
         newest = log.leader_epochs.latest
         if newest > first.leader_epoch and store.epoch_of(log.log_end_offset) > first.leader_epoch:
-            store.exclusive(ForgetEpochs())  # begun as a leader that wrote nothing
+            store.exclusive(ForgetEpochs())  # this broker led the newer epoch but wrote nothing in it
             return False
         missing = log.epochs_to_begin(batches)
         if missing and missing[0][1] <= log.log_end_offset:
             store.exclusive(BeginEpoch(*missing[0]))
             return False
-        if missing:  # epochs are begun one by one, each when the log has come to it
+        if missing:  # each epoch is begun only when the log has reached its start offset
             cut = next(i for i, (_, header) in enumerate(batches) if header.base_offset == missing[0][1])
             batches, data = batches[:cut], data[: batches[cut][0]]
         if not log.ready_to_append(len(data), now.wall_ms):
@@ -263,14 +275,14 @@ class Follower:
         return not missing
 
     def _truncate(self, offset: int) -> bool:
-        """F5, I8."""
+        """Request a truncation (F5), unless it is below the high watermark (I8)."""
         if offset < self._store.log.high_watermark:
             return self._below_watermark(offset)
         self._store.exclusive(Truncate(offset))
         return False
 
     def _below_watermark(self, offset: int) -> bool:
-        """F5: only what was learned before an unclean recovery may go, and then all of it."""
+        """Set the log aside if its high watermark predates an unclean recovery, or else stop the broker (F5)."""
         log = self._store.log
         if log.high_watermark_epoch < self._recovery_epoch:
             return self._set_aside()
@@ -288,21 +300,21 @@ class Follower:
         self._store.exclusive(SetAside())
         return False
 
-    # -- acks out -----------------------------------------------------------------------------------------------
+    # -- sending acks -------------------------------------------------------------------------------------------
 
     def _matched(self, push: PartitionPush, end: int, now: Now) -> None:
-        """F6: what is matched, and what follows from it."""
+        """Advance `matched` to `end`, follow the leader's high watermark and log start, and acknowledge (F6)."""
         log = self._store.log
         self.matched = max(self.matched, end)
         log.raise_high_watermark(min(push.high_watermark, self.matched), self.leader_epoch)
         self._round = push.round
         self._start_wanted = max(self._start_wanted, push.log_start)
         self._store.flush_if_due(now)
-        # under `group` the flush that is under way brings the ack
+        # Under `group`, unflushed records are acknowledged when their flush completes.
         self._acknowledge(always=self._store.policy != "group" or log.flushed_offset >= self.matched)
 
     def _acknowledge(self, *, always: bool = False) -> None:
-        """F6: under the own policy `group` only what is flushed counts as matched."""
+        """Send an ack if it has changed, or if `always`. Under `group`, only flushed records count as matched (F6)."""
         log = self._store.log
         if self.matched == NONE or self.leader is None:
             return
@@ -334,7 +346,7 @@ class Follower:
         return self.leader
 
     def _follow_start(self) -> None:
-        """L10: the own start follows to min(push.log_start, matched), no further."""
+        """Advance the log start offset to the lower of the leader's and `matched` (L10)."""
         target = min(self._start_wanted, self.matched)
         if target > self._store.log.log_start_offset:
             self._store.exclusive(MoveStart(target, self.leader_epoch))
@@ -342,7 +354,7 @@ class Follower:
     # -- steps --------------------------------------------------------------------------------------------------
 
     def resume(self, step: Step | None, now: Now) -> None:
-        """An exclusive step is done."""
+        """Continue after an exclusive step has completed."""
         if isinstance(step, Reset):
             self.matched = self._store.log.log_end_offset
         self.work(now)
@@ -350,7 +362,7 @@ class Follower:
             self._acknowledge()
 
     def step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
-        """A full disk: what needed the step is dropped; the leader asks again."""
+        """Drop the push or log start move whose step found the disk full. The leader will retry."""
         if self._held and not isinstance(step, MoveStart):
             push, _ = self._held.popleft()
             self._held_bytes -= push.size
@@ -358,12 +370,12 @@ class Follower:
         self.work(now)
 
     def flushed(self, now: Now) -> None:
-        """FLO has risen."""
+        """Acknowledge after the flushed offset has advanced."""
         self._acknowledge()
 
 
 def first_stray(epochs: LeaderEpochCache, header: BatchHeader, start: int, end: int) -> int:
-    """The first of the batch's offsets in [start, end) that has another epoch here; `NONE` = they are the same."""
+    """Return the batch's first offset in [start, end) that has a different epoch locally, or `NONE`."""
     at, end = start, min(end, header.next_offset)
     while at < end:
         epoch, following = epochs.span(at)
@@ -374,7 +386,7 @@ def first_stray(epochs: LeaderEpochCache, header: BatchHeader, start: int, end: 
 
 
 def clipped(data: memoryview, batches: Batches, begin: int) -> tuple[memoryview, Batches]:
-    """`batches` of `data` as they are appended at `begin`: a hole that begins before is clipped (F3)."""
+    """Return the data and batches to append at offset `begin`, clipping a hole that starts below it (F3, F4)."""
     at, header = batches[0]
     if header.is_hole and header.base_offset < begin:
         hole = clip_hole(header, begin)

@@ -44,11 +44,11 @@ from flyq.storage.files.log_types import ReadResult
 from flyq.storage.producers.snapshot import Rows
 
 FULL_SECONDS = 5.0
-"""After a full disk nothing is accepted for that long (L2)."""
+"""How long appends are rejected after one found the disk full (L2)."""
 
 
 class Leader:
-    """`begin` comes first, once the log is at rest (L1)."""
+    """The leader role. Call `begin` first, while no exclusive step is in flight (L1)."""
 
     def __init__(
         self, shared: ReplicationState, store: Store, state: PartitionState, min_insync: int, now: Now
@@ -71,7 +71,7 @@ class Leader:
     # -- the epoch --------------------------------------------------------------------------------------------
 
     def begin(self, now: Now) -> None:
-        """L1: at a recovery epoch nothing is pushed or served before all of the log is on the disk."""
+        """Start serving. In a recovery epoch, flush the whole log before pushing or serving (L1)."""
         if self.leader_epoch == self.state.recovery_epoch:
             self._store.exclusive(FlushAll())
         else:
@@ -84,7 +84,7 @@ class Leader:
         self._pump()
 
     def update(self, state: PartitionState, min_insync: int, now: Now) -> None:
-        """Metadata has changed within the epoch: ISR, M, incarnations, or a proposal was settled."""
+        """Apply a change within the leader epoch: the ISR, min.insync.replicas, incarnations or a resolved proposal."""
         self.state, self.min_insync = state, min_insync
         self.in_sync.resolved_by(state)
         self._members = quorum(state.isr, self.in_sync.proposed)
@@ -94,7 +94,7 @@ class Leader:
             self._pump()
 
     def end(self) -> None:
-        """L1: another leader or epoch."""
+        """End the role and fail its pending requests (L1)."""
         self.serving = False
         self.pusher.tail.clear()
         self.produce_queue.fail()
@@ -105,9 +105,11 @@ class Leader:
     # -- produce ----------------------------------------------------------------------------------------------
 
     def produce(self, request: Any, data: memoryview, batches: Batches, acks: int, now: Now) -> None:
-        """L2. `data` is writable; `batches` were checked. The answer comes through the outbox (none for acks=0).
-        Raises what refuses it, with nothing written: `NotReady`, `NotEnoughReplicas`, `LeaseExpired`, `StorageFull`,
-        `PartitionOverloaded`."""
+        """Admit a produce request (L2). Its outcome is delivered through the outbox.
+
+        `data` must be writable and `batches` validated. Raises `NotReady`, `NotEnoughReplicas`, `LeaseExpired`,
+        `StorageFull`, `PartitionOverloaded` or `InvalidRequest` without writing anything.
+        """
         if not self.serving:
             raise NotReady(f"this broker is still becoming the leader of partition {self._store.id}; retry shortly")
         if acks == ACKS_ALL and self._shared.image.impaired:
@@ -124,13 +126,13 @@ class Leader:
             raise StorageFull
         if self.produce_queue.offer(request, data, batches, acks, now):
             self._appended(now)
-        else:  # in the log already, it may be acknowledged at once (P3)
+        else:  # a duplicate may be acknowledged at once (P3)
             self.produce_queue.reached(self._written(self._store.own), self._acknowledgeable())
         if self.produce_queue.full_since != full:
             self.resign(now)
 
     def _check_room(self) -> None:
-        """L2: a write that too few replicas can store would only push them out of the ISR."""
+        """Reject a write that too few replicas have room for. It would only push them out of the ISR (L2)."""
         image = self._shared.image
         live = image.impaired.intersection(self.state.replicas) - image.fenced
         full = sorted(broker for broker in live if image.brokers[broker].disk_full)
@@ -145,7 +147,7 @@ class Leader:
         if self._store.policy != "group":
             if len(self._members) == 1:
                 self.moved(now)
-            else:  # others count too, and have said nothing new
+            else:  # the followers' positions are unchanged, so only acks=1 can complete
                 self.produce_queue.reached(self._written(self._store.own), NONE)
 
     def _pump(self) -> None:
@@ -153,15 +155,17 @@ class Leader:
             self._store.out.pumps[self._store.id] = None
 
     def pump(self, now: Now) -> None:
-        """Everything of this moment has come: send followers what they lack. Raises `CorruptLog` (S5)."""
+        """Send the followers their pending pushes, after a group of inputs. Raises `CorruptLog` (S5)."""
         if self.serving:
             self.pusher.pump(now)
 
     # -- high watermark, acknowledgements, ISR ------------------------------------------------------------------
 
     def moved(self, now: Now) -> bool:
-        """Something that L5, L6 or L7 depends on may have changed. True when the high watermark rose, of which all
-        followers are told."""
+        """Re-evaluate the high watermark, pending responses and the ISR (L5, L6, L7).
+
+        Returns True if the high watermark advanced, which is then pushed to the followers.
+        """
         log, pusher = self._store.log, self.pusher
         own = self._store.own
         target = new_high_watermark(
@@ -181,8 +185,11 @@ class Leader:
         return rose
 
     def _acknowledgeable(self) -> int:
-        """L6: below the high watermark, under `group` also on the disks of a quorum (it may have risen under another
-        policy); and M is asked for again (I9): it may have been raised since, when a copy of an old request comes."""
+        """Return the offset below which acks=all succeeds (L6), or `NONE`.
+
+        Under `group` the quorum must also have flushed, since the high watermark may have advanced under another
+        policy. The ISR size is checked again (I9), since min.insync.replicas may have risen before a retry arrives.
+        """
         log = self._store.log
         if len(self.state.isr) < self.min_insync:
             return NONE
@@ -231,15 +238,16 @@ class Leader:
             self.update(self.state, self.min_insync, now)
 
     def _consider_isr(self, now: Now) -> None:
-        """L7: one proposal at a time."""
+        """Propose an ISR change if one is needed and none is open, and send the open proposal when due (L7)."""
         if self.in_sync.proposal is None:
             isr, log = self.state.isr, self._store.log
             wanted: set[int] | None = None
             for broker, progress in self.pusher.followers.items():
+                # A lagging follower must not join either, or it would flap in and out of the ISR.
                 if must_leave(progress, log.log_end_offset, now.seconds):
                     if broker in isr:
                         wanted = set(isr) if wanted is None else wanted
-                        wanted.discard(broker)  # nor may it join: it would come and go as fast as metadata can
+                        wanted.discard(broker)
                 elif broker not in isr and (
                     self._may_join(broker, log.high_watermark) or self._is_nearly_in_sync(broker, now)
                 ):
@@ -268,7 +276,7 @@ class Leader:
     # -- messages, steps, time ----------------------------------------------------------------------------------
 
     def acknowledged(self, sender: int, incarnation: int, ack: PartitionAck, now: Now) -> None:
-        """An ack of a follower. L4: of another leader epoch it means nothing."""
+        """Handle a follower's ack. Acks from other leader epochs are ignored (L4)."""
         if ack.leader_epoch != self.leader_epoch or not self.serving:
             return
         if self.pusher.acknowledged(sender, incarnation, ack, now):
@@ -276,14 +284,14 @@ class Leader:
         self._pump()
 
     def flushed(self, now: Now) -> None:
-        """FLO has risen."""
+        """Continue after the flushed offset has advanced."""
         if self.serving:
             if self.produce_queue.drain(now):
                 self._pump()
             self.moved(now)
 
     def resume(self, step: Step | None, now: Now) -> None:
-        """An exclusive step is done."""
+        """Continue after an exclusive step has completed."""
         self.pusher.tail.clear()  # some steps change the log
         if isinstance(step, FlushAll):
             self._serve(now)
@@ -296,7 +304,7 @@ class Leader:
         self._pump()
 
     def step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
-        """A full disk."""
+        """Handle a step that found the disk full."""
         if isinstance(step, FlushAll):
             return
         if isinstance(step, MoveStart):
@@ -310,12 +318,12 @@ class Leader:
         self.resign(now)
 
     def read_done(self, step: ReadAhead, found: ReadResult | None, rows: Rows | None, now: Now) -> None:
-        """A worker has read for a push."""
+        """Push the batches that a worker has read."""
         if self.serving:
             self.pusher.read_done(step, found, rows, now)
 
     def tick(self, now: Now) -> None:
-        """Time has passed."""
+        """Run the timers that are due."""
         if not self.serving:
             return
         self.pusher.tick(now)
@@ -324,13 +332,13 @@ class Leader:
         self.moved(now)
 
     def next_due(self) -> float:
-        """When `tick` may have something to do."""
+        """Return when `tick` must next be called."""
         if not self.serving:
             return FOREVER
         return min(self.pusher.next_due(), self.in_sync.next_due())
 
     def resign(self, now: Now) -> None:
-        """M4, L2, L8: let another one lead, if one may."""
+        """Ask the controller to elect another leader if it can, at most once a second (M4, L2, L8)."""
         if now.seconds - self._resigned_at >= 1.0:
             self._resigned_at = now.seconds
             self._store.out.resigns.append(LedPartition(*self._store.id, self.leader_epoch))
@@ -338,12 +346,15 @@ class Leader:
     # -- log start ----------------------------------------------------------------------------------------------
 
     def delete_records(self, request: Any, before_offset: int, now: Now) -> None:
-        """L10: the log starts at `before_offset` (-1 = the high watermark) everywhere; answered with the new start as
-        `base_offset`. Raises `OffsetOutOfRange` above the high watermark, `NotReady`."""
+        """Advance the log start offset on all replicas to `before_offset`, or to the high watermark if -1 (L10).
+
+        The outcome has the new start in `base_offset`. Raises `NotReady`, or `OffsetOutOfRange` above the high
+        watermark.
+        """
         self.move_start(before_offset, now, request)
 
     def move_start(self, before_offset: int, now: Now, request: Any = None) -> None:
-        """The same for retention, which wants no answer."""
+        """Like `delete_records`, but the request is optional, because retention needs no response."""
         watermark = self._store.log.high_watermark
         target = watermark if before_offset < 0 else before_offset
         if not self.serving:
@@ -378,9 +389,12 @@ class Leader:
     # -- reads --------------------------------------------------------------------------------------------------
 
     def check_fetch(self, offset: int, leader_epoch: int, last_epoch: int) -> int:
-        """The offset below which a fetch at `offset` may be answered (C1); at or below `offset` = empty, retry (C2).
-        `leader_epoch` and `last_epoch` are what the client knows, -1 = nothing. Raises `FencedLeaderEpoch`,
-        `NotReady`, `OffsetOutOfRange`, `LogTruncated` (C3)."""
+        """Validate a fetch and return the offset below which it may read (C1).
+
+        If that is not above `offset`, the response is empty and the client retries (C2). `leader_epoch` and
+        `last_epoch` come from the client and are -1 if unknown. Raises `FencedLeaderEpoch`, `NotReady`,
+        `OffsetOutOfRange` or `LogTruncated` (C3).
+        """
         self.check_epoch(leader_epoch)
         log = self._store.log
         if not log.log_start_offset <= offset <= log.log_end_offset:
@@ -397,8 +411,10 @@ class Leader:
         return log.high_watermark
 
     def latest_offset(self, leader_epoch: int, now: Now) -> int:
-        """ListOffsets(latest). Raises `NotAvailable` until the high watermark has reached LESO (C2), `LeaseExpired`
-        (L9), and as `check_epoch`."""
+        """Return the high watermark, for ListOffsets(latest).
+
+        Raises `NotAvailable` until it has reached LESO (C2), `LeaseExpired` (L9), or the errors of `check_epoch`.
+        """
         self.check_epoch(leader_epoch)
         if not self._shared.lease.held(now.seconds):
             raise LeaseExpired
@@ -407,7 +423,7 @@ class Leader:
         return self._store.log.high_watermark
 
     def check_epoch(self, leader_epoch: int) -> None:
-        """C1: the client's epoch against this one; -1 = it knows none."""
+        """Check a client's leader epoch, which is -1 if unknown (C1). Raises `FencedLeaderEpoch` or `NotReady`."""
         if not self.serving:
             raise NotReady(f"this broker is still becoming the leader of partition {self._store.id}; retry shortly")
         if 0 <= leader_epoch < self.leader_epoch:

@@ -45,7 +45,10 @@ class _Queued(msgspec.Struct, frozen=True):
 
 
 class Produce:
-    """One partition's, in one leader epoch. `on_append` hears what was appended and its offsets [base, next)."""
+    """The pending produce requests of one partition in one leader epoch.
+
+    `on_append` is called with the data, base offset and next offset of each append.
+    """
 
     def __init__(
         self,
@@ -68,12 +71,14 @@ class Produce:
 
     @property
     def waiting(self) -> int:
-        """Requests that are not answered."""
+        """The number of requests without an outcome."""
         return len(self._queue) + len(self._local) + len(self._all)
 
     def offer(self, request: Any, data: memoryview, batches: Batches, acks: int, now: Now) -> bool:
-        """Append, or take a place in the queue; True when something was appended. The answer goes to the outbox.
-        Raises `PartitionOverloaded`, or `InvalidRequest` (P1); nothing is written then."""
+        """Append or queue a request, and return whether anything was appended. The outcome goes to the outbox.
+
+        Raises `PartitionOverloaded` or `InvalidRequest` (P1) without writing anything.
+        """
         if acks != ACKS_ALL and any(header.producer_id >= 0 for _, header in batches):
             raise InvalidRequest(
                 f"idempotent batches require acknowledgement by all in-sync replicas: acks must be -1, not {acks}"
@@ -87,7 +92,7 @@ class Produce:
         return self.drain(now)
 
     def drain(self, now: Now) -> bool:
-        """Append what waits, in order, as far as it goes."""
+        """Append queued requests in order until one must wait, and return whether anything was appended."""
         appended = False
         store = self._store
         while self._queue and store.busy is None:
@@ -108,8 +113,10 @@ class Produce:
         return appended
 
     def _append(self, queued: _Queued, now: Now) -> bool:
-        """True when something was written. L2: all or nothing. P3: what is in the log already is not appended, and its
-        answer waits as for the first time, in this leader epoch (L6)."""
+        """Append a request atomically (L2), and return whether anything was written.
+
+        Duplicate batches are not appended (P3), but their response still waits for L6 in this leader epoch.
+        """
         log = self._store.log
         try:
             verdicts = log.check_sequences(queued.batches, self._shared.may_evict_producers)
@@ -120,7 +127,7 @@ class Produce:
             data, batches = (queued.data, queued.batches) if known is None else known.cut_out(queued.data)
             result = log.append(data, batches, self._leader_epoch, now.wall_ms)
         except DuplicateSequence as error:
-            # it is in the log, who knows where: told as late as an acknowledgement would be (L6)
+            # The batch is in the log at an unknown offset. The error implies success, so it waits like one (L6).
             self._number += 1
             heapq.heappush(
                 self._all, (int(error.details["below"]), self._number, WriteOutcome(queued.request, error=error))
@@ -130,7 +137,7 @@ class Produce:
             self.full_since = now.seconds
             self._refuse(queued, error)
             return False
-        except StorageFailed as error:  # some of it, or all, may be on the disk and be found by the next start
+        except StorageFailed as error:  # the data may have reached the disk, where recovery would find it
             self._refuse(queued, StorageFailed(error.message, error.details | {"outcome": "unknown"}))
             self._store.fail(error)
             return False
@@ -158,7 +165,7 @@ class Produce:
         *,
         duplicates: bool = False,
     ) -> None:
-        """Answer once everything below `end` is acknowledged."""
+        """Respond once all offsets below `end` are acknowledged, or at once for acks=0."""
         answer = WriteOutcome(queued.request, base, following, None, offsets, duplicates)
         if queued.acks == ACKS_NONE:
             self._store.out.answers.append(answer)
@@ -168,14 +175,14 @@ class Produce:
         heapq.heappush(self._local if queued.acks == ACKS_LEADER else self._all, entry)
 
     def reached(self, local: int, everywhere: int) -> None:
-        """L6: `local` is what this replica counts as its own, `everywhere` what acks=all may be told."""
+        """Complete the acks=1 requests up to offset `local` and the acks=all requests up to `everywhere` (L6)."""
         while self._local and self._local[0][0] <= local:
             self._store.out.answers.append(heapq.heappop(self._local)[2])
         while self._all and self._all[0][0] <= everywhere:
             self._store.out.answers.append(heapq.heappop(self._all)[2])
 
     def fail(self) -> None:
-        """L1: the leader epoch is over. What was appended may be committed yet: its outcome is not known."""
+        """Fail all requests as the leader epoch ends (L1). Appended ones may still commit: their outcome is unknown."""
         told = f"the leader of partition {self._store.id} has changed"
         for queued in self._queue:
             self._refuse(queued, NotLeader(told))
@@ -187,7 +194,7 @@ class Produce:
         self._all.clear()
 
     def refuse_first(self, error: FlyqError) -> None:
-        """The step that the first queued request needs could not be done; the next one tries again."""
+        """Fail the first queued request because the step that it needed failed. The next request retries the step."""
         if self._queue:
             queued = self._queue.popleft()
             self._queued_bytes -= len(queued.data)

@@ -27,8 +27,10 @@ _NEXT = attrgetter("next")
 
 
 class Pusher:
-    """All followers of one partition in one leader epoch. `generation` counts the swaps of this epoch that removed
-    tombstones (S8)."""
+    """Pushes one partition to all its followers during one leader epoch.
+
+    `generation` counts the compaction swaps in this epoch that removed tombstones (S8).
+    """
 
     def __init__(self, shared: ReplicationState, store: Store, state: PartitionState, first_own: int, now: Now) -> None:
         self.followers: dict[int, Progress] = {}
@@ -42,8 +44,11 @@ class Pusher:
         self.update(state, self._members, now)
 
     def update(self, state: PartitionState, members: frozenset[int], now: Now) -> None:
-        """Metadata or the quorum has changed within the leader epoch. B2: a follower in another incarnation starts from
-        nothing. Acknowledgements wait for `members` (Q), so the throttle never holds them back."""
+        """Apply a change of metadata or quorum within the leader epoch.
+
+        A follower with a new incarnation loses its progress (B2). Produce responses wait for `members`, the quorum, so
+        they are never throttled.
+        """
         self._state = state
         for broker in state.replicas:
             if broker == self._shared.me:
@@ -89,7 +94,7 @@ class Pusher:
         return True
 
     def position(self, broker: int) -> int:
-        """L4: match[broker], `NONE` if it has none: `flushed` while the policy here is `group`, else `matched`."""
+        """Return a follower's position (L4), or `NONE`: `flushed` if the local policy is `group`, else `matched`."""
         progress = self.followers.get(broker)
         if progress is None:
             return NONE
@@ -103,26 +108,26 @@ class Pusher:
         )
 
     def flushed(self, broker: int) -> int:
-        """What the follower has on its disk, `NONE` = unheard of (L6)."""
+        """Return a follower's flushed offset, or `NONE` if it has not reported one (L6)."""
         progress = self.followers.get(broker)
         return NONE if progress is None else progress.flushed
 
     def appended(self, data: memoryview, start: int, following: int) -> None:
-        """The log has grown by `data`, offsets [start, following)."""
+        """Cache an append of the offsets [start, following) for the followers."""
         if self.followers:
             self.tail.add(data, start, following)
 
-    # -- out ------------------------------------------------------------------------------------------------
+    # -- sending --------------------------------------------------------------------------------------------
 
     def pump(self, now: Now) -> None:
-        """Send every follower what it lacks, as far as its window allows. Raises `CorruptLog` (S5)."""
+        """Push pending records and offsets to each follower, as its window allows. Raises `CorruptLog` (S5)."""
         for peer, progress in self.followers.items():
             self.pump_one(peer, progress, now)
         if self.tail:
             self.tail.drop_below(min(map(_NEXT, self.followers.values())))
 
     def pump_one(self, peer: int, progress: Progress, now: Now) -> None:
-        """The same for one."""
+        """Like `pump`, for one follower."""
         log = self._store.log
         while max(progress.next, log.log_start_offset) < log.log_end_offset and progress.may_send(now.seconds):
             try:
@@ -142,7 +147,7 @@ class Pusher:
         self._push(peer, progress, max(progress.next, log.log_start_offset), _NOTHING, 0, now)
 
     def _push_data(self, peer: int, progress: Progress, now: Now) -> bool:
-        """False when it must wait: for the throttle, or for the disk."""
+        """Send one push of records. Returns False if it must wait for a throttle or a disk read."""
         throttled = peer not in self._members
         if throttled and (at := self._wait_until(peer, progress, now)) > now.seconds:
             progress.not_before = at
@@ -157,7 +162,7 @@ class Pusher:
         if not self._must_be_read(offset):
             found = self.tail.read(offset, size) or log.read(offset, size, log.log_end_offset, cached_only=True)
         if found is None or self._must_be_read(found.start_offset):
-            if throttled:  # taken before it is read: else all partitions would read at once
+            if throttled:  # charge before reading, or all partitions would read at once
                 self._charge(progress, size)
             progress.reading = True
             self._store.out.steps.append((self._store.id, ReadAhead(peer, progress.round, offset, size)))
@@ -168,8 +173,7 @@ class Pusher:
         return True
 
     def _wait_until(self, peer: int, progress: Progress, now: Now) -> float:
-        """When a follower that nobody waits for may be sent more: its broker has dealt with most of what such were
-        sent, and the throttle lets it pass."""
+        """Return when the throttles and the peer's backlog allow another push to a follower outside the quorum."""
         at = max(throttle.wait_until(now.seconds) for throttle in self._throttles(progress))
         link = self._shared.links.get(peer)
         if link is None or (at <= now.seconds and link.has_room()):
@@ -177,18 +181,22 @@ class Pusher:
         return max(at, link.next_turn(now.seconds))
 
     def _begins_copies(self, start: int) -> bool:
-        """Whoever is behind the log's start begins anew with a push that begins there (F6): it has to say which
-        producers stood before it."""
+        """Return whether a follower may reset to a push from `start`, which must then carry producer state (F6)."""
         return 0 < start <= self._store.log.log_start_offset
 
     def _must_be_read(self, start: int) -> bool:
-        """By a worker: where copies begin, and what another step may be taking away at this moment; it comes first."""
+        """Return whether a worker must read the push from `start`.
+
+        That is so if it needs producer state, or if a log start move in flight may delete it and must finish first.
+        """
         busy = self._store.busy
         return self._begins_copies(start) or (type(busy) is MoveStart and start <= busy.offset)
 
     def read_done(self, step: ReadAhead, found: ReadResult | None, rows: Rows | None, now: Now) -> None:
-        """A worker has read for a push: batches, and what is known of producers before them if that was asked. `found`
-        None: what was asked for is not in the log any more. When the start has come to it meanwhile, it is read again.
+        """Push the batches that a worker has read, with the producer state `rows` if it was needed.
+
+        `found` is None if the offset is no longer in the log. If the log start has reached the batches in the meantime,
+        they are read again with producer state.
         """
         progress = self.followers.get(step.peer)
         if progress is None or not progress.reading or progress.round != step.round:
@@ -216,9 +224,9 @@ class Pusher:
         now: Now,
         rows: Rows = (),
     ) -> None:
-        """One push that begins at offset `start` and covers `offsets` of them; `rows`: the producers before it (F6)."""
+        """Send a push of `offsets` offsets from `start`. `rows` is the producer state at `start` (F6)."""
         state, log = self._state, self._store.log
-        watermark, log_start = news = log.high_watermark, log.log_start_offset  # once: a worker may move the start
+        watermark, log_start = news = log.high_watermark, log.log_start_offset  # read once: a worker may move the start
         if 0 < start == log_start == log.log_end_offset:
             rows = log.producer_rows(start)
         producers = encode_snapshot(start, rows) if rows else b""
@@ -245,10 +253,10 @@ class Pusher:
         if link is not None and peer not in self._members:
             link.pushed(push.size)
 
-    # -- in -------------------------------------------------------------------------------------------------
+    # -- acknowledgements -----------------------------------------------------------------------------------
 
     def acknowledged(self, sender: int, incarnation: int, ack: PartitionAck, now: Now) -> bool:
-        """B2, L4: take an ack or nack of this leader epoch; True when a position may have risen."""
+        """Handle an ack or rejection from this leader epoch (B2, L4). Returns True if a position may have advanced."""
         progress = self.followers.get(sender)
         if progress is None or incarnation != self._shared.incarnation_of(sender):
             return False
@@ -258,34 +266,35 @@ class Pusher:
             return False
         end = self._store.log.log_end_offset
         if ack.matched > end:
-            return False  # nobody can match what is not there
+            return False  # a follower cannot match beyond the leader's log end
         if ack.matched != progress.last_matched:
             progress.last_matched, progress.moved_at = ack.matched, now.seconds
         progress.acknowledged(ack.matched, min(ack.flushed, ack.matched), ack.log_start, ack.high_watermark)
         progress.note_caught_up(end, now.seconds)
         if progress.copy is not None and sender not in self._members:
             progress.copy.acknowledged(end - progress.matched, now.seconds)
-        if ack.round == progress.round or progress.matched >= progress.base:  # or it was asked again before it answered
+        # An ack from an earlier round also ends the probe if it covers it: the probe may have been resent meanwhile.
+        if ack.round == progress.round or progress.matched >= progress.base:
             if progress.probing:
                 progress.not_before = now.seconds  # ends the backoff after an earlier NOT_READY
             progress.probing = progress.waiting = False
         return True
 
     def _go_back(self, progress: Progress, ack: PartitionAck, now: Now) -> None:
-        """F3: continue where the follower says; it never lowers a position."""
+        """Rewind after a rejection (F3). This never lowers the follower's position."""
         log = self._store.log
         if ack.code == GAP:
             progress.rewind(min(max(ack.at, log.log_start_offset), log.log_end_offset))
         elif ack.code == DIVERGED:
             epoch, end = log.leader_epochs.end_of(ack.epoch, log.log_end_offset)
-            # the same epoch in both logs means the same records as far as both have them
+            # Logs that share an epoch have the same records up to the lower of its two end offsets.
             at = end if epoch == ack.epoch and end <= ack.asked else ack.at
             progress.rewind(min(max(at, log.log_start_offset), log.log_end_offset))
         elif ack.code == NOT_READY:
             progress.rewind(progress.base, now.seconds + NOT_READY_SECONDS)
 
     def peer_lost(self, peer: int, now: Now) -> None:
-        """The connection broke: what was under way is gone."""
+        """Resend the pushes in flight to `peer`, whose connection broke."""
         progress = self.followers.get(peer)
         if progress is not None and (progress.in_flight or progress.waiting):
             progress.rewind(progress.base if progress.matched == NONE else progress.matched)
@@ -294,7 +303,7 @@ class Pusher:
     # -- time -----------------------------------------------------------------------------------------------
 
     def is_settled(self, progress: Progress) -> bool:
-        """Nothing is to be sent, and nothing is to be learned."""
+        """Return whether the follower has acknowledged all records, the high watermark and the log start offset."""
         log = self._store.log
         return (
             not progress.probing
@@ -308,7 +317,10 @@ class Pusher:
         return progress.flushed if self._store.policy == "group" else progress.matched
 
     def tick(self, now: Now) -> None:
-        """Ask again those who have not answered. What was lost shows as a gap; a slow disk is not sent more."""
+        """Send an empty push, or repeat the probe, to followers whose ack is overdue.
+
+        A lost push then shows as a gap, and a follower with a slow disk is not sent its window of records again.
+        """
         end = self._store.log.log_end_offset
         for peer, progress in self.followers.items():
             progress.note_caught_up(end, now.seconds)
@@ -319,13 +331,13 @@ class Pusher:
                     start = self._store.log.log_start_offset
                     at = max(progress.next, start)
                     if at == start < end:
-                        progress.rewind(at)  # F6: with records, and the producers before them
+                        progress.rewind(at)  # F6: a reset needs records and producer state
                     else:
                         self._push(peer, progress, at, _NOTHING, 0, now)
             self.pump_one(peer, progress, now)
 
     def _is_late(self, peer: int, progress: Progress, now: Now) -> bool:
-        """Should it have answered? Not while what it was sent waits its turn there: more would only make it slower."""
+        """Return whether an ack is overdue. It is not while the push is queued, as a retry would only add load."""
         if now.seconds < max(progress.sent_at + RESEND_SECONDS, progress.look_at):
             return False
         link = self._shared.links.get(peer)
@@ -335,7 +347,7 @@ class Pusher:
         return False
 
     def next_due(self) -> float:
-        """When `tick` may have something to do."""
+        """Return when `tick` must next be called."""
         due = FOREVER
         for progress in self.followers.values():
             if not self.is_settled(progress):

@@ -33,11 +33,11 @@ from flyq.replica.core.store import FOREVER, ReplicaLog, Store
 from flyq.storage.compaction.cleaner import Prepared
 
 AGAIN_SECONDS = 1.0
-"""A step that found the disk full, or a proposal that metadata does not show yet, is tried again after that."""
+"""The retry interval for a step that found the disk full, and for a request to drop a damaged replica."""
 
 
 class Replica:
-    """See the module. `min_insync` is M."""
+    """Switches a partition between roles and routes inputs to the current one. `min_insync` is M in the rules."""
 
     def __init__(
         self, shared: ReplicationState, log: ReplicaLog, state: PartitionState, min_insync: int, now: Now
@@ -48,17 +48,17 @@ class Replica:
         self.store = Store(state.id, log, shared.out)
         self.role: Leader | Follower | None = None
         self.damage: CorruptLog | None = None
-        """S5: this copy cannot be trusted; nothing is served or acknowledged from it."""
+        """The corruption that was found, if any. A damaged replica neither serves nor acknowledges (S5)."""
         self._shared = shared
         self._config = log.config
         self._damaged_in = -1
         self._dropped_at = float("-inf")
         self._unmarked = False
         self._early: tuple[int, PartitionPush] | None = None
-        """Sender and newest push of a time when the log was not at rest. The leader of a new epoch only asks, and would
-        do so again after half a second. However old it is by then, its leader epoch is judged as ever (F1)."""
+        """The sender and latest empty push received between roles. Dropping a new leader's probe would cost its 0.5 s
+        retry. A stale push is harmless, because its leader epoch is still checked (F1)."""
         self._again_at = FOREVER
-        """When the step under way, which found the disk full, is tried again."""
+        """When to retry the exclusive step, which found the disk full."""
         self._update_flush()
         self._begin(now)
 
@@ -76,7 +76,7 @@ class Replica:
     # -- metadata -----------------------------------------------------------------------------------------------
 
     def apply(self, state: PartitionState, min_insync: int, now: Now) -> None:
-        """Metadata shows `state` now."""
+        """Apply the partition's new metadata."""
         newer = state.leader_epoch != self.state.leader_epoch
         self.state, self.min_insync = state, min_insync
         self._update_flush()
@@ -93,12 +93,12 @@ class Replica:
         self.store.flush.eager = self._shared.me in self.state.adding
 
     def configure(self, config: TopicConfig, now: Now) -> None:
-        """The topic's configuration is `config` now."""
+        """Apply a new topic configuration as soon as the log is idle."""
         self._config = config
         self._rest(now)
 
     def refresh(self, now: Now) -> None:
-        """Brokers have registered or were fenced, or throttles have changed."""
+        """Update the leader role after brokers have registered or been fenced, or throttles have changed."""
         if isinstance(self.role, Leader):
             self.guarded(lambda role: role.update(self.state, self.min_insync, now), now)
 
@@ -108,7 +108,7 @@ class Replica:
             self.role = None
 
     def _rest(self, now: Now) -> None:
-        """The log may be at rest: do what has waited for that, most important first."""
+        """If the log is idle, start deferred work in order of priority: damage, configuration, then the new role."""
         if self.store.busy is not None:
             return
         if self.damage is not None:
@@ -138,7 +138,7 @@ class Replica:
     # -- requests ---------------------------------------------------------------------------------------------
 
     def produce(self, request: Any, data: memoryview, batches: Batches, acks: int, now: Now) -> None:
-        """See `Leader.produce`; also raises as `leader`."""
+        """See `Leader.produce`. Also raises `NotLeader` or `PartitionOffline`."""
         leader = self.leader
         try:
             leader.produce(request, data, batches, acks, now)
@@ -146,7 +146,7 @@ class Replica:
             self.damaged(error, now)
 
     def pump(self, now: Now) -> None:
-        """Everything of this moment has come: followers are sent what they lack."""
+        """Send the followers their pending pushes, if this replica is the leader."""
         if isinstance(self.role, Leader):
             try:
                 self.role.pump(now)
@@ -154,13 +154,16 @@ class Replica:
                 self.damaged(error, now)
 
     def roll(self) -> None:
-        """The active segment is old: start a new one, if the log is at rest."""
+        """Roll the active segment, unless the log is busy or damaged."""
         if self.store.busy is None and self.damage is None:
             self.store.exclusive(Roll())
 
     def swap(self, prepared: Prepared) -> bool:
-        """S8: put a compacted segment in place, if the log is at rest; False = it is not. Whoever is pushed to hears of
-        removed tombstones no later than of what stands there then: so the generation rises first (F6)."""
+        """Request that a compacted segment be swapped in (S8). Returns False if the log is busy or damaged.
+
+        The generation rises first, so that a follower learns of removed tombstones no later than it receives the
+        compacted batches (F6).
+        """
         if self.store.busy is not None or self.damage is not None:
             return False
         if isinstance(self.role, Leader) and prepared.horizon > 0:
@@ -170,18 +173,18 @@ class Replica:
 
     @property
     def configured(self) -> bool:
-        """Is the topic's newest configuration in force?"""
+        """Whether the log uses the latest topic configuration."""
         return self._config == self.store.log.config
 
     @property
     def is_in_sync_with_another(self) -> bool:
-        """Does it follow, and have everything?"""
+        """Whether this replica is in the ISR and another broker leads."""
         return self.state.leader not in (None, self._shared.me) and self._shared.me in self.state.isr
 
     # -- damage -------------------------------------------------------------------------------------------------
 
     def damaged(self, error: CorruptLog, now: Now) -> None:
-        """S5: stop serving and acknowledging, say so durably, and ask to be dropped."""
+        """Stop serving and acknowledging, durably mark the damage, and ask to be dropped from the ISR and ELR (S5)."""
         if self.damage is not None:
             return
         self.damage, self._damaged_in = error, self.state.leader_epoch
@@ -204,7 +207,7 @@ class Replica:
         return self.state.leader_epoch > self._damaged_in and not counted
 
     def guarded(self, call: Any, now: Now) -> None:
-        """`call(role)`: let the role act; damage that it meets is this replica's. Hot paths inline this."""
+        """Run `call(role)`, and mark this replica damaged if it raises `CorruptLog`. Hot paths inline this."""
         try:
             call(self.role)
         except CorruptLog as error:
@@ -213,7 +216,7 @@ class Replica:
     # -- messages -----------------------------------------------------------------------------------------------
 
     def pushed(self, sender: int, push: PartitionPush, now: Now) -> None:
-        """A push for this partition. Whoever leads it, or is damaged, takes none."""
+        """Handle a push. A leader or a damaged replica ignores it."""
         if isinstance(self.role, Follower):
             try:
                 self.role.pushed(sender, push, now)
@@ -223,7 +226,7 @@ class Replica:
             self._early = sender, early
 
     def acknowledged(self, sender: int, incarnation: int, ack: PartitionAck, now: Now) -> None:
-        """An ack of a push."""
+        """Handle a follower's ack."""
         if isinstance(self.role, Leader):
             try:
                 self.role.acknowledged(sender, incarnation, ack, now)
@@ -231,14 +234,14 @@ class Replica:
                 self.damaged(error, now)
 
     def peer_lost(self, peer: int, now: Now) -> None:
-        """The connection to `peer` broke."""
+        """Resend the pushes in flight to `peer`, whose connection broke."""
         if isinstance(self.role, Leader) and self.role.serving:
             self.guarded(lambda role: role.pusher.peer_lost(peer, now), now)
 
     # -- steps --------------------------------------------------------------------------------------------------
 
     def step_done(self, step: Step, result: Any, now: Now) -> None:
-        """A step was done; `result` is what `outputs` says, or the `FlyqError` that stopped it."""
+        """Handle a completed step. `result` is as documented on the step's class, or the `FlyqError` that it raised."""
         if isinstance(step, ReadAhead):
             self._read_done(step, result, now)
             return
@@ -273,7 +276,7 @@ class Replica:
     def _step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
         full = isinstance(error, StorageFull) and not isinstance(step, Sync)
         if full and isinstance(step, MarkUnflushed | MarkDamaged | ApplyConfig | SetAside):
-            self._again_at = now.seconds + AGAIN_SECONDS  # nothing may happen before it is done
+            self._again_at = now.seconds + AGAIN_SECONDS  # the log stays busy until this step succeeds
             return
         self.store.failed(step)
         if isinstance(error, CorruptLog):
@@ -288,7 +291,7 @@ class Replica:
     # -- time ---------------------------------------------------------------------------------------------------
 
     def tick(self, now: Now) -> None:
-        """Time has passed."""
+        """Run the timers that are due."""
         if now.seconds >= self._again_at:
             self._again_at = FOREVER
             self.store.repeat()
@@ -300,7 +303,7 @@ class Replica:
             self.guarded(lambda role: role.tick(now), now)
 
     def next_due(self) -> float:
-        """When `tick` may have something to do (seconds)."""
+        """Return when `tick` must next be called."""
         due = min(self.store.next_flush(), self._again_at)
         if self.damage is not None:
             due = min(due, self._dropped_at + AGAIN_SECONDS)
