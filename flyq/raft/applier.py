@@ -22,22 +22,22 @@ class EntrySource(Protocol):
     """The log in memory."""
 
     def entries(self, first: int, last: int) -> tuple[Entry, ...]:
-        """Entries `first` to `last`."""
+        """Return the entries from `first` to `last`, inclusive."""
         ...
 
 
 class Applier:
-    """One state machine and who is told of its changes. After `on_failure` it does nothing any more (RF2)."""
+    """Applies entries to one state machine and notifies its subscribers. Stops for good after a failure (RF2)."""
 
     def __init__(
         self, machine: StateMachine, clock: Clock, answer: ResultCallback, on_failure: FailureCallback
     ) -> None:
         self.index = 0
-        """Raft index of the last entry that was applied, of whatever kind."""
+        """The index of the last applied entry, including no-ops."""
         self.last_command = 0
         """Index of the last command that was applied, or of the snapshot."""
         self.on_progress: Callable[[int], None] = lambda index: None
-        """Told after each slice."""
+        """Called with the applied index after each slice."""
         self._machine = machine
         self._clock = clock
         self._answer = answer
@@ -54,7 +54,7 @@ class Applier:
         self._subscribers.append((applied, restored))
 
     def restore(self, snapshot: SnapshotData) -> None:
-        """Replace the state, unless it is further already (RF5). Raises what the machine or a subscriber raises."""
+        """Restore a snapshot if it is newer than the state (RF5). State machine and subscriber errors propagate."""
         if snapshot.index <= self.index:
             return
         self._machine.restore(snapshot.body, snapshot.index)
@@ -64,19 +64,19 @@ class Applier:
                 restored(snapshot.index)
 
     def commit(self, source: EntrySource, index: int) -> None:
-        """Entries of `source` up to `index` are committed; they follow what was restored and committed before."""
+        """Schedule the entries up to `index` to be applied. `source` must continue from the applied state."""
         self._source = source
         self._commit = max(self._commit, index)
         self._schedule()
 
     async def drained(self) -> None:
-        """Returns when all that is committed is applied, or nothing will be any more. One caller at a time."""
+        """Wait until all committed entries are applied or the applier stops. Only one caller may wait at a time."""
         if self.index < self._commit and not self._stopped:
             self._drained = asyncio.get_running_loop().create_future()
             await self._drained
 
     def stop(self) -> None:
-        """Apply nothing any more."""
+        """Stop applying entries, permanently."""
         self._stopped = True
         self._tell_drained()
 
@@ -85,7 +85,7 @@ class Applier:
             self._drained.set_result(None)
 
     def capture(self) -> bytes:
-        """The state after `index`. Raises `FlyqError` when the machine breaks its promise, after telling of it."""
+        """Serialize the state as of `index`. If the state machine fails, call `on_failure` and raise `FlyqError`."""
         try:
             return self._machine.snapshot()
         except Exception as error:
@@ -99,7 +99,7 @@ class Applier:
             asyncio.get_running_loop().call_soon(self._slice)
 
     def _slice(self) -> None:
-        """About 5 ms of loop time."""
+        """Apply entries for about SLICE_SECONDS, then yield to the event loop."""
         self._scheduled = False
         until = self._clock.monotonic() + SLICE_SECONDS
         while self.index < self._commit and not self._stopped:
@@ -114,7 +114,7 @@ class Applier:
         self._schedule()
 
     def _apply(self, entries: tuple[Entry, ...], until: float) -> bool:
-        """False when the time is over, or the node."""
+        """Apply entries in order. Return False if the deadline `until` has passed or the applier has stopped."""
         for entry in entries:
             try:
                 self._apply_one(entry)
@@ -142,7 +142,7 @@ class Applier:
 
 
 def broken_promise(index: int, error: Exception) -> FlyqError:
-    """The failure of a node whose state machine or subscriber raised."""
+    """Convert an exception from the state machine or a subscriber into the node's fatal error."""
     if isinstance(error, NodeMustEnd):
         return error
     failure = FlyqError(

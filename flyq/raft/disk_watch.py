@@ -16,16 +16,19 @@ from flyq.raft.store.journal import check_room
 _log = logging.getLogger("flyq.raft")
 
 SYNC_FACTOR = 5
-"""The election timeout should be that many times what the disk needs for an fsync."""
+"""The election timeout should be at least this many times the duration of an fsync."""
 SYNC_PROBES = 3
 PROBE_BYTES = 512
 LOG_SECONDS = 10.0
-"""At most one warning in that time."""
+"""The minimum interval between slow disk warnings."""
 
 
 class DiskWatch:
-    """Of the folder of one node. `on_sync` hears how many seconds each durable write took. `election_ms` is None
-    for a sole voter, which cannot lose an election."""
+    """Monitors the disk that holds one node's Raft directory.
+
+    `on_sync` receives the duration of each durable write, in seconds. `election_ms` is None for a sole voter, which
+    cannot lose an election.
+    """
 
     def __init__(self, fs: FileSystem, folder: str, clock: Clock, election_ms: int | None) -> None:
         self._fs, self._folder, self._clock = fs, folder, clock
@@ -37,19 +40,23 @@ class DiskWatch:
         """Called when a cluster member's write begins to wait for space."""
 
     def take_room(self, size: int, unwritten: int) -> None:
-        """Count `size` bytes that are about to be proposed, behind `unwritten` ones. Raises `StorageFull`: nothing
-        was done. The disk is asked once in a pass of the loop."""
+        """Reserve `size` bytes for a proposal, in addition to `unwritten` queued bytes, or raise `StorageFull`.
+
+        Free space is cached for one event loop iteration.
+        """
         if self._room is None:
             self._room = self._free() - RAFT_DISK_MARGIN - unwritten
             asyncio.get_running_loop().call_soon(self._forget_room)
         if self._room < size:
-            self._room = None  # who asks again wants a new answer
+            self._room = None  # a retry must measure the free space again
             raise StorageFull(f"the disk of {self._folder} is full: nothing was changed; free some space and try again")
         self._room -= size
 
     def check_snapshot(self, size: int, unwritten: int) -> None:
-        """Raise `StorageFull` when a snapshot and the journal behind it, of `size` bytes together, have no room beside
-        `unwritten` ones that come first; `StorageFailed` when the disk cannot say. Nothing was done."""
+        """Check that a snapshot and the rewritten journal, `size` bytes in all, fit after `unwritten` queued bytes.
+
+        Raises `StorageFull` if they do not, or `StorageFailed` if the free space cannot be read.
+        """
         free = self._free()
         if free < size + unwritten + RAFT_DISK_MARGIN:
             raise StorageFull(
@@ -67,8 +74,10 @@ class DiskWatch:
         self._room = None
 
     def measure_sync(self, probes: int = SYNC_PROBES) -> float:
-        """Seconds that the disk needs to make a small write durable: the worst of `probes`, or 0 without room for them.
-        Blocks. Raises `OSError`."""
+        """Time `probes` small durable writes and return the slowest in seconds, or 0 if the disk is full.
+
+        Blocks. Raises `OSError`.
+        """
         path = f"{self._folder}/probe.tmp"
         try:
             check_room(self._fs, path, probes * PROBE_BYTES)
@@ -95,7 +104,7 @@ class DiskWatch:
         return worst
 
     def judge(self, seconds: float) -> None:
-        """A durable write took that long: warn when elections may fail for it."""
+        """Report the duration of a durable write, and warn if it is long enough to disrupt elections."""
         self.on_sync(seconds)
         if self._election_ms is None:
             return

@@ -46,12 +46,15 @@ TICK_SECONDS = 0.02
 SOLE_VOTER_TICK_SECONDS = 1.0
 """A sole voter has no heartbeats or election timeouts; its timer only expires proposals and checks the writer."""
 LATE_SECONDS = 0.2
-"""A timer that late means that the loop stood still: nobody in the broker may hold it for so long (RF16)."""
+"""A timer this late means that the event loop stalled. No broker code may block the loop for this long (RF16)."""
 
 
 class Driver:
-    """What a node consists of while it runs; a `transport.Receiver`. `hello` is the own one, its `rejoin` left open.
-    `fail` hears of the end, before anything else is done."""
+    """Connects a running node's engine to its writer, transport and applier. Implements `transport.Receiver`.
+
+    `hello` is this node's hello; `own_hello` fills in its `rejoin` field. `fail` is called as soon as a fatal error
+    occurs.
+    """
 
     def __init__(
         self,
@@ -68,14 +71,14 @@ class Driver:
         self.stalls = 0
         """How often the loop was late by more than 200 ms."""
         self.worst_stall = 0.0
-        """Seconds."""
+        """The longest stall, in seconds."""
         self.leader_changes = 0
         self.unwritten_bytes = 0
         """Bytes of entries that the writer has not made durable yet."""
         self.appended_bytes = 0
-        """Bytes of entries given to the writer since this node's last snapshot, those of earlier lives included."""
+        """Bytes of entries given to the writer since this node's last snapshot, including those of earlier runs."""
         self.waits_for_room = False
-        """The writer stands still because the disk is full."""
+        """Whether the writer is blocked by a full disk."""
         self._writer, self._transport = writer, transport
         self._applier, self._tickets = applier, tickets
         self.hello, self._clock, self._fail = hello, clock, fail
@@ -94,26 +97,26 @@ class Driver:
     # -- turns ----------------------------------------------------------------------------------------------
 
     def wake(self) -> None:
-        """A turn, once this pass of the loop is through."""
+        """Schedule a turn for the next event loop iteration."""
         if not self._scheduled and not self._stopped:
             self._scheduled = True
             self._loop.call_soon(self._woken)
 
     def handle(self, event: Event) -> None:
-        """Give the machine an event, and a turn soon."""
+        """Deliver an event to the machine and schedule a turn."""
         if not self._stopped:
             self._check_late()
             self._guarded(lambda: self.engine.handle(event))
             self.wake()
 
     def turn(self) -> None:
-        """A turn, now."""
+        """Run a turn immediately."""
         if not self._stopped:
             self._check_late()
             self._guarded(self._turn)
 
     def stop(self) -> None:
-        """No more turns; idempotent."""
+        """Stop running turns and wake the callers of `until`. Idempotent."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -123,15 +126,15 @@ class Driver:
         self._watchers.clear()
 
     def give_up(self, error: FlyqError) -> None:
-        """Answer who waits for a snapshot."""
+        """Fail the pending snapshot writes with `error`."""
         for future in self._saves.values():
             if not future.done():
                 future.set_exception(type(error)(error.message, dict(error.details)))
-                future.exception()  # the caller may have gone away
+                future.exception()  # mark it as retrieved: the caller may have been cancelled
         self._saves.clear()
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Returns when `condition` holds after a turn, or the driver stops."""
+        """Wait until `condition`, which is checked after each turn, holds or the driver stops."""
         if not condition() and not self._stopped:
             future: asyncio.Future[None] = self._loop.create_future()
             self._watchers.append((condition, future))
@@ -154,8 +157,10 @@ class Driver:
             self._fail(_broken(error))
 
     def _check_late(self) -> None:
-        """The machine must know that it did not run before it hears anything else (RF10): after a stall the timer is
-        not the first to be called, but what waited in the sockets, or the writer's completions."""
+        """Detect an event loop stall and report it to the machine before any other event (RF10).
+
+        Every entry point calls this, because buffered messages and completed writes can run before the overdue timer.
+        """
         now = self._clock.monotonic()
         late = now - self._due
         if late < LATE_SECONDS or self._stopped:
@@ -188,10 +193,10 @@ class Driver:
             else:
                 self._watchers.append((condition, future))
 
-    # -- what the machine asks for ----------------------------------------------------------------------------
+    # -- the machine's outputs --------------------------------------------------------------------------------
 
     def _act(self, ready: Ready) -> None:
-        """In the order of `Ready`."""
+        """Execute the machine's outputs; see `Ready`."""
         if ready.steps:
             self._count(ready.steps)
             self._writer.put(ready.steps)
@@ -232,7 +237,7 @@ class Driver:
             )
 
     def step_done(self, done: StepDone, *, hint: bool = False) -> None:
-        """The writer is that far; a `hint` alone lets nothing go that waited, so it needs no turn of its own."""
+        """Report a completed write. A commit hint (`hint`) unblocks nothing, so it does not trigger a turn."""
         self.waits_for_room = False
         if hint:
             self._check_late()
@@ -251,15 +256,19 @@ class Driver:
                 future.set_result(None)
 
     def disk_full(self) -> None:
-        """The writer waits for room. A snapshot behind what waits is written when there is some, if ever: its caller
-        hears now that there is none."""
+        """Record that the writer is waiting for disk space.
+
+        Queued snapshots are still written if space is freed, but their callers get `StorageFull` now.
+        """
         self.waits_for_room = True
         for future in self._saves.values():
             _refuse(future, "the disk is full; the snapshot is queued behind earlier writes")
 
     def save_snapshot(self, body: bytes) -> asyncio.Future[None] | None:
-        """Make `body`, the state after what is applied, a snapshot. None: there is one of that index, or newer.
-        `StorageFull` comes out of the future."""
+        """Queue `body`, the state at the applied index, as a snapshot and return a future for the write.
+
+        Returns None if a snapshot at that index or a later one exists. On a full disk the future raises `StorageFull`.
+        """
         if self.waits_for_room:
             refused: asyncio.Future[None] = self._loop.create_future()
             _refuse(refused, "the disk is full and other writes are waiting for space; no snapshot was started")
@@ -272,20 +281,20 @@ class Driver:
 
     @property
     def saving(self) -> bool:
-        """Is a snapshot on its way to the disk, or would one wait for room?"""
+        """Whether a snapshot is being written, or a new one would have to wait for disk space."""
         return bool(self._saves) or self.waits_for_room
 
     @property
     def applied(self) -> int:
-        """Index of the last entry that was applied here, of whatever kind."""
+        """The index of the last applied entry, including no-ops."""
         return self._applier.index
 
     @property
     def proposals(self) -> int:
-        """How much has been proposed here: commands and barriers."""
+        """The total number of commands and barriers proposed on this node."""
         return self._tickets.taken
 
-    # -- the transport's calls ----------------------------------------------------------------------------------
+    # -- transport callbacks ------------------------------------------------------------------------------------
 
     def own_hello(self) -> Hello:
         """See `Receiver.own_hello`."""
@@ -314,11 +323,11 @@ class Driver:
 def _refuse(future: asyncio.Future[None], why: str) -> None:
     if not future.done():
         future.set_exception(StorageFull(f"{why}; free some space"))
-        future.exception()  # nobody may be waiting
+        future.exception()  # mark it as retrieved: the future may never be awaited
 
 
 def _broken(error: Exception) -> FlyqError:
-    """The failure of a node whose Raft code raised."""
+    """Convert an exception from the Raft code into the node's fatal error."""
     if isinstance(error, FlyqError):
         return error
     failure = FlyqError(

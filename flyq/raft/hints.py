@@ -22,17 +22,17 @@ _CRC = struct.Struct(">I")
 _TAG = b"\xf1HNT"
 HINT_SIZE = _HINT.size + _CRC.size
 MAX_HINTS_BYTES = 64 * KIB
-"""The file starts over beyond that."""
+"""The file is emptied once it exceeds this size."""
 
 
 def encode_hint(cluster_id: str, commit: int) -> bytes:
-    """One hint."""
+    """Encode one hint with its checksum."""
     head = _HINT.pack(_TAG, commit)
     return head + _CRC.pack(crc32c(cluster_id.encode() + head))
 
 
 def newest_hint(data: bytes, cluster_id: str) -> int:
-    """The highest commit index of all good hints in `data`, 0 without any."""
+    """Return the highest commit index among the valid hints in `data`, or 0 if there are none."""
     best, seed = 0, cluster_id.encode()
     at = data.find(_TAG)
     while at >= 0:
@@ -45,7 +45,7 @@ def newest_hint(data: bytes, cluster_id: str) -> int:
 
 
 class Hints:
-    """The file of one node. Blocking calls; errors are `OSError`."""
+    """One node's hints file. Calls block and may raise `OSError`."""
 
     def __init__(self, fs: FileSystem, path: str, cluster_id: str) -> None:
         self._fs = fs
@@ -55,13 +55,13 @@ class Hints:
         self._size = 0
 
     def load(self) -> int:
-        """The newest hint; 0 when there is none."""
+        """Return the highest stored commit index, or 0 if there is none."""
         if not self._fs.exists(self._path):
             return 0
         return newest_hint(self._fs.read_bytes(self._path, limit=MIB), self._cluster_id)
 
     def note(self, commit: int) -> None:
-        """Append a hint; not synced. A short write leaves a bad hint, which does not matter."""
+        """Append a hint without syncing it. A short write leaves an invalid hint, which `load` skips."""
         with _without_room():
             if self._file is None:
                 self._file = self._fs.open_append(self._path)
@@ -72,7 +72,7 @@ class Hints:
             self._size += self._file.append([encode_hint(self._cluster_id, commit)])
 
     def replace(self, commit: int) -> None:
-        """Leave exactly this hint, durably; the old ones when the disk is full."""
+        """Durably replace all hints with this one. On a full disk the old hints remain."""
         self.close()
         with _without_room():
             write_durably(self._fs, self._path, encode_hint(self._cluster_id, commit))
@@ -86,7 +86,7 @@ class Hints:
 
 @contextlib.contextmanager
 def _without_room() -> Iterator[None]:
-    """A hint is not worth a node's end: on a full disk there is none."""
+    """Ignore a full disk: a lost hint is no reason to stop the node."""
     try:
         yield
     except OSError as error:

@@ -14,91 +14,111 @@ from flyq.model.errors import FlyqError
 
 
 class NodeMustEnd(FlyqError):
-    """A subscriber raises it to end the node on purpose, before the next command is applied (M9)."""
+    """Raised by a subscriber to stop the node deliberately, before the next command is applied (M9)."""
 
 
 class Applied(msgspec.Struct, frozen=True):
-    """A command that was committed and applied here: its index (from 1, never reused) and what `apply` returned."""
+    """An applied command's index (from 1, never reused) and the result of `apply`."""
 
     index: int
     result: Any
 
 
 AppliedCallback: TypeAlias = Callable[[int, Any], None]
-"""(index, result of `apply`), in index order, on the loop, right after `apply` and before the next one."""
+"""Called on the event loop with the index and result of each command, before the next command is applied."""
 
 RestoredCallback: TypeAlias = Callable[[int], None]
-"""(index): the machine's whole state was replaced by a snapshot of that index; nothing is told of what led there."""
+"""Called with the index of a snapshot that replaced the whole state. The commands that it covers are not reported."""
 
 FailureCallback: TypeAlias = Callable[[FlyqError], None]
-"""Called once, on the loop, when consensus cannot go on (RF2); the broker ends with the reason."""
+"""Called once, on the event loop, after a fatal Raft error (RF2). The broker then stops with that error."""
 
 
 class StateMachine(Protocol):
-    """What consensus applies commands to. Deterministic: no clock, no randomness, no I/O (R6)."""
+    """The replicated state machine. It must be deterministic: no clock, randomness or I/O (R6)."""
 
     def apply(self, index: int, command: bytes) -> Any:
-        """Apply the committed `command`. Total: whatever the bytes are, it returns (R6, RF12). The same sequence of
-        calls gives the same results on every node. If it raises, the node stops loudly."""
+        """Apply a committed command and return its result.
+
+        Must return for any bytes (R6, RF12), and give the same results on every node for the same sequence of calls.
+        An exception is fatal to the node.
+        """
         ...
 
     def snapshot(self) -> bytes:
-        """The whole state after the last applied command."""
+        """Serialize the whole state as of the last applied command."""
         ...
 
     def restore(self, data: bytes, index: int) -> None:
-        """Replace the state by a snapshot taken at `index`. Raises `CorruptState` and changes nothing when `data`
-        is not one."""
+        """Replace the state with a snapshot taken at `index`.
+
+        Raises `CorruptState` and changes nothing if `data` is not a valid snapshot.
+        """
         ...
 
 
 class Consensus(Protocol):
-    """One node of the group. All calls on the loop that ran `start`."""
+    """One Raft node. All calls must be made on the event loop that ran `start`."""
 
     node_id: int
 
     async def start(self) -> None:
-        """Load the durable state, apply all that is known to be committed, take part. Raises `CorruptState`
-        (which file, what is wrong, what to do), `ReadOnlyFolder` or `StorageFailed`."""
+        """Load the durable state, apply the entries known to be committed and start taking part in Raft.
+
+        Raises `CorruptState` (with the file, the problem and the remedy), `ReadOnlyFolder` or `StorageFailed`.
+        """
         ...
 
     async def stop(self) -> None:
-        """Finish what was proposed if that can be done at once, then stop; idempotent. No proposal is left without
-        an answer."""
+        """Stop the node, after finishing the proposals that can complete promptly. Idempotent.
+
+        Every pending proposal gets a result or an error.
+        """
         ...
 
     def leader(self) -> int | None:
-        """The node that leads, as far as this one knows."""
+        """Return the leader's node id, if known."""
         ...
 
     def is_leader(self) -> bool:
-        """May this node propose?"""
+        """Return whether this node may propose."""
         ...
 
     def applied_index(self) -> int:
-        """Index of the last command applied here; 0 = none."""
+        """Return the index of the last command applied on this node, or 0 if there is none."""
         ...
 
     async def propose(self, command: bytes) -> Applied:
-        """Replicate `command`; returns when it is durable, committed and applied here. Proposals of one task are
-        applied in the order in which they were made. Cancelling the wait does not take the command back.
+        """Replicate `command`, and return once it is durable, committed and applied on this node.
 
-        Raises `NotLeader` (nothing done; details name the leader), `InvalidRequest` (over MAX_COMMAND_BYTES),
-        `BrokerBusy` (too much is pending), `StorageFull` (nothing written), `BrokerShuttingDown`, `StorageFailed`
-        (this node has failed before; nothing done), or `OutcomeUnknown`: read the state again (R6, RF13)."""
+        A task's proposals are applied in the order it made them. Cancelling the call does not withdraw the command.
+
+        Raises:
+            NotLeader: Nothing was changed. The details name the leader, if known.
+            InvalidRequest: The command exceeds MAX_COMMAND_BYTES.
+            BrokerBusy: Too many bytes of proposals are pending.
+            StorageFull: Nothing was written.
+            BrokerShuttingDown: The node is stopping.
+            StorageFailed: The node had already failed. Nothing was changed.
+            OutcomeUnknown: The command may have taken effect; read the state again (R6, RF13).
+        """
         ...
 
     async def barrier(self) -> int:
-        """Returns when everything committed before the call is applied here; the applied index (RF14). Raises as
-        `propose`."""
+        """Wait until everything committed before the call is applied here, and return the applied index (RF14).
+
+        Raises the same errors as `propose`.
+        """
         ...
 
     def subscribe(self, applied: AppliedCallback, restored: RestoredCallback | None = None) -> None:
-        """Be told of what is applied from now on; subscribed before `start`, of what `start` applies too (RF14).
-        Callbacks must not raise anything but `NodeMustEnd`: one that does has missed a change, and the node stops
-        loudly."""
+        """Register callbacks for the commands applied and snapshots restored from now on (RF14).
+
+        Subscribe before `start` to see its replay too. Callbacks may raise only `NodeMustEnd`. Any other exception is
+        a fatal error, because the subscriber has missed a change.
+        """
         ...
 
     async def take_snapshot(self) -> None:
-        """Take a snapshot of what is applied and cut the journal. Raises `StorageFull` when there is no room."""
+        """Snapshot the applied state and compact the journal. Raises `StorageFull` if the snapshot does not fit."""
         ...

@@ -30,9 +30,9 @@ VERSION = 1
 SALT_SIZE = 8
 
 KIND_COMMAND = 0
-"""Bytes for the state machine (RF11)."""
+"""An entry with a command for the state machine (RF11)."""
 KIND_NOOP = 1
-"""Nothing to apply; a leader's first entry of a term, or a barrier."""
+"""An entry with nothing to apply: a leader's first entry of a term, or a barrier."""
 KINDS = (KIND_COMMAND, KIND_NOOP)
 
 _HEADER = struct.Struct(">8sHHQQ8s")
@@ -44,7 +44,7 @@ _RECORD_TAG = b"\xf1REC"
 _POSITION = struct.Struct(">Q")
 GROUP_SIZE = _GROUP.size + _CRC.size
 RECORD_HEAD = _RECORD.size + _CRC.size
-"""Bytes of a record beside its command."""
+"""The size of a record without its command."""
 
 RESTORE = (
     "keep a copy of the data directory, then start a new broker and run `flyq admin backup restore`; "
@@ -62,7 +62,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
 
 class JournalHeader(NamedTuple):
-    """What the file says of itself; the first record has index base_index + 1."""
+    """The header of a journal file. The first record has index `base_index + 1`."""
 
     cluster_id: str
     base_index: int
@@ -71,13 +71,15 @@ class JournalHeader(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Bytes in the file."""
+        """The encoded size in bytes."""
         return _HEADER.size + len(self.cluster_id.encode()) + _CRC.size
 
 
 class Scan(NamedTuple):
-    """What a journal holds. `positions[i]` is where the record of `entries[i]` starts, `end` is the end of the good
-    part (the rest is a torn tail)."""
+    """The contents of a journal file.
+
+    `positions[i]` is the byte offset of `entries[i]`. The valid data stops at byte `end`; the rest is a torn write.
+    """
 
     header: JournalHeader
     entries: list[Entry]
@@ -86,20 +88,20 @@ class Scan(NamedTuple):
 
 
 def encode_header(header: JournalHeader) -> bytes:
-    """The start of a journal file."""
+    """Encode the file header with its checksum."""
     cluster = header.cluster_id.encode()
     fixed = _HEADER.pack(MAGIC, VERSION, len(cluster), header.base_index, header.base_term, header.salt)
     return fixed + cluster + _CRC.pack(crc32c(fixed + cluster))
 
 
 def encode_record(salt: bytes, entry: Entry) -> bytes:
-    """One record."""
+    """Encode one entry with its salted checksum."""
     head = _RECORD.pack(_RECORD_TAG, entry.kind, len(entry.command), entry.index, entry.term)
     return head + _CRC.pack(crc32c(entry.command, crc32c(salt + head))) + entry.command
 
 
 def encode_group(salt: bytes, position: int, durable: int, entries: Iterable[Entry] = ()) -> bytes:
-    """A group that will stand at `position`; without entries it seals what is before it (RF3c)."""
+    """Encode a group to be written at byte `position`. An empty group seals the records before it (RF3c)."""
     head = _GROUP.pack(_GROUP_TAG, durable)
     parts = [head, _CRC.pack(_group_crc(salt, position, head))]
     parts += [encode_record(salt, entry) for entry in entries]
@@ -107,7 +109,7 @@ def encode_group(salt: bytes, position: int, durable: int, entries: Iterable[Ent
 
 
 def decode_header(data: bytes, path: str) -> JournalHeader:
-    """The header of the journal `data`, read from `path`. Raises `CorruptState`."""
+    """Decode a journal's header. Raises `CorruptState`, which names `path`."""
     if len(data) < _HEADER.size:
         raise CorruptState(f"{path} is damaged: it is shorter than the {_HEADER.size}-byte journal header; {RESTORE}")
     magic, version, size, base_index, base_term, salt = _HEADER.unpack_from(data)
@@ -128,8 +130,10 @@ def decode_header(data: bytes, path: str) -> JournalHeader:
 
 
 def scan(data: bytes, path: str) -> Scan:
-    """All good records of a journal. A torn tail in the last group is left out; any other damage raises
-    `CorruptState`, which names the place and what to do (RF3)."""
+    """Read all valid records of a journal (RF3).
+
+    A torn write in the last group is omitted. Other corruption raises `CorruptState` with its position and the remedy.
+    """
     header = decode_header(data, path)
     entries: list[Entry] = []
     positions: list[int] = []
@@ -162,8 +166,10 @@ def scan(data: bytes, path: str) -> Scan:
 
 
 def _refuse_damage_before_a_group(data: bytes, at: int, index: int, salt: bytes, path: str) -> None:
-    """Bad bytes at `at`: a torn tail, unless a good group follows; that one was written only when all before it was
-    on the disk."""
+    """Raise `CorruptState` if a valid group follows the invalid bytes at `at`.
+
+    A group is written only once all earlier data is durable, so such bytes cannot be a torn write.
+    """
     later = data.find(_GROUP_TAG, at + 1)
     while later >= 0:
         durable = _group_at(data, later, salt)
@@ -180,7 +186,7 @@ def _group_crc(salt: bytes, position: int, head: bytes) -> int:
 
 
 def _group_at(data: bytes, at: int, salt: bytes) -> int | None:
-    """The durable index of the group header at `at`; None when there is no good one."""
+    """Return the durable index in the group header at byte `at`, or None if there is no valid header."""
     head = data[at : at + _GROUP.size]
     if head[:4] != _GROUP_TAG or len(data) - at < GROUP_SIZE:
         return None
@@ -190,7 +196,7 @@ def _group_at(data: bytes, at: int, salt: bytes) -> int | None:
 
 
 def record_at(data: bytes, at: int, salt: bytes) -> Entry | None:
-    """The record at `at`; None when there is no good one."""
+    """Decode the record at byte `at`, or return None if there is no valid record."""
     if len(data) - at < RECORD_HEAD:
         return None
     tag, kind, size, index, term = _RECORD.unpack_from(data, at)

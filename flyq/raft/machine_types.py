@@ -26,15 +26,15 @@ from flyq.raft.journal_format import KIND_COMMAND, Entry
 from flyq.raft.messages import Message
 
 MS = 1000
-"""Microseconds."""
+"""Microseconds per millisecond."""
 
 
 class RaftBroken(FlyqError):
-    """The cluster contradicts itself (RF7): the process must end at once, before the damage spreads."""
+    """A Raft invariant was violated (RF7). The process must stop at once, before the damage spreads."""
 
 
 class Role(enum.Enum):
-    """What a node is at the moment."""
+    """A node's current Raft role."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -43,7 +43,7 @@ class Role(enum.Enum):
 
 
 class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Fixed for the life of a machine. Times in milliseconds (RF16), sizes in bytes."""
+    """A machine's fixed settings. Times are in milliseconds (RF16) and sizes in bytes."""
 
     node_id: int
     voters: tuple[int, ...]
@@ -53,15 +53,15 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     election_max_ms: int = 2000
     heartbeat_ms: int = 100
     fallback_ms: int = 1200
-    """A leader without a majority's answers for that long steps down."""
+    """A leader that has had no responses from a majority for this long steps down."""
     lease_ms: int = 900
-    """Less than `election_min_ms`: clocks need not tick alike (RF10)."""
+    """Shorter than `election_min_ms`, to allow for clock drift (RF10)."""
     writer_stall_ms: int = 2000
     rejoin_ask_ms: int = 200
     founding_wait_ms: int = 5000
     """How long the first election waits for absent voters: time to connect, and one election timeout (RF22)."""
     stall_grace_ms: int = 200
-    """After its own stall a node hears others for so long before it judges them (RF10)."""
+    """After a stall of its own process, a node reads messages for this long before it times out any peer (RF10)."""
     max_command_bytes: int = MAX_COMMAND_BYTES
     max_pending_bytes: int = MAX_PENDING_PROPOSAL_BYTES
     batch_bytes: int = RAFT_BATCH_BYTES
@@ -72,7 +72,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     max_undurable_bytes: int = MAX_UNDURABLE_BYTES
 
     def validate(self) -> RaftConfig:
-        """Itself. Raises `ConfigError` naming what does not fit."""
+        """Return this config, or raise `ConfigError` if its settings are inconsistent."""
         if len(set(self.voters)) != len(self.voters) or (self.node_id in self.voters) == self.observer:
             rule = "exclude" if self.observer else "include"
             raise ConfigError(f"voters must be distinct and {rule} node {self.node_id}; got {self.voters}")
@@ -100,9 +100,15 @@ class SnapshotData(msgspec.Struct, frozen=True):
 
 
 class LoadedState(msgspec.Struct, frozen=True):
-    """What the store loaded: the durable state of this node. `entries` follow the snapshot (or index 0). `commit` is a
-    lower bound of the commit index. `full`: the marker is there; without it the node rejoins (RF18). `loss_accepted`:
-    an operator lets it end the rejoin without those that do not answer: acknowledged commands may be lost (RF19)."""
+    """A node's durable state, as loaded from disk.
+
+    Attributes:
+        entries: The entries after the snapshot, or from index 1 if there is none.
+        commit: A lower bound on the commit index.
+        full: Whether the marker file exists. Without it the node rejoins (RF18).
+        loss_accepted: An operator has allowed the rejoin to finish without the unreachable peers, which may lose
+            acknowledged commands (RF19).
+    """
 
     term: int = 0
     vote: int | None = None
@@ -115,7 +121,7 @@ class LoadedState(msgspec.Struct, frozen=True):
     """The files are as `cluster init` or `cluster grow` wrote them (RF22)."""
 
 
-# -- events: what happens to the machine ----------------------------------------------------------------------
+# -- events: the machine's inputs -----------------------------------------------------------------------------
 
 
 class Tick(msgspec.Struct, frozen=True):
@@ -123,7 +129,7 @@ class Tick(msgspec.Struct, frozen=True):
 
 
 class Received(msgspec.Struct, frozen=True):
-    """A message from an authenticated `peer`, over a connection whose hello showed `life`."""
+    """A message from an authenticated `peer`. `life` is the process id in the connection's hello."""
 
     peer: int
     life: bytes
@@ -131,8 +137,10 @@ class Received(msgspec.Struct, frozen=True):
 
 
 class Propose(msgspec.Struct, frozen=True):
-    """A command to replicate. `ticket` names it in its `Outcome`; `expires_at` is when the caller stops waiting.
-    `KIND_NOOP` with no command is a barrier (RF14)."""
+    """A command to replicate. `KIND_NOOP` with an empty command is a barrier (RF14).
+
+    `ticket` identifies the proposal in its `Outcome`. `expires_at` is when the caller stops waiting.
+    """
 
     ticket: int
     command: bytes
@@ -141,8 +149,10 @@ class Propose(msgspec.Struct, frozen=True):
 
 
 class StepDone(msgspec.Struct, frozen=True):
-    """The writer has finished step `seq` and all before it, durably (RF1). `refused`: that step is a `SaveSnapshot`
-    and the disk has no room for it; nothing was written and the node goes on without."""
+    """The writer has made step `seq` and all earlier steps durable (RF1).
+
+    `refused` means that step `seq` is a `SaveSnapshot` that was skipped for lack of disk space.
+    """
 
     seq: int
     generation: int
@@ -150,14 +160,14 @@ class StepDone(msgspec.Struct, frozen=True):
 
 
 class SnapshotTaken(msgspec.Struct, frozen=True):
-    """The state machine's bytes after the applied entry `index`."""
+    """The serialized state machine as of the applied entry `index`."""
 
     index: int
     body: bytes
 
 
 class PeerUp(msgspec.Struct, frozen=True):
-    """A connection with `peer` stands and its hello was read. An older connection is closed before."""
+    """`peer` has connected and sent its hello. Any older connection to it must be reported as lost first."""
 
     peer: int
     incarnation: int
@@ -172,20 +182,20 @@ class PeerDown(msgspec.Struct, frozen=True):
 
 
 class IncarnationSeen(msgspec.Struct, frozen=True):
-    """The metadata names this incarnation of `peer` (RF19)."""
+    """The metadata records this incarnation for `peer` (RF19)."""
 
     peer: int
     incarnation: int
 
 
 class TransferRequest(msgspec.Struct, frozen=True):
-    """Clean shutdown: hand leadership over, to `target` or to the best peer (RF8). Nothing on a follower."""
+    """Transfer leadership to `target`, or to the most current follower (RF8). Ignored unless this node leads."""
 
     target: int | None = None
 
 
 class Stalled(msgspec.Struct, frozen=True):
-    """This process did not run for `late` microseconds; sent before what waits in the sockets (RF10)."""
+    """This process stalled for `late` microseconds. Must be delivered before any buffered messages (RF10)."""
 
     late: int
 
@@ -204,11 +214,11 @@ Event: TypeAlias = (
 )
 
 
-# -- steps: what the writer does, in this order --------------------------------------------------------------------
+# -- steps: disk operations, which the writer executes in order ----------------------------------------------------
 
 
 class AppendGroup(msgspec.Struct, frozen=True):
-    """Append entries behind the journal's end, with one fdatasync."""
+    """Append entries to the journal, with one fdatasync."""
 
     seq: int
     generation: int
@@ -233,7 +243,7 @@ class StoreTerm(msgspec.Struct, frozen=True):
 
 
 class InstallSnapshot(msgspec.Struct, frozen=True):
-    """A leader's snapshot: durable, then a journal that starts behind it, with nothing else in it (RF5)."""
+    """Make the leader's snapshot durable, then replace the journal with an empty one that starts after it (RF5)."""
 
     seq: int
     generation: int
@@ -241,7 +251,7 @@ class InstallSnapshot(msgspec.Struct, frozen=True):
 
 
 class SaveSnapshot(msgspec.Struct, frozen=True):
-    """The node's own snapshot: durable, then the journal without what it covers (RF5)."""
+    """Make a local snapshot durable, then remove the entries that it covers from the journal (RF5)."""
 
     seq: int
     generation: int
@@ -249,7 +259,7 @@ class SaveSnapshot(msgspec.Struct, frozen=True):
 
 
 class SetMarker(msgspec.Struct, frozen=True):
-    """Write the marker: a full member from now on; or remove it: must rejoin (RF18, RF19)."""
+    """Write the marker file to become a full member, or remove it to start a rejoin (RF18, RF19)."""
 
     seq: int
     generation: int
@@ -257,7 +267,7 @@ class SetMarker(msgspec.Struct, frozen=True):
 
 
 class NoteCommit(msgspec.Struct, frozen=True):
-    """Leave a hint of the commit index, clamped to the journal's end. Not synced."""
+    """Write a commit hint, clamped to the journal's end. It is not synced."""
 
     seq: int
     generation: int
@@ -285,7 +295,7 @@ class Result(enum.Enum):
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """`index` with COMMITTED only; `leader` with NOT_LEADER, as far as it is known."""
+    """A proposal's result. `index` is set only for COMMITTED, and `leader` only for NOT_LEADER, if known."""
 
     ticket: int
     result: Result
@@ -294,7 +304,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 class Leadership(msgspec.Struct, frozen=True):
-    """Role, term or leader changed to this."""
+    """The role, term and leader after any of them has changed."""
 
     role: Role
     term: int
@@ -302,14 +312,14 @@ class Leadership(msgspec.Struct, frozen=True):
 
 
 class Ready(msgspec.Struct):
-    """What the driver has to do, in the order of the fields:
+    """The work that the driver must do, in this order:
 
-    1. hand `steps` to the writer, in order, behind all earlier ones;
-    2. send `messages` (each may be lost; all that must be durable before them is);
-    3. `restore` the state machine, if there is one;
+    1. queue `steps` for the writer, in order, after all earlier steps;
+    2. send `messages`, which may be lost; the writes that they depend on are already durable;
+    3. restore the state machine from `restore`, if set;
     4. apply the entries up to `commit` (`Machine.entries`), in slices;
-    5. answer `outcomes`; a COMMITTED one when its index is applied;
-    6. tell of `leadership`.
+    5. complete the proposals in `outcomes`, a COMMITTED one only once its index is applied;
+    6. report `leadership`, if set.
     """
 
     steps: list[Step] = []
@@ -321,7 +331,7 @@ class Ready(msgspec.Struct):
 
 
 class Status(msgspec.Struct, frozen=True):
-    """For people and metrics, as judged at the moment of asking."""
+    """A node's status at one moment, for operators and metrics."""
 
     node_id: int
     role: Role

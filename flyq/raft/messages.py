@@ -37,12 +37,14 @@ Life: TypeAlias = Annotated[bytes, Meta(min_length=8, max_length=32)]
 
 
 class _Wire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """Fields are the array's elements, in order."""
+    """A struct that is encoded as an array of its fields, in order."""
 
 
 class Hello(_Wire, frozen=True):
-    """First on a connection, in both directions (RF19): who speaks, in which life, and whether it must rejoin.
-    `life` is random and new with every start; `incarnation` is the broker's durable one."""
+    """The first message on a connection, in both directions (RF19).
+
+    `life` is a random process id, new at every start. `incarnation` is the broker's durable incarnation number.
+    """
 
     term: U62
     cluster_id: Annotated[str, Meta(min_length=1, max_length=MAX_CLUSTER_ID)]
@@ -53,8 +55,10 @@ class Hello(_Wire, frozen=True):
 
 
 class VoteRequest(_Wire, frozen=True):
-    """Asks for a vote in `term`; with `pre`, whether one would be given in the next term (nothing changes by it).
-    `transfer`: the old leader asked for this election (RF8). `round` comes back."""
+    """A request for a vote in `term` or, with `pre`, a PreVote for the next term, which changes no state.
+
+    `transfer` means that the previous leader requested this election (RF8). The response echoes `round`.
+    """
 
     term: U62
     round: U62
@@ -65,7 +69,7 @@ class VoteRequest(_Wire, frozen=True):
 
 
 class VoteReply(_Wire, frozen=True):
-    """`term` is the voter's."""
+    """The response to a `VoteRequest`. `term` is the voter's term."""
 
     term: U62
     round: U62
@@ -74,8 +78,10 @@ class VoteReply(_Wire, frozen=True):
 
 
 class Append(msgspec.Struct, frozen=True, gc=False):
-    """The leader's entries behind `prev_index`; without entries a heartbeat or a probe. `last_index` is the end of
-    the leader's log (RF18)."""
+    """The leader's entries after `prev_index`. An append without entries is a heartbeat or a probe.
+
+    `last_index` is the end of the leader's log, which a rejoining node must reach (RF18).
+    """
 
     term: int
     prev_index: int
@@ -87,9 +93,12 @@ class Append(msgspec.Struct, frozen=True, gc=False):
 
 
 class AppendReply(_Wire, frozen=True):
-    """`matched`: the log agrees with the leader's through here and is durable; what counts (RF1b). `received`: agrees,
-    maybe not durable yet; for flow control. On a refusal `prev_index` is the one refused and `hint` the last index
-    that may agree."""
+    """The response to an `Append`.
+
+    The follower's log matches the leader's up to `received`, which is used for flow control, and is also durable up to
+    `matched`, which counts towards commits (RF1b). In a rejection, `prev_index` is that of the rejected append and
+    `hint` is the last index that may match.
+    """
 
     term: U62
     ok: bool
@@ -102,8 +111,10 @@ class AppendReply(_Wire, frozen=True):
 
 
 class SnapshotChunk(_Wire, frozen=True):
-    """Bytes of the snapshot of `index` from `offset` on; without data it asks how far the peer is. `size` and `crc`
-    (CRC-32C) are those of the whole: with index and term they say which snapshot it is (RF9)."""
+    """Part of the snapshot at `index`, starting at `offset`. An empty chunk asks for the follower's offset.
+
+    `size` and `crc` (CRC-32C) cover the whole snapshot, and identify it together with its index and term (RF9).
+    """
 
     term: U62
     index: U62
@@ -117,7 +128,7 @@ class SnapshotChunk(_Wire, frozen=True):
 
 
 class SnapshotReply(_Wire, frozen=True):
-    """The peer has `offset` bytes of it. When it is installed, an `AppendReply` follows."""
+    """The follower has `offset` bytes of the snapshot. An `AppendReply` follows once the snapshot is installed."""
 
     term: U62
     index: U62
@@ -134,14 +145,14 @@ class TimeoutNow(_Wire, frozen=True):
 
 
 class TermQuery(_Wire, frozen=True):
-    """A rejoining node asks for a term (RF18); changes nothing."""
+    """A rejoining node's request for a peer's term (RF18). It does not change that term."""
 
     term: U62
     nonce: U62
 
 
 class TermReply(_Wire, frozen=True):
-    """The answer; `rejoin`: the answering node is not a full member itself."""
+    """The response to a `TermQuery`. `rejoin` is set if the responder is itself rejoining."""
 
     term: U62
     nonce: U62
@@ -149,8 +160,11 @@ class TermReply(_Wire, frozen=True):
 
 
 class RejoinDemand(_Wire, frozen=True):
-    """The receiver's data folder is not what it was: a higher incarnation of it, or another life of the same, is known
-    (RF19). `incarnation` is the receiver's that was seen in its hello."""
+    """Tells the receiver to rejoin, because it runs on an older copy of its data directory (RF19).
+
+    The sender knows a higher incarnation of the receiver, or the same one with another process id. `incarnation` is
+    the one in the receiver's hello.
+    """
 
     term: U62
     incarnation: U62
@@ -184,7 +198,7 @@ class _WireAppend(_Wire, frozen=True):
 _HEAD_SIZE = struct.Struct(">H")
 _ENTRY = struct.Struct(">QBI")
 MAX_HEAD = 1024
-"""Bytes of a head: the largest has about 200."""
+"""The size limit of a head, in bytes. The largest valid head has about 200."""
 
 _APPEND = 4
 _CHUNK = 6
@@ -205,7 +219,7 @@ _NUMBERS: dict[type[Any], int] = {kind: number for number, kind in _TYPES.items(
 
 
 def encode(message: Message) -> bytes:
-    """The bytes of a message, at most MAX_RAFT_MESSAGE."""
+    """Encode a message. The caller must keep it within MAX_RAFT_MESSAGE bytes."""
     fields = list(msgspec.structs.astuple(message))
     if isinstance(message, Append):
         fields[-1] = len(message.entries)
@@ -224,7 +238,7 @@ def _joined(number: int, fields: list[Any], *payload: bytes) -> bytes:
 
 
 def decode(data: Buffer) -> Message:
-    """The message in `data`. Raises `MalformedFrame`, whatever is wrong with it."""
+    """Decode a message. Raises `MalformedFrame` for any invalid input."""
     if len(data) > MAX_RAFT_MESSAGE:
         raise MalformedFrame(f"a Raft message has {len(data)} bytes; at most {MAX_RAFT_MESSAGE} are allowed")
     head, payload = _parted(memoryview(data))
@@ -250,7 +264,7 @@ def decode(data: Buffer) -> Message:
 
 
 def _parted(data: memoryview) -> tuple[memoryview, memoryview]:
-    """Head and payload."""
+    """Split a message into its head and payload."""
     if len(data) < _HEAD_SIZE.size:
         raise MalformedFrame("a Raft message is too short to contain its head size")
     size = int(_HEAD_SIZE.unpack_from(data)[0])
@@ -263,7 +277,7 @@ def _parted(data: memoryview) -> tuple[memoryview, memoryview]:
 
 
 def _append(wire: _WireAppend, payload: memoryview) -> Append:
-    """Take the entries out of the payload, check what only the whole tells, and give them their indexes."""
+    """Parse an append's entries, validate them against its head and assign their indexes."""
     entries = []
     term, at = wire.prev_term, 0
     for index in range(wire.prev_index + 1, wire.prev_index + wire.count + 1):

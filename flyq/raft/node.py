@@ -41,14 +41,15 @@ _log = logging.getLogger("flyq.raft")
 
 
 class ClusterNode:
-    """See `seam.Consensus`.
+    """The implementation of `interfaces.Consensus` for a cluster member.
 
-    `folder` is `<data>/raft`. Without a marker in it the node rejoins (RF18); `MemberStore.initialise` makes
-    the first ones.
-    `incarnation` is the broker's, higher than in every earlier life: peers that know the same or a higher one demand a
-    rejoin (RF19). A proposal without an answer after `proposal_seconds` ends as
-    `OutcomeUnknown`. `on_failure` is called once when the node cannot go on; it is then of no more use, and `stop`
-    still ends it.
+    Args:
+        folder: `<data>/raft`. If it has no marker file, the node rejoins (RF18). `MemberStore.initialise` creates the
+            directories of a new cluster.
+        on_failure: Called once after a fatal error. The node is then unusable, but `stop` still shuts it down.
+        incarnation: The broker's incarnation, which must be higher than in every earlier run. Peers that know the same
+            or a higher one demand a rejoin (RF19).
+        proposal_seconds: How long a proposal may wait to commit before it fails with `OutcomeUnknown`.
     """
 
     _writer_class = ClusterWriter
@@ -93,11 +94,13 @@ class ClusterNode:
         self._closing: asyncio.Task[None] | None = None
         self.disk = DiskWatch(fs, folder, self._clock, config.election_min_ms if len(config.voters) > 1 else None)
 
-    # -- life -----------------------------------------------------------------------------------------------
+    # -- lifecycle ------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """See `Consensus.start`; returns before a leader is known. Also raises `ForeignFolder`, `ConfigError`,
-        `UnsupportedLibrary`, and the failure when the state machine raises."""
+        """See `Consensus.start`. Returns before a leader is known.
+
+        Also raises `ForeignFolder`, `ConfigError`, `UnsupportedLibrary`, or a `FlyqError` if the state machine fails.
+        """
         check_library()
         defer_encryption()
         self._writer = self._writer_class(
@@ -123,7 +126,7 @@ class ClusterNode:
         self._started = self._open = True
 
     async def stop(self) -> None:
-        """See `Consensus.stop`. A leader hands over first."""
+        """See `Consensus.stop`. A leader transfers leadership first."""
         if self._writer is None:
             return
         if self._stopped is not None:
@@ -178,13 +181,13 @@ class ClusterNode:
                 raise broken_promise(boot.snapshot.index, error) from error
 
     def _start_engine(self, boot: LoadedState) -> Driver:
-        from flyq.raft.core.engine import Engine  # `check_library` comes first
+        from flyq.raft.core.engine import Engine  # imports PySyncObj, so `check_library` must run first
 
         assert self._writer is not None
         engine = Engine(self._config, boot, self._clock, self._random)
         parts = self._writer, self._transport, self._applier, self._tickets, self._hello, self._clock, self._fail
         self._driver = Driver(engine, *parts)
-        # earlier runs may all have been too short for a snapshot
+        # Count the existing journal, or a series of short runs would never trigger a snapshot.
         self._driver.appended_bytes = self._store.journal.size
         return self._driver
 
@@ -230,7 +233,7 @@ class ClusterNode:
         return leader if leader != self.node_id or self.is_leader() else None
 
     def is_leader(self) -> bool:
-        """See `Consensus.is_leader`: judged by the lease, now (RF10)."""
+        """See `Consensus.is_leader`. Checks the lease at every call (RF10)."""
         if not self._alive() or not self._open:
             return False
         engine = self._live().engine
@@ -245,17 +248,17 @@ class ClusterNode:
         self._applier.subscribe(applied, restored)
 
     def status(self) -> Status:
-        """What the machine says of itself. Raises `NotReady` before `start`."""
+        """Return the Raft machine's status. Raises `NotReady` before `start`."""
         driver = self._live()
         return driver.engine.machine.status(driver.engine.now())
 
     @property
     def driver(self) -> Driver:
-        """Counters of the running node. Raises `NotReady` before `start`."""
+        """The running node's driver, which holds its counters. Raises `NotReady` before `start`."""
         return self._live()
 
     async def led(self) -> int | None:
-        """Waits until a leader is known; None when the node stops before."""
+        """Wait until a leader is known and return its id, or None if the node stops first."""
         await self._live().until(lambda: self.leader() is not None)
         return self.leader()
 
@@ -270,13 +273,13 @@ class ClusterNode:
         self._live().handle(TransferRequest(target))
 
     def set_incarnation(self, incarnation: int) -> None:
-        """The broker had to take a higher one (B1): links made from now on show it."""
+        """Announce a higher incarnation (B1) on connections opened from now on."""
         self._hello = msgspec.structs.replace(self._hello, incarnation=incarnation)
         if self._driver is not None:
             self._driver.hello = self._hello
 
     def note_incarnation(self, peer: int, incarnation: int) -> None:
-        """The metadata names this incarnation of a peer (RF19)."""
+        """Record a peer's incarnation from the metadata (RF19)."""
         self._live().handle(IncarnationSeen(peer, incarnation))
 
     def _alive(self) -> bool:
@@ -300,13 +303,13 @@ class ClusterNode:
         return await self._submit(KIND_COMMAND, command)
 
     async def barrier(self) -> int:
-        """See `Consensus.barrier`; a no-op through the log (RF14)."""
+        """See `Consensus.barrier`. Commits a no-op entry (RF14)."""
         self._check_open()
         await self._submit(KIND_NOOP, b"")
         return self._applier.last_command
 
     def _admit(self, size: int) -> Driver:
-        """The driver that takes an entry of `size` bytes. Raises `NotLeader` or `StorageFull`."""
+        """Reserve space for an entry of `size` bytes and return the driver. Raises `NotLeader` or `StorageFull`."""
         driver = self._live()
         if not self._leads():
             raise not_leader(driver.engine.machine.leader)
@@ -345,13 +348,13 @@ class ClusterNode:
         return body
 
     def _progressed(self, index: int) -> None:
-        """Some entries were applied: is a snapshot due? The state is captured here, the writer does the rest."""
+        """Start a snapshot if one is due. The state is serialized here, on the event loop; the writer stores it."""
         driver = self._driver
         if driver is None or not self._open or driver.saving or driver.appended_bytes < self._snapshot_due:
             return
         try:
             body = self._capture(driver)
-        except FlyqError:  # no room: try again when it has grown as much; whatever else it is was told
+        except FlyqError:  # a disk problem: retry after another `snapshot_bytes`; the applier reports its own failures
             self._snapshot_due = driver.appended_bytes + self._snapshot_bytes
         else:
             self._snapshot_due = self._snapshot_bytes
@@ -360,7 +363,7 @@ class ClusterNode:
     # -- failure --------------------------------------------------------------------------------------------
 
     def _fail(self, error: FlyqError) -> None:
-        """RF2: the end of this node, told once. Its links are cut, so that nobody takes it for alive."""
+        """Stop the node and report its first fatal error (RF2). Connections are closed so that peers see it as down."""
         if self._failure is not None:
             return
         self._failure = error
@@ -381,7 +384,7 @@ class ClusterNode:
             )
 
     def _give_up(self, error: OutcomeUnknown) -> None:
-        """Answer everything that waits: each exactly once, none silently (RF13)."""
+        """Fail all pending proposals and snapshots, each exactly once (RF13)."""
         self._tickets.give_up(error)
         if self._driver is not None:
             self._driver.give_up(self._failure or error)

@@ -18,13 +18,13 @@ from flyq.model.errors import UnsupportedLibrary
 LIBRARY = "pysyncobj"
 VERSION = "0.3.17"
 DIGEST = "610ea1af6d5e7f9936e96327ac949bbf000553da093d6b36e6e3cf40b7c616e9"
-"""SHA-256 over name and source of every module, in order of the names."""
+"""SHA-256 over the name and source of every module, sorted by name."""
 
 _ADVICE = f"install {LIBRARY}=={VERSION}, unmodified, in a dedicated environment and restart"
 
 
 def library_version() -> str | None:
-    """The installed version, None when there is none."""
+    """Return the installed version, or None if the library is not installed."""
     try:
         return importlib.metadata.version(LIBRARY)
     except importlib.metadata.PackageNotFoundError:
@@ -32,7 +32,7 @@ def library_version() -> str | None:
 
 
 def library_digest() -> str:
-    """The digest of the modules that an import would run. Raises `UnsupportedLibrary` when they are no sources."""
+    """Hash the modules that an import would run. Raises `UnsupportedLibrary` if one is not a source file."""
     digest = hashlib.sha256()
     for name, source in sorted(_sources().items()):
         digest.update(f"{name} {len(source)}\n".encode())
@@ -41,7 +41,7 @@ def library_digest() -> str:
 
 
 def check_library() -> None:
-    """Raises `UnsupportedLibrary` with what was found and what to do."""
+    """Raise `UnsupportedLibrary` unless the pinned version is installed and unmodified."""
     version = library_version()
     if version is None:
         raise UnsupportedLibrary(f"{LIBRARY} is not installed; {_ADVICE}")

@@ -48,7 +48,7 @@ class _StandaloneWriter(ClusterWriter):
 
 
 class StandaloneNode(ClusterNode):
-    """Leads from `start` to `stop`. With `create=False` an empty `folder` is refused; see also `ClusterNode`."""
+    """A `ClusterNode` that leads from `start` to `stop`. With `create=False`, an empty `folder` is refused."""
 
     _writer_class = _StandaloneWriter
 
@@ -119,10 +119,12 @@ class StandaloneNode(ClusterNode):
         self._live().engine.machine.log.compact(index)  # no follower will ask for applied entries
 
     def _disk_full(self) -> None:
-        """Refuse the unwritten commands, so that they do not block one that frees space. A Raft leader cannot remove
-        entries from its log, so the engine is stopped; `_admit` starts a new one."""
+        """Reject the unwritten commands, so that they do not block a command that frees space.
+
+        A Raft leader cannot remove entries from its log, so the engine is stopped. `_admit` starts a new one.
+        """
         driver = self._live()
-        driver.turn()  # reports what was committed before
+        driver.turn()  # report the commands that were committed before the disk filled
         driver.disk_full()
         driver.stop()
         self._tickets.refuse_uncommitted(

@@ -23,20 +23,23 @@ _REFUSALS: dict[Result, Callable[[Outcome], FlyqError]] = {
 
 
 def not_leader(leader: int | None) -> NotLeader:
-    """The refusal of a node that does not lead; details name who does, when that is known."""
+    """Build a `NotLeader` error whose details name the leader, if known."""
     if leader is None:
         return NotLeader("no controller is elected; nothing was changed")
     return NotLeader(f"broker {leader} is the controller; nothing was changed", {"leader": leader})
 
 
 class TicketTable:
-    """Used on the loop only; bounded by bytes. A ticket whose caller went away stays until it is answered."""
+    """In-flight proposals by ticket (a sequence number), bounded by bytes. Use only on the event loop.
+
+    A cancelled proposal counts towards the limit until Raft reports its outcome.
+    """
 
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
         self._bytes = 0
         self._last = 0
-        self._open: dict[int, tuple[int, asyncio.Future[Applied]]] = {}  # ticket -> cost, answer
+        self._open: dict[int, tuple[int, asyncio.Future[Applied]]] = {}  # ticket -> cost, result
         self._committed: dict[int, int] = {}  # index -> ticket
         self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()  # last ticket waited for, waiter
 
@@ -45,11 +48,11 @@ class TicketTable:
 
     @property
     def taken(self) -> int:
-        """All that there ever were."""
+        """The total number of tickets issued."""
         return self._last
 
     def take(self, command: bytes) -> tuple[int, asyncio.Future[Applied]]:
-        """A new ticket for `command`, and its answer. Raises `BrokerBusy` when too much waits already."""
+        """Return a new ticket for `command` and a future for its result. Raises `BrokerBusy` at the byte limit."""
         cost = len(command) + PROPOSAL_OVERHEAD
         if self._bytes + cost > self._max_bytes:
             raise BrokerBusy(
@@ -63,14 +66,14 @@ class TicketTable:
         return self._last, answer
 
     def outcome(self, outcome: Outcome) -> None:
-        """The machine is done with a ticket; a committed one waits for its application."""
+        """Record a proposal's outcome. A committed proposal stays open until it is applied."""
         if outcome.result is Result.COMMITTED:
             self._committed[outcome.index] = outcome.ticket
         else:
             self._refuse(outcome.ticket, _REFUSALS[outcome.result](outcome))
 
     def applied(self, index: int, result: Any) -> None:
-        """The entry `index` was applied, with this result."""
+        """Complete the proposal at `index`, if this node made it."""
         ticket = self._committed.pop(index, None)
         if ticket is None:
             return
@@ -79,7 +82,7 @@ class TicketTable:
             answer.set_result(Applied(index, result))
 
     def restored(self, index: int) -> None:
-        """A snapshot took the place of the entries up to `index`: their results are not known here."""
+        """Fail the committed proposals up to `index`, whose results are unknown because a snapshot replaced them."""
         for committed in [at for at in self._committed if at <= index]:
             self._refuse(
                 self._committed.pop(committed),
@@ -87,7 +90,7 @@ class TicketTable:
             )
 
     def give_up(self, error: FlyqError) -> None:
-        """Nobody knows what becomes of any of them."""
+        """Fail every open ticket, committed or not."""
         self._committed.clear()
         self.refuse_uncommitted(error)
 

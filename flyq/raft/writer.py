@@ -42,9 +42,14 @@ _Job: TypeAlias = Step | _Call | _Close
 
 
 class ClusterWriter:
-    """Made on the loop, whose callbacks it uses. `execute` does one step, in the thread; `on_done` hears on the loop
-    that a step, and all before it, are durable, and how many seconds the last took: None for a hint, which is not
-    synced. `on_full` hears there that the next step has begun to wait for room; the next `on_done` ends that."""
+    """Owns the writer thread. Create it on the event loop, where all callbacks except `execute` run.
+
+    Args:
+        execute: Performs one step, in the writer thread.
+        on_done: Called when a step and all earlier ones are durable, with the step's duration in seconds. The duration
+            is None for a commit hint, which is not synced.
+        on_full: Called when a step starts to wait for disk space. The next `on_done` means that the wait is over.
+    """
 
     def __init__(
         self,
@@ -72,18 +77,20 @@ class ClusterWriter:
             self._queue.put(step)
 
     async def call(self, action: Callable[[], T]) -> T:
-        """Run `action` in the thread, behind what was queued before; what it raises is raised here."""
+        """Run `action` in the writer thread after all queued jobs. Its errors are raised here, as `FlyqError`."""
         future: asyncio.Future[T] = self._loop.create_future()
         self._queue.put(_Call(action, future))
         return await future
 
     def give_up_room(self) -> None:
-        """From now on a step that finds the disk full is not waited for, nor is anything behind it written: a stop must
-        not hang on it."""
+        """Stop waiting for disk space, so that a shutdown cannot hang.
+
+        From now on, a step that finds the disk full is dropped, along with all later steps until `resume`.
+        """
         self._no_waiting.set()
 
     def resume(self) -> None:
-        """After a step was given up on a full disk, write the steps that are queued from now on."""
+        """After a step was dropped on a full disk, write the steps that are queued from now on."""
 
         def forget_refusal() -> None:
             if isinstance(self._failure, StorageFull):
@@ -92,7 +99,7 @@ class ClusterWriter:
         self._queue.put(_Call(forget_refusal, self._loop.create_future()))
 
     async def close(self) -> None:
-        """End the thread behind all that was queued; what waits for room on a full disk is given up."""
+        """Finish the queued jobs and end the thread. Steps that are waiting for disk space are dropped."""
         self.give_up_room()
         future: asyncio.Future[None] = self._loop.create_future()
         self._queue.put(_Close(future))
@@ -119,7 +126,7 @@ class ClusterWriter:
         self._tell(_set_result, job.done, None)
 
     def _run_group(self, first: AppendGroup) -> _Job | None:
-        """`first` and the appends that wait behind it, as one group. Returns the job behind them."""
+        """Write `first` and the appends queued after it as one group. Return the next job, if one was dequeued."""
         entries = list(first.entries)
         size = sum(len(entry.command) for entry in entries)
         done = StepDone(first.seq, first.generation)
@@ -162,8 +169,10 @@ class ClusterWriter:
             self._tell(self._on_done, done, spent)
 
     def _executed_with_room(self, step: Step) -> bool:
-        """Do it, when the disk has room for it; False when the node stops before it has. Raises `StorageFull` for the
-        node's own snapshot: the node goes on without."""
+        """Execute a step, retrying while the disk is full. Return False if it was dropped after `give_up_room`.
+
+        A local snapshot is not retried: it raises `StorageFull`, and the node continues without it.
+        """
         warn_at, told = 0.0, False
         while True:
             try:
@@ -179,7 +188,7 @@ class ClusterWriter:
                     _log.warning("Raft is waiting for disk space: %s", refusal.message)
                     warn_at = now + ROOM_WARNING_SECONDS
                 if self._no_waiting.wait(ROOM_RETRY_SECONDS):
-                    self._failure = refusal  # nothing behind it may be written
+                    self._failure = refusal  # later steps must not be written either
                     return False
             else:
                 return True
@@ -197,7 +206,7 @@ class ClusterWriter:
         self._tell(self._on_failure, self._failure)
 
     def _tell(self, callback: Callable[..., None], *args: Any) -> None:
-        with contextlib.suppress(RuntimeError):  # the loop is closed: nobody waits any more
+        with contextlib.suppress(RuntimeError):  # the event loop is closed, so nothing is waiting
             self._loop.call_soon_threadsafe(partial(callback, *args))
 
 

@@ -132,7 +132,7 @@ class Election:
                 self._peers.send(peer, self._request)
 
     def on_peer_up(self, peer: int) -> None:
-        """Ask a peer that connects during an election, which would otherwise have to time out."""
+        """Send the vote request to a peer that connects during an election, so the election need not time out."""
         if self.role is Role.CANDIDATE and self._request is not None:
             self._peers.send(peer, self._request)
 

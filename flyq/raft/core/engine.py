@@ -19,7 +19,7 @@ class Engine:
         self._queued: list[Propose] = []
 
     def now(self) -> int:
-        """Microseconds of the clock that counts suspend."""
+        """Return the time in microseconds, on a monotonic clock that includes suspend."""
         return int(self._clock.monotonic() * 1_000_000)
 
     def propose(self, ticket: int, kind: int, command: bytes, expires_at: int) -> None:
@@ -34,11 +34,11 @@ class Engine:
         self.handle(Tick())
 
     def receive(self, peer: int, life: bytes, message: Message) -> None:
-        """A message of an authenticated peer."""
+        """Deliver a message from an authenticated peer."""
         self.handle(Received(peer, life, message))
 
     def handle(self, event: Event) -> None:
-        """Any other event."""
+        """Deliver an event with the current time."""
         self.machine.handle(event, self.now())
 
     def take_ready(self) -> Ready:

@@ -33,7 +33,7 @@ class Follower:
         return min(self.verified, self._state.durable)
 
     def acknowledge(self, leader: int, prev_index: int = 0) -> None:
-        """Tell the leader what is durable here and what has been received."""
+        """Report to the leader how far the log matches, and how much of that is durable."""
         rejoin = not self._state.full
         response = AppendReply(self.term, True, prev_index, self.match(), self.verified, 0, self._sent_at, rejoin)
         self._peers.send(leader, response)

@@ -28,7 +28,7 @@ class Founding:
         return isinstance(message, (Append, SnapshotChunk))
 
     def may_vote(self, peer: int, request: VoteRequest) -> bool:
-        """A first vote must follow a PreVote: the candidate may otherwise have begun before the reinstallation."""
+        """Require a PreVote before the first vote, since the election may predate this directory's installation."""
         return not self._state.new or request.pre or self._pre_voted.get(peer) == request.round - 1
 
     def on_pre_vote_granted(self, peer: int, request: VoteRequest) -> None:
@@ -36,7 +36,10 @@ class Founding:
         self._pre_voted[peer] = request.round
 
     def may_campaign(self, pre_votes: int, now: int) -> bool:
-        """Call with a majority of PreVotes. The other voters get time to show that the cluster already exists."""
+        """Whether a node with a majority of PreVotes may campaign.
+
+        A new node first gives the other voters time to show that the cluster already exists.
+        """
         config = self._state.config
         if not self._state.new or pre_votes == len(config.voters):
             return True

@@ -127,7 +127,7 @@ class Leader:
         if self.transferring:
             if now >= self._transfer_ends:
                 return False
-            if now >= self._second_target_at and len(self._targets) == 1:  # the first may hang, or its disk
+            if now >= self._second_target_at and len(self._targets) == 1:  # the first target or its disk may be hung
                 self._add_target()
         silence = now - max(self._quorum_time(now), self._elected_at)
         return not check_quorum or silence < self._config.fallback_ms * MS

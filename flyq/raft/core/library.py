@@ -129,7 +129,7 @@ class _Transport(Transport):  # type: ignore[misc]
 
 
 class _SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]
-    """Without the methods that pickle or change membership. FlyQ applies entries and takes snapshots itself."""
+    """`SyncObj` with pickling and membership changes disabled. FlyQ applies entries and takes snapshots itself."""
 
     _SyncObj__applyLogEntries = _SyncObj__tryLogCompaction = _ignore
     _SyncObj__doApplyCommand = _SyncObj__loadDumpFile = _SyncObj__parseChangeClusterRequest = _forbid
@@ -211,7 +211,9 @@ class Library:
 
     def campaign(self, asked_by: int | None = None, term: int = 0) -> tuple[int, int] | None:
         """Fire the election timer, or deliver the TimeoutNow of `asked_by` and `term`, which the library may ignore.
-        Return the last log index and term of the vote request, if there is one to send."""
+
+        Return the last log index and term of the vote request, if there is one to send.
+        """
         if asked_by is None:
             self._raft._SyncObj__raftElectionDeadline = -_NEVER
         else:
@@ -290,7 +292,7 @@ class Library:
         return response["next_node_idx"] - 1 if response["success"] else None
 
     def acknowledge(self, peer: int, response: AppendReply) -> None:
-        """Raise the peer's match index to what is durable there."""
+        """Raise the peer's match index to the last index that is durable on the peer."""
         before, after = self.next[peer], min(response.matched, self._state.log.last_index) + 1
         self._deliver(peer, {"type": "next_node_idx", "next_node_idx": after, "success": True, "reset": False})
         # Defect resend-in-flight: an acknowledgement moves the next index back over the entries in flight.

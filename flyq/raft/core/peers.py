@@ -17,7 +17,7 @@ class Peer(msgspec.Struct):
     incarnation: int = 0
     incarnation_life: bytes | None = None
     rejoined_life: bytes | None = None
-    """A process that is rejoining or has rejoined, and is not told to again."""
+    """The id of a process that is rejoining or has rejoined, and so is not sent a `RejoinDemand`."""
 
 
 class Peers:
@@ -33,7 +33,7 @@ class Peers:
         self._held: dict[tuple[int, type[Message]], tuple[int, Message]] = {}
 
     def life(self, node: int) -> bytes | None:
-        """The connected process of a voter or observer."""
+        """Return the process id of a voter or observer, or None if it is not connected."""
         peer = self.by_id.get(node)
         return self.observers.get(node) if peer is None else peer.life
 
@@ -42,8 +42,10 @@ class Peers:
         return [node for node, peer in self.by_id.items() if peer.life is not None]
 
     def connect(self, hello: PeerUp) -> bool:
-        """Record a connection, and return whether the peer has restarted or is rejoining. A peer that runs on an
-        older copy of its data directory is told to rejoin (RF19)."""
+        """Record a connection, and return whether the peer has restarted or is rejoining.
+
+        A peer that runs on an older copy of its data directory is told to rejoin (RF19).
+        """
         peer = self.by_id[hello.peer]
         restarted = hello.rejoin or hello.life != peer.last_life
         if restarted:

@@ -101,8 +101,11 @@ class PersistentState:
             self._queue(SaveSnapshot(self._seq + 1, self.generation, SnapshotData(index, term, body)))
 
     def compact(self, saved: SnapshotData, sending: int | None) -> None:
-        """Drop entries that a durable snapshot covers. Those after `sending`, a snapshot in transit, are kept:
-        its receiver would otherwise need another snapshot (RF9)."""
+        """Drop entries that a durable snapshot covers.
+
+        `sending` is the index of a snapshot in transit. Entries after it are kept, because its receiver would otherwise
+        need another snapshot (RF9).
+        """
         if self._is_newer(saved.index):
             self.snapshot = saved
             base = min(saved.index, self.log.tail_start(self.config.tail_bytes))

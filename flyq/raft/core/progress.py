@@ -17,8 +17,11 @@ response the leader streams anyway, so that the follower still learns that other
 
 
 class Progress:
-    """Probes with one append at a time until the logs match, then streams within a window. Sends a snapshot if the
-    next entry has been compacted. The match and next indexes are the library's."""
+    """Replication to one follower. The library holds the match and next indexes.
+
+    Probes with one append at a time until the logs match, then streams within a window. Sends a snapshot if the next
+    entry has been compacted.
+    """
 
     def __init__(self, peer: int, state: PersistentState, peers: Peers, library: Library) -> None:
         self._peer, self._state, self._peers, self._library = peer, state, peers, library
@@ -26,7 +29,7 @@ class Progress:
         self.sender: SnapshotSender | None = None
         self.responded_at: int | None = None
         self.caught_up_at: int | None = None
-        """When the follower last had the whole log. These two times are only reported."""
+        """When the follower last had the whole log. Like `responded_at`, it is used only for monitoring."""
         self._last_index_at_response = 0
         self._streaming = self._probe_sent = False
         self._unanswered: int | None = 0  # None once the follower has responded or reconnected in this term
@@ -40,7 +43,7 @@ class Progress:
         return self._library.match[self._peer]
 
     def send(self, now: int, heartbeat: bool) -> None:
-        """Send what the follower may get now; at a heartbeat, at least one message."""
+        """Send as much as flow control allows. If `heartbeat` is set, send at least one message."""
         state, peer, next_index = self._state, self._peer, self._library.next
         first = next_index[peer]
         if self.sender is None and first <= state.log.base_index:
@@ -85,7 +88,11 @@ class Progress:
             self._probe(min(self._library.next[self._peer], response.prev_index, response.hint + 1))
 
     def note_response(self, now: int) -> None:
-        """Under constant writes, a follower that has what the log held at its last response was caught up then."""
+        """Update `responded_at` and `caught_up_at`.
+
+        Under constant writes a follower never reaches the log end. Once it has everything that the log held at its
+        previous response, it counts as caught up at that time.
+        """
         last_index = self._state.log.last_index
         if self.match >= last_index:
             self.caught_up_at = now
@@ -103,7 +110,7 @@ class Progress:
             self._in_flight_bytes -= self._in_flight.popleft()[1]
 
     def on_connection_changed(self, *, restarted: bool) -> None:
-        """Messages in flight are lost. A restarted follower may also have lost its disk."""
+        """Restart replication, as messages in flight are lost. A restarted follower may also have lost its disk."""
         self._unanswered = None
         if restarted:
             self._library.reset_match(self._peer)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from flyq.raft.journal_format import Entry
 
 ENTRY_COST = 32
-"""Bytes of an entry beside its command, in messages and memory, roughly."""
+"""The approximate overhead of an entry in messages and memory, in bytes."""
 
 
 def cost(entry: Entry) -> int:
@@ -21,7 +21,7 @@ def total_cost(entries: Sequence[Entry]) -> int:
 
 
 class RaftLog:
-    """Invariant: `entries[i].index == base_index + 1 + i`. `base` is the entry before the first (0, 0 at first)."""
+    """Invariant: `entries[i].index == base_index + 1 + i`. The base is the entry before the first, initially 0."""
 
     def __init__(self, base_index: int = 0, base_term: int = 0, entries: Iterable[Entry] = ()) -> None:
         self.base_index = base_index
@@ -34,7 +34,7 @@ class RaftLog:
         self.last_term = self._entries[-1].term if self._entries else self.base_term
 
     def term_at(self, index: int) -> int | None:
-        """Term of an entry or of the base; None outside."""
+        """Return the term of an entry or of the base, or None for an index outside the log."""
         if index == self.base_index:
             return self.base_term
         if self.base_index < index <= self.last_index:
@@ -42,20 +42,20 @@ class RaftLog:
         return None
 
     def append(self, entry: Entry) -> None:
-        """Add one; its index must follow."""
+        """Append an entry. Raises `ValueError` unless it has the next index and at least the last term."""
         if entry.index != self.last_index + 1 or entry.term < self.last_term:
             raise ValueError(f"entry {entry.index} of term {entry.term} does not follow {self.last_index}")
         self._entries.append(entry)
         self.last_index, self.last_term = entry.index, entry.term
 
     def slice(self, first: int, last: int) -> tuple[Entry, ...]:
-        """Entries `first` to `last`, both held."""
+        """Return the entries from `first` to `last`, inclusive. Raises `ValueError` if `first` was compacted."""
         if first <= self.base_index:
             raise ValueError(f"entry {first} was compacted; the log starts after index {self.base_index}")
         return tuple(self._entries[first - self.base_index - 1 : last - self.base_index])
 
     def batch(self, first: int, max_bytes: int, max_entries: int) -> tuple[tuple[Entry, ...], int]:
-        """Entries from `first` on, at least one if there is one, and what they cost."""
+        """Return entries from `first` on, within the limits, and their cost. The first may exceed `max_bytes`."""
         at = first - self.base_index - 1
         size, stop = 0, at
         end = min(len(self._entries), at + max_entries)
@@ -68,19 +68,19 @@ class RaftLog:
         return tuple(self._entries[at:stop]), size
 
     def truncate_from(self, index: int) -> None:
-        """Forget the entries from `index` on."""
+        """Remove the entries from `index` on."""
         del self._entries[index - self.base_index - 1 :]
         self._update_last()
 
     def first_of_term_at(self, index: int) -> int:
-        """The first index of the run of one term that holds `index`."""
+        """Return the first retained index that has the same term as `index`."""
         term = self.term_at(index)
         while index > self.base_index + 1 and self.term_at(index - 1) == term:
             index -= 1
         return index
 
     def compact(self, index: int) -> None:
-        """Make `index` the base."""
+        """Drop the entries up to and including `index`, which becomes the base."""
         term = self.term_at(index)
         if term is None or index <= self.base_index:
             return
@@ -88,7 +88,7 @@ class RaftLog:
         self.base_index, self.base_term = index, term
 
     def tail_start(self, max_bytes: int) -> int:
-        """The smallest index behind which all entries cost at most `max_bytes`."""
+        """Return the smallest index after which the entries cost at most `max_bytes` in total."""
         size, at = 0, len(self._entries)
         while at > 0:
             size += cost(self._entries[at - 1])
@@ -98,7 +98,7 @@ class RaftLog:
         return self.base_index + at
 
     def reset(self, index: int, term: int) -> None:
-        """Start over, empty, behind a snapshot."""
+        """Empty the log and restart it after a snapshot at `index` and `term`."""
         self.base_index, self.base_term = index, term
         self._entries.clear()
         self._update_last()

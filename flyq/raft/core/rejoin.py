@@ -15,7 +15,7 @@ UNSEEN_TERMS = 1_000
 
 
 class Rejoin:
-    """One rejoin. The node does not vote and its acknowledgements do not count until:
+    """The state of one rejoin. The node does not vote and its acknowledgements do not count until:
 
     1. every peer has reported its term, and those that are full members are a majority of the voters;
     2. the highest of these terms is durable with a vote for itself, since it may already have voted in that term;
@@ -51,7 +51,7 @@ class Rejoin:
                     self._peers.send(peer, TermQuery(self._state.term, self._nonce))
 
     def on_term_reply(self, peer: int, response: TermReply, now: int) -> None:
-        """Steps 1 and 2."""
+        """Record a peer's term, and store a vote once enough peers have responded (steps 1 and 2)."""
         if self._vote_seq is None and response.nonce == self._nonce:
             self._responses[peer] = response
             members = sum(not each.rejoin for each in self._responses.values())
@@ -59,7 +59,7 @@ class Rejoin:
                 self._store_vote(now)
 
     def on_peer_restarted(self, peer: int) -> None:
-        """Discard its response: it may have lost its disk too."""
+        """Discard the peer's response, because it may have lost its disk too."""
         self._responses.pop(peer, None)
 
     def _store_vote(self, now: int, skip_terms: int = 0) -> None:
@@ -68,21 +68,23 @@ class Rejoin:
         self._vote_seq = self._state.vote_seq
 
     def on_leader_message(self, last_index: int) -> None:
-        """Step 3. The leader of a later term replaces the target."""
+        """Record the index to reach (step 3). The leader of a later term replaces it."""
         stored = self._vote_seq is not None and self._vote_seq <= self._state.done_seq
         if stored and (self._target is None or self._target[0] != self._state.term):
             self._target = self._state.term, last_index
 
     def on_match(self, match: int) -> None:
-        """Step 4."""
+        """Write the marker once the durable log has reached the target index (step 4)."""
         if self._target is not None and self.marker_seq is None:
             term, index = self._target
             if term == self._state.term and match >= index:
                 self.marker_seq = self._state.set_marker(True)
 
     def _force(self, now: int) -> None:
-        """Continue without the missing peers, given a majority that includes a full member. If there is no leader,
-        this node's vote is needed to elect one, so it becomes a full member at once."""
+        """Continue without the missing peers, given a majority that includes a full member.
+
+        If there is no leader, this node's vote is needed to elect one, so it becomes a full member at once.
+        """
         present = [self._responses[peer] for peer in self._peers.connected() if peer in self._responses]
         if len(present) + 1 < self._peers.majority or all(response.rejoin for response in present):
             return

@@ -12,8 +12,11 @@ RESEND_HEARTBEATS = 5
 
 
 class SnapshotSender:
-    """Sends the snapshot that was newest when it began. The first chunk is empty and asks for the follower's offset,
-    so a transfer resumes after a lost connection or a change of leader."""
+    """Sends the snapshot that was newest when the transfer began.
+
+    The first chunk is empty and asks for the follower's offset, so a transfer resumes after a lost connection or a
+    change of leader.
+    """
 
     def __init__(self, state: PersistentState) -> None:
         assert state.snapshot is not None and state.snapshot.index >= state.log.base_index

@@ -33,8 +33,10 @@ HeaderCheck: TypeAlias = Callable[[JournalHeader, int], None]
 
 
 def check_room(fs: FileSystem, path: str, size: int) -> None:
-    """Raise `StorageFull` when `size` bytes beside `path` would leave less than the margin free: a write that is
-    refused beforehand is no failed write."""
+    """Raise `StorageFull` if writing `size` bytes to the disk of `path` would leave less than RAFT_DISK_MARGIN free.
+
+    A write that is refused in advance is recoverable, unlike one that fails.
+    """
     free = fs.disk_usage(path.rpartition("/")[0]).free
     if free < size + RAFT_DISK_MARGIN:
         raise StorageFull(
@@ -44,7 +46,7 @@ def check_room(fs: FileSystem, path: str, size: int) -> None:
 
 
 def replace(fs: FileSystem, path: str, data: bytes) -> None:
-    """`write_durably`; `StorageFull` when others took the room that `check_room` saw: nothing has changed then."""
+    """Replace a file durably. Raises `StorageFull`, with nothing changed, if the disk filled after `check_room`."""
     try:
         write_durably(fs, path, data)
     except NothingReplaced as error:
@@ -73,8 +75,10 @@ class Journal:
 
     @classmethod
     def create(cls, fs: FileSystem, path: str, header: JournalHeader, entries: Sequence[Entry] = ()) -> Journal:
-        """A new journal with `entries`, in place of what was there; durable and sealed (RF3c). `StorageFull`: what was
-        there still is."""
+        """Replace any file at `path` with a durable, sealed journal of `entries` (RF3c).
+
+        On `StorageFull` the existing file is unchanged.
+        """
         parts = [encode_header(header)]
         positions: list[int] = []
         if entries:
@@ -93,12 +97,14 @@ class Journal:
 
     @classmethod
     def open(cls, fs: FileSystem, path: str, check: HeaderCheck) -> tuple[Journal, list[Entry]]:
-        """The journal at `path` and all its records, made durable (RF3a). Raises `CorruptState`, or what `check` (of
-        the header and the index of the end) raises; then nothing was changed.
+        """Open a journal, make it durable (RF3a) and return it with its entries.
 
-        The good part is written to a new file and sealed: what a read shows may be page cache that a failed fsync has
-        given up, and a second fsync of the same file would not bring it to the disk. Only when the disk is too full
-        for that, the torn tail is cut in place."""
+        `check` receives the header and the last index. If it raises, or on `CorruptState`, nothing has been changed.
+
+        The valid part is written to a new file and sealed. After a failed fsync, reads can return cached pages that
+        another fsync of the same file would not write. Only if the disk is too full for the new file is a torn write
+        truncated in place.
+        """
         data = fs.read_bytes(path, limit=MAX_JOURNAL_BYTES)
         found = scan(data, path)
         end, end_index = found.end, found.header.base_index + len(found.entries)
@@ -123,7 +129,7 @@ class Journal:
 
     @property
     def size(self) -> int:
-        """Bytes of the file."""
+        """The file size in bytes."""
         return self._size
 
     @property
@@ -133,7 +139,7 @@ class Journal:
 
     @property
     def end_term(self) -> int:
-        """Its term."""
+        """The term at `end_index`."""
         return self._end_term
 
     def term_at(self, index: int) -> int | None:
@@ -145,8 +151,10 @@ class Journal:
         return self._read(index, index + 1)[0].term
 
     def append_group(self, entries: Sequence[Entry]) -> None:
-        """Append `entries` (dense behind `end_index`) with one write and one fdatasync. `StorageFull`: nothing
-        has changed. OSError: the journal is of no more use."""
+        """Append `entries`, which must continue from `end_index` without gaps, with one write and one fdatasync.
+
+        After `StorageFull` nothing has changed. After `OSError` the journal is unusable.
+        """
         group = encode_group(self._header.salt, self._size, self.end_index, entries)
         check_room(self._fs, self._path, len(group))
         at = self._size + len(group) - sum(_record_size(entry) for entry in entries)
@@ -158,8 +166,10 @@ class Journal:
         self._sealed = False
 
     def truncate_from(self, index: int) -> None:
-        """Remove the records from `index` on, durably, before anything else is written (RF3b). Raises ValueError for
-        an index outside the journal."""
+        """Durably remove the records from `index` on, before anything else is written (RF3b).
+
+        Raises `ValueError` for an index outside the journal.
+        """
         end_term = self.term_at(index - 1)
         if end_term is None or index > self.end_index:
             raise ValueError(
@@ -171,8 +181,11 @@ class Journal:
         self._end_term = end_term
 
     def seal(self) -> None:
-        """Append an empty group: from now on damage to any record is told from a torn tail. Left out when the disk
-        is full, and after a failed write: what that has left may be whole, and then the group would not fit it."""
+        """Append an empty group, so that corruption of any record can be distinguished from a torn write.
+
+        Skipped on a full disk, and after a failed write: that write may have left complete records, which the group's
+        position and durable index would not match.
+        """
         if self._sealed or self._failed:
             return
         group = encode_group(self._header.salt, self._size, self.end_index)
@@ -182,9 +195,11 @@ class Journal:
             self._sealed = True
 
     def rewritten(self, index: int, term: int, salt: bytes) -> Journal:
-        """The journal that takes this one's place once a durable snapshot covers `index` (of `term`): a new file with
-        the records behind it, or with none when this one ends before or disagrees about the term (RF3, RF5).
-        `StorageFull`: this one goes on."""
+        """Replace this journal with one that starts after a durable snapshot at `index` and `term` (RF3, RF5).
+
+        Later records are kept, unless this journal has another term at `index`. After `StorageFull` this journal
+        remains usable.
+        """
         keep = self._read(index + 1, self.end_index + 1) if self.term_at(index) == term else []
         header = JournalHeader(self._header.cluster_id, index, term, salt)
         with self._writing():
@@ -197,7 +212,7 @@ class Journal:
         self._file.close()
 
     def _read(self, start: int, stop: int) -> list[Entry]:
-        """Records `start` to `stop` - 1 from the file."""
+        """Read the records from `start` up to, but not including, `stop`."""
         wanted = self._positions[start - self._header.base_index - 1 : stop - self._header.base_index - 1]
         if not wanted:
             return []
@@ -220,7 +235,7 @@ class Journal:
             self._file.sync()
 
     def _fits(self, data: bytes) -> bool:
-        """Append; False when the disk took a part at most."""
+        """Append `data`. Return False if the disk is full, in which case part of it may have been written."""
         try:
             return self._file.append([data]) == len(data)
         except OSError as error:
@@ -243,7 +258,7 @@ class Journal:
         self._failed = True
         try:
             yield
-        except StorageFull:  # all is as it was
+        except StorageFull:  # the file is unchanged
             self._failed = False
             raise
         self._failed = False

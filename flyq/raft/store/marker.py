@@ -25,21 +25,21 @@ MAX_MARKER_BYTES = _HEADER.size + MAX_CLUSTER_ID + _CRC.size
 
 
 class Marker(NamedTuple):
-    """Whose folder this is."""
+    """The cluster and node that own a directory."""
 
     cluster_id: str
     node_id: int
 
 
 def encode_marker(marker: Marker) -> bytes:
-    """The whole file."""
+    """Encode the contents of a marker file."""
     cluster = marker.cluster_id.encode()
     head = _HEADER.pack(MAGIC, VERSION, len(cluster), marker.node_id) + cluster
     return head + _CRC.pack(crc32c(head))
 
 
 def decode_marker(data: bytes, path: str) -> Marker:
-    """The marker in `data`, read from `path`. Raises `CorruptState`."""
+    """Decode a marker file. Raises `CorruptState`, which names `path`."""
     if len(data) < _HEADER.size + _CRC.size or not data.startswith(MAGIC):
         raise CorruptState(f"{path} is not a FlyQ marker, or its first bytes are damaged; {RESTORE}")
     _, version, size, node_id = _HEADER.unpack_from(data)

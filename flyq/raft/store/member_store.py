@@ -32,13 +32,13 @@ from flyq.raft.store.store import RaftStore, rejoin_advice
 from flyq.raft.store.term_file import MAX_TERM_FILE_BYTES, TermVote, decode_term, encode_term
 
 ACCEPT_LOSS_FILE = "rejoin.accept-loss"
-"""An operator makes it (docs/runbook.md, no-controller). It counts for one start."""
+"""Created by an operator to force a rejoin (docs/runbook.md, no-controller). Applies to one start."""
 COPIED_FILE = "copied"
 """The term file as `cluster grow` wrote it. While the two are equal, the node has not voted (RF22)."""
 
 
 class MemberStore(RaftStore):
-    """See the module. `initialise` once in the life of a cluster; else `load_member`, `execute` ..., `close`."""
+    """A cluster member's files. Call `initialise` once for a new cluster, and `load_member` at every start."""
 
     def __init__(
         self,
@@ -59,8 +59,10 @@ class MemberStore(RaftStore):
     # -- start ------------------------------------------------------------------------------------------------
 
     def initialise(self) -> None:
-        """`cluster init`: make the folder of a node of a new cluster, marker last. Raises `InvalidRequest` when there
-        is one already."""
+        """Create the directory of a new cluster's node for `cluster init`, writing the marker last.
+
+        Raises `InvalidRequest` if the directory already has a marker or Raft state.
+        """
         with self._translated():
             if self._fs.exists(self._marker_path):
                 raise InvalidRequest(f"{self._folder} already belongs to a cluster; nothing was changed")
@@ -71,9 +73,13 @@ class MemberStore(RaftStore):
             self._fs.sync_dir(self._folder.rpartition("/")[0])
 
     def load_member(self) -> LoadedState:
-        """Read, check and make durable what is there (RF3, RF3a). Without the marker: a node that must rejoin, with
-        what it has. Raises `CorruptState`, `ForeignFolder`, `ReadOnlyFolder`, `StorageFull`, `StorageFailed`; each
-        says which file and what to do."""
+        """Read and validate the files, and make them durable (RF3, RF3a).
+
+        Without a marker, any existing state is still loaded, but the node must rejoin.
+
+        Raises:
+            FlyqError: `CorruptState`, `ForeignFolder`, `ReadOnlyFolder`, `StorageFull` or `StorageFailed`.
+        """
         with self._advised(), self._translated():
             full = self._fs.exists(self._marker_path)
             loss_accepted = self._take_acceptance()
@@ -84,7 +90,7 @@ class MemberStore(RaftStore):
             else:
                 self._make_missing()
             state = self._load_term()
-            hint = self._hints.load() if full else 0  # a rejoining node need not have what was committed
+            hint = self._hints.load() if full else 0  # a rejoining node may lack committed entries
             snapshot, entries = self._load(hint)
             self._hints.replace(hint)
             new = full and (state.term == 0 or self._is_unused_copy())
@@ -96,7 +102,7 @@ class MemberStore(RaftStore):
         return fs.exists(self._copied_path) and fs.read_bytes(self._copied_path) == fs.read_bytes(self._term_path)
 
     def _take_acceptance(self) -> bool:
-        """The file goes before it has any effect: what was accepted once must not hold for another accident."""
+        """Remove the accept-loss file and return whether it existed. It must not also apply to a later incident."""
         path = f"{self._folder}/{ACCEPT_LOSS_FILE}"
         if not self._fs.exists(path):
             return False
@@ -117,9 +123,13 @@ class MemberStore(RaftStore):
     # -- steps ------------------------------------------------------------------------------------------------
 
     def execute(self, step: Step) -> None:
-        """Do one step of the machine; it is durable when this returns (`NoteCommit` is not). Raises `StorageFull`
-        (the node's state is as it was; only this step may come next, or a snapshot is given up) or `StorageFailed`
-        (RF2)."""
+        """Execute one step. Every step except `NoteCommit` is durable when this returns.
+
+        Raises:
+            StorageFull: The node's state is unchanged. Retry this step before any other; only a local snapshot may be
+                skipped instead.
+            StorageFailed: The error is fatal (RF2).
+        """
         with self._advised(), self._translated():
             match step:
                 case AppendGroup():
@@ -151,7 +161,7 @@ class MemberStore(RaftStore):
 
     @contextlib.contextmanager
     def _advised(self) -> Iterator[None]:
-        """A member of a cluster is repaired from its peers, if it has any, and not from a backup."""
+        """If the node has peers, make `CorruptState` errors recommend a rejoin instead of restoring a backup."""
         try:
             yield
         except CorruptState as error:

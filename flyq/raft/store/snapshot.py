@@ -33,7 +33,7 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 
 def encode_snapshot(snapshot: Snapshot) -> bytes:
-    """The whole file."""
+    """Encode the contents of a snapshot file."""
     cluster = snapshot.cluster_id.encode()
     body_crc = crc32c(snapshot.body)
     sizes = (snapshot.index, snapshot.term, len(snapshot.body), body_crc)
@@ -42,7 +42,7 @@ def encode_snapshot(snapshot: Snapshot) -> bytes:
 
 
 def decode_snapshot(data: bytes, path: str) -> Snapshot:
-    """Check the whole file `data`, read from `path`, before anything of it is used. Raises `CorruptState`."""
+    """Verify and decode a whole snapshot file. Raises `CorruptState`, which names `path`."""
     if len(data) < _HEADER.size or not data.startswith(MAGIC):
         raise CorruptState(f"{path} is not a FlyQ snapshot, or its first bytes are damaged; {RESTORE}")
     _, version, cluster_size, index, term, size, body_crc = _HEADER.unpack_from(data)

@@ -79,7 +79,7 @@ def rejoin_advice(folder: str) -> str:
 
 
 def _written_standalone(fs: FileSystem, folder: str) -> bool:
-    """For a directory without a term file. Only a later term proves that a cluster member lost that file."""
+    """Guess whether a directory without a term file is standalone. Only a later term proves that it is a member's."""
     try:
         term = _last_term(fs, f"{folder}/journal")
     except CorruptState:
@@ -96,7 +96,7 @@ def _last_term(fs: FileSystem, path: str) -> int:
 
 
 class RaftStore(ABC):
-    """What `StandaloneStore` and `MemberStore` share."""
+    """The base class of `StandaloneStore` and `MemberStore`."""
 
     def __init__(
         self,
@@ -133,9 +133,12 @@ class RaftStore(ABC):
         """Carry out one step of the machine. Raises `StorageFull` (nothing changed) or `StorageFailed`."""
 
     def save_snapshot(self, index: int, term: int, body: bytes) -> None:
-        """Make a snapshot durable, then cut the journal behind it (RF5). An older one than the last changes nothing.
-        Raises `StorageFull` (nothing written, or all but the cut: the same call again does what is left) or
-        `StorageFailed`."""
+        """Make a snapshot durable, then compact the journal (RF5). A snapshot older than the stored one is ignored.
+
+        Raises:
+            StorageFull: Either nothing or only the snapshot was written. Repeating the call does the rest.
+            StorageFailed: The error is fatal.
+        """
         if index < self._snapshot_index:
             return
         with self._translated():
@@ -156,7 +159,7 @@ class RaftStore(ABC):
             self._hints.close()
 
     def _has_state(self) -> bool:
-        """An empty journal does not count: a crash during creation leaves one."""
+        """Whether there is a snapshot or a used journal. A crash during creation can leave an empty journal."""
         return self._fs.exists(self._snapshot_path) or _last_term(self._fs, self._journal_path) > 0
 
     def _require(self, path: str) -> None:
@@ -174,7 +177,7 @@ class RaftStore(ABC):
         self.journal.append_group(entries)
 
     def _load(self, hint: int) -> tuple[SnapshotData | None, tuple[Entry, ...]]:
-        """The snapshot and the entries after it, validated and durable. They must reach the commit index `hint`."""
+        """Load the snapshot and later entries, and make them durable. They must reach the commit index `hint`."""
         snapshot = self._load_snapshot()
         covered = snapshot.index if snapshot else 0
         check = partial(self._check_journal, covered, hint)
@@ -187,7 +190,7 @@ class RaftStore(ABC):
         return snapshot, tuple(entry for entry in entries if entry.index > covered)
 
     def _check_marker(self) -> None:
-        """Is it this node's folder?"""
+        """Raise `ForeignFolder` if the directory belongs to another node or cluster."""
         marker = decode_marker(self._fs.read_bytes(self._marker_path, limit=MAX_MARKER_BYTES), self._marker_path)
         if marker != self._identity:
             raise ForeignFolder(
@@ -196,7 +199,7 @@ class RaftStore(ABC):
             )
 
     def _check_journal(self, covered: int, hint: int, header: JournalHeader, end: int) -> None:
-        """Does the journal fit the snapshot (which covers up to an index) and the newest hint (RF3)?"""
+        """Validate the journal against the cluster id, the snapshot index `covered` and the commit hint (RF3)."""
         if header.cluster_id != self._identity.cluster_id:
             raise ForeignFolder(
                 f"{self._journal_path} belongs to cluster {header.cluster_id!r}, but this broker belongs to "
@@ -228,7 +231,7 @@ class RaftStore(ABC):
         return SnapshotData(snapshot.index, snapshot.term, snapshot.body)
 
     def _make_durable(self) -> None:
-        """RF3a: what was read counts only when it is on the disk; the journal saw to itself."""
+        """Sync the loaded files (RF3a) and remove temporary ones. `Journal.open` has already synced the journal."""
         for path in self._whole_files:
             if self._fs.exists(path):
                 file = self._fs.open_append(path)
@@ -240,7 +243,7 @@ class RaftStore(ABC):
             if name.endswith(".tmp"):
                 self._fs.unlink(f"{self._folder}/{name}")
         self._fs.sync_dir(self._folder)
-        self._fs.sync_dir(self._folder.rpartition("/")[0])  # a kill may have come before the folder's name was durable
+        self._fs.sync_dir(self._folder.rpartition("/")[0])  # after a crash, the directory's entry may not be durable
 
     @contextlib.contextmanager
     def _translated(self) -> Iterator[None]:

@@ -26,14 +26,14 @@ MAX_TERM_FILE_BYTES = _HEADER.size + MAX_CLUSTER_ID + _CRC.size
 
 
 class TermVote(NamedTuple):
-    """What a node must never forget."""
+    """The current term and the vote cast in it, which must survive restarts."""
 
     term: int = 0
     vote: int | None = None
 
 
 def encode_term(cluster_id: str, node_id: int, state: TermVote) -> bytes:
-    """The whole file."""
+    """Encode the contents of a term file."""
     cluster = cluster_id.encode()
     vote = 0 if state.vote is None else state.vote + 1
     head = _HEADER.pack(MAGIC, VERSION, len(cluster), node_id, state.term, vote) + cluster
@@ -41,8 +41,7 @@ def encode_term(cluster_id: str, node_id: int, state: TermVote) -> bytes:
 
 
 def decode_term(data: bytes, path: str, cluster_id: str, node_id: int) -> TermVote:
-    """Term and vote of this node in `data`, read from `path`. Raises `CorruptState`, or `ForeignFolder` for another
-    node's."""
+    """Decode a term file. Raises `CorruptState`, or `ForeignFolder` if it belongs to another node or cluster."""
     if len(data) < _HEADER.size + _CRC.size or not data.startswith(MAGIC):
         raise CorruptState(f"{path} is not a FlyQ term file, or its first bytes are damaged; {RESTORE}")
     _, version, size, owner, term, vote = _HEADER.unpack_from(data)
