@@ -27,7 +27,7 @@ from flyq.model.topic_config import describe_config
 
 
 class _Counts(NamedTuple):
-    """Of one image: partitions by broker, and by what is wrong."""
+    """The partition counts of one image, by broker and by problem."""
 
     leads: Counter[int]
     replicas: Counter[int]
@@ -39,14 +39,13 @@ class _Counts(NamedTuple):
 
 
 class DescribeClusterHandler:
-    """Answers at once, from the image; the counts of an image are made once."""
+    """Describes the cluster from this broker's image. Partition counts are cached until the image changes."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
         self._counted: tuple[MetadataImage, _Counts] | None = None
 
     def __call__(self, request: ServiceRequest) -> Reply:
-        """Raises nothing."""
         context = self._context
         image = context.image()
         counts = self._counts(image)
@@ -120,12 +119,12 @@ def _describe(at: BrokerInfo, image: MetadataImage, counts: _Counts, voters: tup
 
 
 def raft_of(context: ClusterContext) -> RaftView:
-    """The broker's view of Raft."""
+    """Return the broker's view of Raft, also for a standalone broker."""
     return context.raft if context.raft is not None else SingleRaft(context.consensus)
 
 
 class DescribeRaftHandler:
-    """Answers at once."""
+    """Describes this broker's own Raft state."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._raft = raft_of(context)
@@ -136,7 +135,7 @@ class DescribeRaftHandler:
 
 
 class DescribeQuorumHandler:
-    """Asks the Raft leader."""
+    """Describes the quorum as the Raft leader sees it."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
@@ -149,7 +148,7 @@ class DescribeQuorumHandler:
 
 
 class TransferRaftHandler:
-    """A coroutine: it waits for the election."""
+    """Transfers Raft leadership, and waits for the election."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
@@ -166,13 +165,12 @@ class TransferRaftHandler:
 
 
 class DescribeConfigsHandler:
-    """Answers at once, from the image and this broker's configuration file."""
+    """Describes the topic defaults, from the image and this broker's configuration file."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
 
     def __call__(self, request: ServiceRequest) -> Reply:
-        """Raises nothing."""
         effective = describe_config(broker=self._context.topic_defaults, cluster=self._context.image().configs)
         return Reply(
             DescribeConfigsResponse({key: ConfigValue(value, origin) for key, (value, origin) in effective.items()})
@@ -180,7 +178,7 @@ class DescribeConfigsHandler:
 
 
 class AlterConfigsHandler:
-    """A coroutine: answers when the change is in effect here."""
+    """Changes the cluster-wide topic defaults, and responds once the change is in effect on this broker."""
 
     def __init__(self, controller: ClusterController) -> None:
         self._controller = controller

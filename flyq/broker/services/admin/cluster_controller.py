@@ -52,7 +52,7 @@ audit = logging.getLogger("flyq.audit")
 
 
 class ClusterController:
-    """All methods raise `FlyqError`; a returned change is in effect on this broker."""
+    """Makes cluster-level changes. Methods return once this broker has applied the change, or raise `FlyqError`."""
 
     def __init__(self, context: ClusterContext, partitions: Partitions) -> None:
         self._context = context
@@ -64,7 +64,7 @@ class ClusterController:
     async def elect(
         self, wanted: Sequence[Election], timeout_ms: int, *, dry_run: bool = False
     ) -> list[ElectionResult]:
-        """M8 for each partition: its first replica leads again. One result each, in order."""
+        """Elect each partition's preferred leader (M8). Returns one result per partition, in order."""
         image = self._context.image()
         results: list[ElectionResult] = []
         moves: dict[int, LedPartition] = {}
@@ -98,8 +98,11 @@ class ClusterController:
     # -- recovery -----------------------------------------------------------------------------------------
 
     async def recover(self, wanted: RecoverPartitionRequest, operator: str) -> int:
-        """M5: `wanted.broker_id` leads with what it has; returns the new leader epoch. Audited here and by being a
-        command in Raft's log. Raises `MetadataConflict` when anything is not as it was looked at."""
+        """Make `wanted.broker_id` the leader by unclean recovery (M5), and return the new leader epoch.
+
+        The recovery is recorded by the `flyq.audit` logger and in the Raft log. Raises `MetadataConflict` if the
+        partition's epochs or the broker's incarnation have changed since the operator read them.
+        """
         image = self._context.image()
         partition_id = PartitionId(wanted.topic_id, wanted.partition)
         if image.partition(partition_id) is None:
@@ -137,7 +140,10 @@ class ClusterController:
         return told
 
     async def acknowledge_loss(self, wanted: AcknowledgeLossRequest) -> bool:
-        """M5: return whether the flag was set. Raises `MetadataConflict` after a newer recovery."""
+        """Clear `data_loss_possible` (M5) and return whether it was set.
+
+        Raises `MetadataConflict` if there has been a newer recovery.
+        """
         deadline = asyncio.get_running_loop().time() + wanted.timeout_ms / 1000
         await self._proposer.refresh(deadline)
         image = self._context.image()
@@ -154,8 +160,10 @@ class ClusterController:
     # -- configurations -----------------------------------------------------------------------------------
 
     async def alter_configs(self, wanted: AlterConfigsRequest, deadline: float) -> dict[str, str]:
-        """Cluster-wide values; returns all that are set then. A changed min.insync.replicas settles every partition
-        that it concerns in the same command (M5)."""
+        """Change the cluster-wide topic defaults, and return all that are now set.
+
+        If `min.insync.replicas` changes, the same command re-evaluates every affected partition (M5).
+        """
         configs = normalize_config(wanted.set_configs)
         check_strategies(configs)
         if not wanted.set_configs and not wanted.remove_configs:
@@ -175,8 +183,10 @@ class ClusterController:
 
 
 def elect_check(image: MetadataImage, election: Election) -> PartitionState:
-    """The partition, whose first replica leads or could (M8). Raises `UnknownTopicId`, `UnknownPartition`,
-    `FencedLeaderEpoch`, `NotEnoughReplicas`."""
+    """Return the partition's state if its preferred replica leads, or is unfenced and in sync (M8).
+
+    Raises `UnknownTopicId`, `UnknownPartition`, `InternalTopic`, `FencedLeaderEpoch` or `NotEnoughReplicas`.
+    """
     partition_id = PartitionId(election.topic_id, election.partition)
     state = image.partition(partition_id)
     if state is None:

@@ -33,19 +33,22 @@ from flyq.storage.compaction.backlog import NOT_COMPACTED, CompactionBacklog, ve
 from flyq.storage.compaction.cleaner import PassReport
 
 PAGE_PARTITIONS = 500
-"""Half a kilobyte each; a look at a log costs some microseconds in a worker."""
+"""Partitions per page. Each takes about 500 bytes, and a few microseconds in a worker."""
 RUNNING, QUEUED, FAILED = "running", "queued", "failed"
 _TEXT = 1_000
 
 
 class DescribeCompactionHandler:
-    """A coroutine: logs are looked at in a worker."""
+    """Describes the compaction state of logs, which are inspected in a worker."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """In the order of topic names and partition numbers, or as asked. Raises what is wrong with a named topic."""
+        """Return the named partitions in request order, or else one page ordered by topic name and partition.
+
+        Raises if a named topic is invalid or unknown.
+        """
         message = cast(DescribeCompactionRequest, request.message)
         context, image = self._context, self._context.image()
         page: Position | None = None
@@ -108,7 +111,7 @@ def _is_compacted(context: LogContext, partition_id: PartitionId) -> bool:
 def _select(
     image: MetadataImage, message: DescribeCompactionRequest, broker_id: int
 ) -> list[tuple[str, int, PartitionId]]:
-    """(name, number, partition) of what has a copy here, sorted."""
+    """Return (topic name, partition number, id) for each selected partition with a replica here, sorted."""
     found = []
     for name in image.topics if message.topics is None else sorted(set(message.topics)):
         topic = known_topic(image, name)
@@ -161,7 +164,7 @@ def _pass(report: PassReport, ended_ms: int, seconds: float) -> CompactionPass:
 
 
 def _state(partition: Partition, look: CompactionBacklog, compactor: Compactor, history: LogHistory) -> tuple[str, str]:
-    """What the compactor does with the log comes before what the log itself says."""
+    """Return (state, reason). A running, queued or failed pass takes precedence over the log's backlog."""
     running, limit = compactor.running, compactor.settings.bytes_per_second
     bound = f"bandwidth: compaction I/O is limited to {format_size(limit)} per second" if limit else ""
     slow = bound if limit and compactor.bandwidth_is_used_up() else ""
@@ -176,13 +179,13 @@ def _state(partition: Partition, look: CompactionBacklog, compactor: Compactor, 
 
 
 class RunCompactionHandler:
-    """A coroutine: logs are looked at in a worker. Nobody waits for the passes."""
+    """Inspects logs in a worker and queues compaction passes, without waiting for them."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """One result per partition, in order."""
+        """Return one result per partition, in order."""
         message = cast(RunCompactionRequest, request.message)
         results = []
         found = [_find(self._context, PartitionId(ref.topic_id, ref.partition)) for ref in message.partitions]
@@ -210,7 +213,7 @@ def _accept(
     *,
     dry_run: bool,
 ) -> None:
-    """Raises why the log cannot be compacted."""
+    """Fill in `result` and queue a pass if one may run. Raises the reason if the log cannot be compacted."""
     if isinstance(look, FlyqError):
         raise look
     config = partition.config

@@ -23,7 +23,7 @@ from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
 
 
 class ExportMetadataHandler:
-    """Reads after a barrier, so the response includes every acknowledged change."""
+    """Exports the metadata after a Raft barrier, so that the response includes every acknowledged change."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
@@ -39,7 +39,7 @@ class ExportMetadataHandler:
         return Reply(b.ExportMetadataResponse(image.index, request.peer.principal, next_page), (data,))
 
     def _page(self, image: MetadataImage, page: int) -> tuple[bytes, int]:
-        """A page is named after its first offsets partition."""
+        """Return a page and the next page's number, or 0. A page's number is that of its first offsets partition."""
         metadata = b.ClusterMetadata(image.cluster_id) if page else self._without_groups(image)
         size = 0
         for partition in image.groups.partitions[page:] if image.groups else ():

@@ -46,11 +46,11 @@ from flyq.model.security import ResourceKind, resource_name
 
 PAGE_GROUPS = 1_000
 SHOWN_OFFSETS = 20_000
-"""Members' partitions and committed offsets of one answer; beyond it the groups that follow are refused."""
+"""Assigned partitions and committed offsets per response. Groups after the one that exceeds this are omitted."""
 
 
 class ListGroupsHandler:
-    """Answers at once, from the image. `sees`: may who asks know of the group?"""
+    """Lists groups from this broker's image. `sees` returns whether the client may describe a group."""
 
     def __init__(self, context: ClusterContext, sees: Callable[[Peer, ResourceKind, str], bool]) -> None:
         self._context = context
@@ -58,7 +58,7 @@ class ListGroupsHandler:
         self._states = GroupStateCache()
 
     def __call__(self, request: ServiceRequest) -> Reply:
-        """A page, in the order of ids."""
+        """Return one page, ordered by group id."""
         message = cast(ListGroupsRequest, request.message)
         image = self._context.image()
         if (groups := image.groups) is None:
@@ -77,13 +77,13 @@ class ListGroupsHandler:
 
 
 class DescribeGroupsHandler:
-    """A coroutine: behind a barrier, so that what somebody was just told is seen."""
+    """Describes groups after a Raft barrier, so that the response includes every acknowledged change."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """One description, or error, a group."""
+        """Return a description or an error for each group, up to `SHOWN_OFFSETS`."""
         message = cast(DescribeGroupsRequest, request.message)
         await self._context.consensus.barrier()
         image = self._context.image()
@@ -159,7 +159,7 @@ def _described(
 
 
 class DeleteGroupsHandler:
-    """A coroutine: one command a group."""
+    """Deletes groups, with one metadata command each."""
 
     def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
         self._context = context
@@ -167,7 +167,7 @@ class DeleteGroupsHandler:
         self._proposer = Proposer(context)
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """One result a group."""
+        """Return one result per group."""
         message = cast(DeleteGroupsRequest, request.message)
         groups = await self._directory.groups()
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
@@ -184,7 +184,7 @@ class DeleteGroupsHandler:
 
 
 class ResetOffsetsHandler:
-    """A coroutine: one command, all or nothing."""
+    """Resets a group's offsets atomically, in one metadata command."""
 
     def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
         self._context = context
@@ -234,7 +234,7 @@ class AlterGroupHandler:
         return Reply(GroupResult(group=message.group))
 
     async def _create(self, command: SetGroup, deadline: float, dry_run: bool) -> None:
-        """Raise the feature level, but only for a valid command."""
+        """Create the group. The feature level is raised only after the command has been validated."""
         brokers = self._context.image().brokers
         if older := sorted(number for number, broker in brokers.items() if broker.level < UNUSED_GROUPS_LEVEL):
             raise UnknownGroup(

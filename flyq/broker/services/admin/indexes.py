@@ -19,11 +19,11 @@ from flyq.secondary.description import FieldDescription
 from flyq.storage.files import log_types
 
 SORTED_VALUES = "sorted-values"
-"""What `strategy` says of a secondary index: there is one way to build it."""
+"""The `strategy` reported for secondary indexes, which have only one."""
 
 
 class DescribeIndexesHandler:
-    """Answers at once: what is described is in memory."""
+    """Describes indexes from in-memory state, without disk I/O."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
@@ -56,7 +56,7 @@ class DescribeIndexesHandler:
 
 
 def index_info(partition: ServedPartition, now_ms: int) -> i.IndexInfo:
-    """The offset and time index of a replica in the words of the protocol."""
+    """Describe a replica's offset and time index as a protocol message."""
     log, state = partition.describe(), partition.index_state()
     return i.IndexInfo(
         topic_id=partition.id.topic_id,
@@ -81,7 +81,7 @@ def index_info(partition: ServedPartition, now_ms: int) -> i.IndexInfo:
 
 
 def secondary_info(log: i.IndexInfo, field: FieldDescription) -> i.IndexInfo:
-    """A secondary index in the words of the protocol; `log` is the first index of the same replica."""
+    """Describe a secondary index as a protocol message. `log` is the `index_info` of the same replica."""
     return i.IndexInfo(
         topic_id=log.topic_id,
         partition=log.partition,
@@ -115,13 +115,13 @@ def _gaps(found: Sequence[log_types.IndexGap]) -> list[i.IndexGap]:
 
 
 class VerifyIndexesHandler:
-    """A coroutine: segments are read in a worker."""
+    """Verifies an index against the segments, which are read in a worker."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """Raises `NotLeader` or `UnknownTopicId` when there is no such replica here, `UnknownIndex`, `CorruptLog`."""
+        """Raises `UnknownIndex`, `CorruptLog`, and `NotLeader` or `UnknownTopicId` if this broker lacks the replica."""
         message = cast(i.VerifyIndexesRequest, request.message)
         partition = self._context.partitions.local(PartitionId(message.topic_id, message.partition))
         if message.kind == i.OFFSETS_AND_TIMES:
@@ -133,13 +133,13 @@ class VerifyIndexesHandler:
 
 
 class RebuildIndexesHandler:
-    """Answers at once; housekeeping builds."""
+    """Schedules index rebuilds, and responds without waiting for them."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
     def __call__(self, request: ServiceRequest) -> Reply:
-        """One result per partition, in order."""
+        """Return one result per partition, in order."""
         message = cast(i.RebuildIndexesRequest, request.message)
         return Reply(i.RebuildIndexesResponse([self._rebuild(ref, message.kinds) for ref in message.partitions]))
 

@@ -27,29 +27,31 @@ from flyq.model.request import Reply, ServiceRequest
 from flyq.storage.segment.details import SegmentDetails
 
 PAGE_PARTITIONS = 500
-"""Partitions of a page without segments, and segments of a page with them: each costs a fifth of a kilobyte."""
+"""Partitions plus segments per page, at about 200 bytes each."""
 
 _SEGMENTS_AT_ONCE = 4_000
 _DETAILS_SECONDS = 2.0
-"""So long records of compacted segments are counted for one answer."""
+"""The time that one request may spend counting the records of compacted segments."""
 
 
 class DescribeLogsHandler:
-    """Answers at once: what is described is in memory. Details of segments, if asked for, come from the disk."""
+    """Describes logs from in-memory state. Only segment details, if requested, are read from disk."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
         self._metrics = context.metrics
 
     def __call__(self, request: ServiceRequest) -> Reply | Awaitable[Reply]:
-        """In the order of topic names and partition numbers. An unknown topic that was named is an error of the
-        request: there is no partition to hang it on."""
+        """Return the named partitions in request order, or else one page ordered by topic name and partition.
+
+        An unknown topic name fails the whole request, because it has no partition result to carry the error.
+        """
         message = cast(DescribeLogsRequest, request.message)
         found = self._described(message)
         return self._with_details(found) if message.details and message.segments else Reply(found)
 
     async def _with_details(self, found: DescribeLogsResponse) -> Reply:
-        """Partitions that go away meanwhile stay without."""
+        """Add segment details, skipping partitions that have become unavailable."""
         loop = asyncio.get_running_loop()
         until = loop.time() + _DETAILS_SECONDS
         for info in found.partitions:
@@ -82,7 +84,7 @@ class DescribeLogsHandler:
         return DescribeLogsResponse(found, health=self._context.health())
 
     def _these(self, image: MetadataImage, refs: list[PartitionRef], segments: bool) -> list[LogInfo]:
-        """All of them in the order asked, in one answer; so segments are left out when there are too many."""
+        """Describe the named partitions in order. There is no paging, so segments are omitted beyond a limit."""
         found: list[LogInfo] = []
         left = _SEGMENTS_AT_ONCE
         for ref in refs:
@@ -107,7 +109,7 @@ class DescribeLogsHandler:
 
 
 def log_info(partition: ServedPartition, segments: bool) -> LogInfo:
-    """A served partition's log in the words of the protocol."""
+    """Describe a partition's log as a protocol message."""
     log = partition.describe()
     found = LogInfo(
         topic_id=partition.id.topic_id,
@@ -149,7 +151,7 @@ def log_info(partition: ServedPartition, segments: bool) -> LogInfo:
 
 
 def _select(image: MetadataImage, message: DescribeLogsRequest) -> list[tuple[str, int, int]]:
-    """(name, partition, topic id), sorted."""
+    """Return (topic name, partition number, topic id) for each selected partition, sorted."""
     names = image.topics if message.topics is None else sorted(set(message.topics))
     found = []
     for name in names:
@@ -167,7 +169,7 @@ def _position(after: list[Any] | None) -> tuple[str, int] | None:
 
 
 class DeleteRecordsHandler:
-    """A coroutine: the log start is made durable in a worker."""
+    """Advances log start offsets, and responds once they are durable."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
@@ -175,7 +177,7 @@ class DeleteRecordsHandler:
         self._metrics = context.metrics
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """One result per partition, in order; partitions are done one after the other, each whole or not at all."""
+        """Process the partitions sequentially, each atomically, and return their results in order."""
         message = cast(DeleteRecordsRequest, request.message)
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         results = [await self._delete(wanted, deadline) for wanted in message.partitions]

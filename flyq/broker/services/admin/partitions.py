@@ -29,20 +29,20 @@ from flyq.model.messages.cluster import (
 from flyq.model.request import Reply, ServiceRequest
 
 PAGE_PARTITIONS = 1_000
-"""Partitions told in a page: some 400 bytes each."""
+"""Partitions returned per page, at about 400 bytes each."""
 PAGE_LOOKED_AT = 5_000
-"""Partitions looked at for a page: bounds what one request costs on the event loop (some 10 ms)."""
+"""Partitions examined per page, which limits a request to about 10 ms on the event loop."""
 _REASON_CHARACTERS = 1_000
 
 
 class DescribePartitionsHandler:
-    """Answers at once: metadata, and what this broker knows of the followers of what it leads."""
+    """Describes partitions from the metadata, with follower progress for those that this broker leads."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
     def __call__(self, request: ServiceRequest) -> Reply:
-        """In the order of topic names and partition numbers. Raises what is wrong with a named topic."""
+        """Return one page, ordered by topic name and partition. Raises if a named topic is invalid or unknown."""
         message = cast(DescribePartitionsRequest, request.message)
         image = self._context.image()
         found: list[PartitionDescription] = []
@@ -60,7 +60,7 @@ class DescribePartitionsHandler:
     def _describe(
         self, image: MetadataImage, topic: TopicState, state: PartitionState, unhealthy_only: bool
     ) -> PartitionDescription | None:
-        """None = it is healthy, and only others are wanted."""
+        """Describe a partition, or return None if it is healthy and `unhealthy_only` is set."""
         context = self._context
         high = end = -1
         offline = ""
@@ -70,7 +70,7 @@ class DescribePartitionsHandler:
             try:
                 partition = context.partitions.get(state.id)
                 high, end = partition.high_watermark, partition.log_end_offset
-            except FlyqError:  # a role that is about to be taken on is no fault; a log that cannot be used is
+            except FlyqError:  # only an offline log is a problem, not a leader that is still starting
                 reason = context.partitions.offline.get(state.id)
                 offline = reason.message if reason is not None else ""
         min_insync = image.min_insync(state)
@@ -113,7 +113,7 @@ def _follower(image: MetadataImage, state: PartitionState, broker: int, lags: La
 def select_partitions(
     image: MetadataImage, topics: list[str] | None, after: Position | None
 ) -> Iterator[tuple[TopicState, PartitionState]]:
-    """Behind `after`. A topic that goes away between two pages costs nothing: its name keeps its place."""
+    """Yield the partitions that follow `after`. The position is a name, so it stays valid if its topic is deleted."""
     names = list(image.topics) if topics is None else sorted(set(topics))
     name, number = _position(after)
     for at in range(max(0, bisect_right(names, name) - 1), len(names)):
@@ -133,20 +133,20 @@ def _position(after: Position | None) -> tuple[str, int]:
 
 
 class ElectLeadersHandler:
-    """A coroutine: a metadata command."""
+    """Elects preferred leaders (M8)."""
 
     def __init__(self, controller: ClusterController) -> None:
         self._controller = controller
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """One result per partition, in order; what a partition refuses does not touch the others."""
+        """Return one result per partition, in order. An error affects only its own partition."""
         message = cast(ElectLeadersRequest, request.message)
         results = await self._controller.elect(message.partitions, message.timeout_ms, dry_run=message.validate_only)
         return Reply(ElectLeadersResponse(results))
 
 
 class RecoverPartitionHandler:
-    """A coroutine: a metadata command."""
+    """Performs an unclean recovery (M5)."""
 
     def __init__(self, controller: ClusterController) -> None:
         self._controller = controller

@@ -24,7 +24,7 @@ C = TypeVar("C", CreateTopic, AddPartitions)
 
 
 class Placer:
-    """Counts the partitions in flight, so that topics created concurrently start on different brokers."""
+    """Assigns replicas, counting partitions in flight so that concurrent topics start on different brokers."""
 
     def __init__(self, image: Callable[[], MetadataImage]) -> None:
         self._image = image
@@ -61,7 +61,7 @@ class Placer:
 
 
 def _fits(command: CreateTopic | AddPartitions) -> bool:
-    """Thousands of partitions with more than 20 replicas each can exceed the size limit of a command."""
+    """Return whether the command fits its size limit, which thousands of partitions of over 20 replicas can exceed."""
     try:
         encode_command(command)
     except InvalidRequest:

@@ -14,11 +14,11 @@ from flyq.model.messages.core import Result, error_fields
 from flyq.model.request import Reply, ServiceRequest
 
 MAX_DESCRIBED_PRODUCERS = 200_000
-"""In one response: twenty full partitions, and about 40 MiB of memory."""
+"""The limit for one response: twenty full producer tables, which take about 40 MiB of memory."""
 
 
 class ReplicaHandlers:
-    """Errors are reported per partition."""
+    """Checks replicas and lists their producers. Errors are reported per partition."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context

@@ -59,16 +59,16 @@ from flyq.security.authz.permissions import KAFKA_ACL_OPERATIONS
 from flyq.security.quotas import RATES
 
 PAGE = 1_000
-"""Users, tokens, rules or quotas of one answer: a kilobyte each at most."""
+"""Users, tokens, ACLs or quotas per response. Each takes at most a kilobyte."""
 
 Sees: TypeAlias = Callable[[Peer, ResourceKind, str], bool]
-"""May who asks know of it?"""
+"""Returns whether the client may describe a resource."""
 T = TypeVar("T")
 S = TypeVar("S", Scram, ScramSha512)
 
 
 class SecurityHandlers:
-    """One method an API. Descriptions are answered at once, from the metadata that this broker has."""
+    """One method per operation. Describe operations read this broker's current image, without a Raft barrier."""
 
     def __init__(self, context: ClusterContext, sees: Sees) -> None:
         self._controller = SecurityController(context)
@@ -76,7 +76,7 @@ class SecurityHandlers:
         self._sees = sees
 
     def describe_users(self, request: ServiceRequest) -> Reply:
-        """Raises nothing."""
+        """Return one page of the users that the client may describe."""
         view = self._controller.view
         after = cast(s.DescribeUsersRequest, request.message).after
         counts: dict[str, int] = {}
@@ -95,7 +95,7 @@ class SecurityHandlers:
         return Reply(s.DescribeUsersResponse(users, following))
 
     async def alter_users(self, request: ServiceRequest) -> Reply:
-        """One result each."""
+        """Apply the changes in order, with one result each."""
         message = cast(s.AlterUsersRequest, request.message)
         change = partial(self._controller.change_user, dry_run=message.validate_only)
         errors = await self._each("alter_users", message.users, change, message.timeout_ms)
@@ -106,7 +106,7 @@ class SecurityHandlers:
         return Reply(s.AlterUsersResponse(results))
 
     def describe_tokens(self, request: ServiceRequest) -> Reply:
-        """Raises nothing."""
+        """Return one page of tokens, of the users that the client may describe."""
         after = cast(s.DescribeTokensRequest, request.message).after
         page, following = _page(
             self._controller.view.tokens,
@@ -127,7 +127,7 @@ class SecurityHandlers:
         return Reply(s.DescribeTokensResponse(tokens, following))
 
     async def alter_tokens(self, request: ServiceRequest) -> Reply:
-        """One result each."""
+        """Apply the changes in order, with one result each."""
         message = cast(s.AlterTokensRequest, request.message)
         change = partial(self._controller.change_token, dry_run=message.validate_only)
         errors = await self._each("alter_tokens", message.tokens, change, message.timeout_ms)
@@ -138,7 +138,7 @@ class SecurityHandlers:
         return Reply(s.AlterTokensResponse(results))
 
     def describe_acls(self, request: ServiceRequest) -> Reply:
-        """Raises nothing."""
+        """Return one page of ACLs."""
         view = self._controller.view
         message = cast(s.DescribeAclsRequest, request.message)
         acls = [acl for acl in view.acls if message.extended or not acl.is_extended]
@@ -153,7 +153,7 @@ class SecurityHandlers:
         return Reply(await self._controller.change_acls(message, request.peer.principal, deadline))
 
     def check_access(self, request: ServiceRequest) -> Reply:
-        """By the rules as they are, also for a user who is not there yet. Raises `InvalidName`."""
+        """Evaluate the current ACLs for a principal, whose user need not exist yet. Raises `InvalidName`."""
         asked = cast(s.CheckAccessRequest, request.message)
         principal = check_principal(asked.principal, every=True)
         view = self._controller.view
@@ -165,7 +165,7 @@ class SecurityHandlers:
         return Reply(s.CheckAccessResponse(found.allowed, reason, rule))
 
     def describe_quotas(self, request: ServiceRequest) -> Reply:
-        """Raises nothing."""
+        """Return one page of quotas."""
         after = cast(s.DescribeQuotasRequest, request.message).after
         page, following = _page(self._controller.view.quotas, after, lambda _: True)
         return Reply(s.DescribeQuotasResponse([s.QuotaInfo(q.subject, dict(q.limits)) for q in page], following))
@@ -178,7 +178,7 @@ class SecurityHandlers:
     async def _each(
         self, api: str, changes: Iterable[T], change: Callable[[T, float], Awaitable[None]], timeout_ms: int
     ) -> list[FlyqError | None]:
-        """One after the other: a later one may build on an earlier."""
+        """Apply the changes sequentially, because one may depend on an earlier one. Returns an error or None each."""
         deadline = _deadline(timeout_ms)
         errors: list[FlyqError | None] = []
         for item in changes:
@@ -193,7 +193,7 @@ class SecurityHandlers:
 
 
 def _page(items: Mapping[str, T], after: str, sees: Callable[[T], bool]) -> tuple[list[T], str]:
-    """By name, behind `after`; and the name to go on behind, empty at the end."""
+    """Return one page of visible items in name order, and the `after` for the next page (empty on the last)."""
     names = sorted(name for name in items if name > after)
     seen = list(islice((name for name in names if sees(items[name])), PAGE + 1))
     return [items[name] for name in seen[:PAGE]], seen[PAGE - 1] if len(seen) > PAGE else ""
@@ -216,8 +216,11 @@ def _deadline(timeout_ms: int) -> float:
 
 
 class SecurityController:
-    """All methods raise `FlyqError`; a change that is returned is in effect on this broker, unless it was a `dry_run`.
-    `deadline` is the loop's time."""
+    """Changes users, tokens, ACLs and quotas.
+
+    Except in a dry run, methods return once the change is in effect on this broker. They raise `FlyqError`, and
+    `deadline` is event loop time.
+    """
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
@@ -225,11 +228,11 @@ class SecurityController:
 
     @property
     def view(self) -> SecurityView:
-        """What is in effect."""
+        """The security metadata in effect on this broker."""
         return self._context.image().security
 
     async def change_user(self, change: s.UserChange, deadline: float, *, dry_run: bool = False) -> None:
-        """Raises `UserExists`, `UnknownUser`, `InvalidName`."""
+        """Create, alter or delete a user. Raises `UserExists`, `UnknownUser` or `InvalidName`."""
         if change.change is s.Change.DELETE:
             await self._propose(DeleteUser(change.name), deadline, dry_run)
             return
@@ -252,8 +255,11 @@ class SecurityController:
             await self._propose(AlterUser(change.name, scram, sha512, only), deadline, dry_run, level)
 
     async def change_token(self, change: s.TokenChange, deadline: float, *, dry_run: bool = False) -> None:
-        """Raises `UnknownToken` for one of another user, too: who may change it is judged by the user named; and
-        `InvalidRequest` for a note that cannot be kept."""
+        """Create, alter or delete a token.
+
+        Raises `InvalidRequest` for an invalid note. Another user's token raises `UnknownToken`, because the request
+        was authorized only for the user that it names.
+        """
         if Operation.IDEMPOTENT_WRITE in (change.scopes or ()):
             raise InvalidRequest("idempotent_write is not a token scope; use write")
         if change.note is not None and not (change.note.isascii() and (change.note + " ").isprintable()):
@@ -285,7 +291,11 @@ class SecurityController:
         )
 
     async def change_acls(self, change: s.AlterAclsRequest, asker: str, deadline: float) -> s.AlterAclsResponse:
-        """Raises `InvalidName`, and `NotAuthorized` for who would lock himself out by switching access control on."""
+        """Add and remove ACLs, and enable or disable access control.
+
+        Raises `InvalidName`, and `NotAuthorized` if the principal `asker` enables access control without being a
+        superuser, since it could not undo that.
+        """
         for acl in change.add:
             check_acl_operation(acl.operation, acl.resource_kind)
         reply: dict[str, Any] = {}
@@ -307,7 +317,7 @@ class SecurityController:
         return s.AlterAclsResponse(**reply)
 
     async def change_quota(self, change: s.AlterQuotaRequest, deadline: float) -> dict[str, int]:
-        """All limits of the subject now. Raises `InvalidRequest`, `InvalidName`."""
+        """Change a subject's quota, and return all its limits. Raises `InvalidRequest` or `InvalidName`."""
         for name in change.set_limits:
             if name not in QUOTA_LIMITS:
                 raise InvalidRequest(f"there is no limit {name[:100]!r}{did_you_mean(name, QUOTA_LIMITS)}")
@@ -326,8 +336,10 @@ class SecurityController:
     async def _propose(
         self, command: Command, deadline: float, dry_run: bool, level: int = SECURITY_LEVEL
     ) -> dict[str, Any]:
-        """M9: the first of these commands raises the feature level, and none before it: who never uses them can go back
-        to an older version."""
+        """Propose a command, first raising the feature level to `level` if necessary (M9).
+
+        The level is raised only on first use, so that a cluster that does not use these commands can be downgraded.
+        """
         if dry_run:
             await self._proposer.refresh(deadline)
         first = SetFeatureLevel(level) if self._context.image().feature_level < level else None

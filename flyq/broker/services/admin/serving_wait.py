@@ -46,7 +46,7 @@ class LocalPartitions(Protocol):
 
 
 class ServingWait:
-    """Both sides of WAIT_SERVING. `calls` None = there are no other brokers."""
+    """The caller and the handler of WAIT_SERVING. `calls` is None on a standalone broker."""
 
     def __init__(
         self, me: int, partitions: LocalPartitions, image: Callable[[], MetadataImage], calls: Calls | None = None
@@ -71,9 +71,11 @@ class ServingWait:
             self._gate.release()
 
     async def wait(self, topic_id: int, count: int, deadline: float) -> None:
-        """Returns when partitions 0 to `count` - 1 are served by every live broker that holds them. `deadline` is the
-        loop's time. Raises `RequestTimedOut` (the topic is there, and not served everywhere yet), or why a partition
-        is offline where it is led."""
+        """Wait until every live broker serves its replicas of partitions 0 to `count` - 1.
+
+        At `deadline` (event loop time) it raises `RequestTimedOut`: the topic exists, but is not yet served
+        everywhere. If a partition is offline on its leader, it raises the reason.
+        """
         left = max(0.0, deadline - asyncio.get_running_loop().time())
         here = self._here(topic_id, count, left)
         others = self._others(topic_id)
@@ -104,7 +106,7 @@ class ServingWait:
             except PartitionOffline:
                 if self._leads(broker, topic_id, count):
                     raise
-                return  # a copy that falls out of sync keeps nobody from writing
+                return  # an offline follower just leaves the ISR, and does not block writes
             except _LATER as error:
                 if loop.time() + PAUSE_SECONDS >= deadline:
                     raise RequestTimedOut(
@@ -131,8 +133,10 @@ class ServingWait:
         return topic is not None and any(state.leader == broker for state in topic.partitions[:count])
 
     async def answer(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
-        """WAIT_SERVING. Raises `MalformedCbor`, `InvalidRequest`, `RequestTimedOut`, `PartitionOffline`,
-        `BrokerShuttingDown`."""
+        """Handle a WAIT_SERVING call from another broker.
+
+        Raises `MalformedCbor`, `InvalidRequest`, `RequestTimedOut`, `PartitionOffline` or `BrokerShuttingDown`.
+        """
         fields: Any = cbor.decode(body)
         if type(fields) is not list or len(fields) != 4 or any(type(field) is not int for field in fields):
             raise InvalidRequest("WAIT_SERVING requires a version, timeout, topic id and partition count")
@@ -146,7 +150,7 @@ class ServingWait:
 
 
 class _FirstErrorTaskGroup(asyncio.TaskGroup):
-    """A group of tasks whose first failure is raised as it is."""
+    """A task group that raises its first exception instead of an exception group."""
 
     async def __aexit__(self, kind: Any, error: Any, trace: Any) -> None:
         try:

@@ -61,13 +61,13 @@ from flyq.storage.segment.retention import RETENTION_STRATEGIES
 T = TypeVar("T")
 
 PARTITIONERS: Registry[str] = Registry("partitioner")
-"""Partitioners run in clients; the broker knows their names, so that a topic cannot ask for one that does not exist."""
+"""Partitioners run in clients. The broker knows only their names, so that it can reject unknown ones."""
 for _name in ("sticky-key-hash", "key-hash", "round-robin", "kafka-murmur2", "kafka-crc32"):
     PARTITIONERS.register(_name, _name)
 
 
 class _AdminHandler:
-    """Topics of one request are changed side by side; one topic's error does not touch the others."""
+    """Changes a request's topics concurrently. Errors are returned per topic and do not affect the other topics."""
 
     api = ""
 
@@ -91,12 +91,11 @@ class _AdminHandler:
 
 
 class CreateTopicsHandler(_AdminHandler):
-    """Answers when every new partition can be written."""
+    """Creates topics, and responds once every new partition is writable."""
 
     api = "create_topics"
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """Raises nothing; see `_each`."""
         message = cast(CreateTopicsRequest, request.message)
         deadline = _deadline(message.timeout_ms)
         return await self._each(
@@ -107,12 +106,11 @@ class CreateTopicsHandler(_AdminHandler):
 
 
 class DeleteTopicsHandler(_AdminHandler):
-    """Answers when no partition of the topics is served any more."""
+    """Deletes topics, and responds once this broker has stopped serving their partitions."""
 
     api = "delete_topics"
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """Raises nothing; see `_each`."""
         message = cast(DeleteTopicsRequest, request.message)
         deadline = _deadline(message.timeout_ms)
         return await self._each(
@@ -123,12 +121,11 @@ class DeleteTopicsHandler(_AdminHandler):
 
 
 class AlterTopicsHandler(_AdminHandler):
-    """Answers when the change is in effect here."""
+    """Alters topics, and responds once the changes are in effect on this broker."""
 
     api = "alter_topics"
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """Raises nothing; see `_each`."""
         message = cast(AlterTopicsRequest, request.message)
         deadline = _deadline(message.timeout_ms)
         return await self._each(
@@ -143,15 +140,17 @@ def _deadline(timeout_ms: int) -> float:
 
 
 class Change(NamedTuple):
-    """What became of a topic."""
+    """A topic's id and partition count after a change."""
 
     topic_id: int
     partitions: int
 
 
 def check_strategies(configs: Mapping[str, str], partitions: int = MAX_PARTITIONS_PER_TOPIC) -> None:
-    """Raise `InvalidConfig` for a strategy that this broker does not know, and for one of a partition that a topic of
-    so many has not. `configs` are canonical."""
+    """Check the plugin names in canonical `configs`, for a topic with `partitions` partitions.
+
+    Raises `InvalidConfig` if this broker does not know a name, or an index strategy is set for a missing partition.
+    """
     named: list[tuple[str, str, Registry[Any]]] = [
         (key, configs[key], registry)
         for key, registry in (
@@ -179,7 +178,7 @@ def check_strategies(configs: Mapping[str, str], partitions: int = MAX_PARTITION
 
 
 class TopicController:
-    """All methods raise `FlyqError`; a returned change is in effect on this broker."""
+    """Changes topics. Methods return once the change is in effect on this broker, or raise `FlyqError`."""
 
     def __init__(self, context: ClusterContext, partitions: Partitions) -> None:
         self._context = context
@@ -191,7 +190,7 @@ class TopicController:
     async def create(
         self, wanted: NewTopic, deadline: float, *, dry_run: bool = False, markers: Mapping[str, str] | None = None
     ) -> Change:
-        """Make a topic; returns when all its partitions can be written, wherever they are led (M7)."""
+        """Create a topic, and wait until all its partitions are writable on their leaders (M7)."""
         image = self._context.image()
         check_topic_name(wanted.name)
         configs, replicas = _checked(wanted, wanted.configs)
@@ -218,7 +217,7 @@ class TopicController:
         return change
 
     async def delete(self, name: str, deadline: float, topic_id: int | None = None) -> Change:
-        """Delete a topic; returns when its partitions are no longer served here."""
+        """Delete a topic, and wait until this broker has stopped serving its partitions."""
         topic = await self._changeable(name, deadline)
         if topic_id not in (None, topic.topic_id):
             raise UnknownTopicId(f"there is no topic with id {topic_id}")
@@ -229,8 +228,11 @@ class TopicController:
         return Change(topic.topic_id, len(ids))
 
     async def alter(self, wanted: TopicAlteration, deadline: float, *, dry_run: bool = False) -> Change:
-        """Change configuration and partition count. Everything is tried first; only then is anything proposed, the
-        partitions before the configuration, which can then fail only if the topic is deleted meanwhile."""
+        """Change a topic's configuration and partition count.
+
+        Both commands are validated before either is proposed. Partitions are added first, because the configuration
+        change can then fail only if the topic is deleted in between.
+        """
         topic = await self._changeable(wanted.name, deadline)
         if RESTORED_FROM in wanted.remove_configs or RESTORE_INCOMPLETE in wanted.remove_configs:
             raise InvalidConfig("restore markers cannot be removed; complete the restore or delete the topic")
@@ -263,7 +265,7 @@ class TopicController:
         await self._serving.wait(topic.topic_id, count, deadline)
         return Change(topic.topic_id, count)
 
-    # -- parts --------------------------------------------------------------------------------------------
+    # -- helpers ------------------------------------------------------------------------------------------
 
     def _missing_level(
         self, configs: Mapping[str, str], replicas: list[list[int]], level: int = 1
@@ -272,7 +274,7 @@ class TopicController:
         return SetFeatureLevel(level) if self._context.image().feature_level < level else None
 
     async def _changeable(self, name: str, deadline: float) -> TopicState:
-        """The topic, also when another broker was told of it a moment ago."""
+        """Return a topic that clients may change, even if it has only just been created through another broker."""
         check_topic_name(name)
         check_changeable(name)
         topic = self._context.image().topic(name)
