@@ -47,9 +47,9 @@ from flyq.version import __version__
 _log = logging.getLogger("flyq.gateway")
 
 MAX_HTTP_BODY = 64 * KIB
-"""Of the login form. Produce requests have their own limit."""
+"""The size limit of the login form. Produce requests have their own limit."""
 HOME = "/ui/"
-"""What people see first after their login."""
+"""The page shown after a login."""
 
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -58,7 +58,7 @@ _HANDSHAKES = (("done",), ("failed",), ("cut",))
 
 
 class Gateway:
-    """Listens on the client port. `names` are the host names, beside this machine's own, that requests may carry."""
+    """Listens on the client port. `names` are the host names allowed in `Host`, besides the loopback names."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class Gateway:
         tls: Callable[[], PortTls] | None = None,
         expiry_ms: Callable[[str], int | None] = lambda topic: None,
     ) -> None:
-        """`logins` None = nobody is asked who he is; `tls` None = plain text, else what the next connection gets."""
+        """`logins=None` disables authentication. `tls` is called for each new connection; None means plain text."""
         self._registry = registry
         self._clock = clock or SystemClock()
         self._facts = facts
@@ -93,7 +93,7 @@ class Gateway:
         metrics.source(self._numbers)
 
     async def listen(self, host: str, port: int) -> None:
-        """Start serving. Raises `BrokerUnreachable` when the address cannot be had."""
+        """Start serving. Raises `BrokerUnreachable` if the address cannot be bound."""
         self._runner = web.AppRunner(self._application(), access_log=None, handle_signals=False)
         await self._runner.setup()
         http = self._runner.server
@@ -121,7 +121,7 @@ class Gateway:
         self.port = _port_of(self._server.sockets)
 
     async def stop_accepting(self) -> None:
-        """No new connections; those that are open stay, but for pages that would stay for ever."""
+        """Stop accepting connections. Existing ones stay open, except live streams, which would never end."""
         self.live.stop()
         if isinstance(self._server, TlsAcceptor):
             self._server.close()
@@ -129,7 +129,7 @@ class Gateway:
             await close_port(self._server)
 
     async def close(self) -> None:
-        """Close HTTP connections; the upgraded ones are the registry's, which is closed before."""
+        """Close the HTTP connections. Upgraded connections belong to the registry, which must be closed first."""
         await self.stop_accepting()
         if self._runner is not None:
             assert self._runner.server is not None
@@ -161,11 +161,11 @@ class Gateway:
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
-        """Host and Origin first; then every error in one form."""
+        """Check `Host` and `Origin`, authenticate, apply quotas, and convert errors to responses."""
         transport = request.transport
         local = transport.get_extra_info("sockname") if transport is not None else None
         headers = request.headers
-        # whoever follows a link to the dashboard comes from another site, and gets a page that holds nothing yet
+        # Following a link to the dashboard is a cross-site request. It is allowed, because the page holds no data.
         visits = request.method == "GET" and headers.get("Sec-Fetch-Dest") == "document"
         visits = visits and request.path in (*PAGES, "/login")
         reason = refusal(
@@ -204,14 +204,14 @@ class Gateway:
         return _health_response(facts, health.not_ready(facts))
 
     def _told(self, request: web.Request) -> health.HealthFacts:
-        """Why a broker failed names files, and so topics."""
+        """Return the health facts. The failure text can name topics, so it requires permission to see the cluster."""
         facts = self._facts()
         if not facts.failure or self._sees_cluster(request):
             return facts
         return msgspec.structs.replace(facts, failure="see the broker's log")
 
     async def _healthz(self, request: web.Request) -> web.Response:
-        """Its reasons name topics: in words they are for those who may know."""
+        """Report health. The reason texts name topics, so clients that may not see the cluster get only the codes."""
         facts = self._facts()
         return _health_response(facts, health.not_healthy(facts), in_words=self._sees_cluster(request))
 
@@ -226,7 +226,7 @@ class Gateway:
         return web.Response(body=text, headers={"Content-Type": CONTENT_TYPE, "Cache-Control": "no-store"})
 
     def _numbers(self) -> list[Snapshot]:
-        """What the port has to tell. Upgraded connections are counted by who serves them."""
+        """Return the port's metrics. Upgraded connections are excluded, because the broker reports them."""
         counts = self.counts
         http = max(0, counts.open - len(self._registry.connections))
         acceptor = self._server if isinstance(self._server, TlsAcceptor) else None
@@ -241,8 +241,10 @@ class Gateway:
 
 
 def _forget_applications() -> None:
-    """aiohttp keeps, for the whole process, the last 1,024 handlers it put behind a middleware, and with a handler the
-    broker that it serves. A later request of another broker builds its own anew."""
+    """Clear aiohttp's process-wide cache of the last 1,024 middleware chains, which would keep a stopped broker alive.
+
+    Other brokers in the process rebuild their entries on the next request.
+    """
     kept = getattr(web_app, "_cached_build_middleware", None)
     if kept is not None:
         kept.cache_clear()
@@ -251,13 +253,13 @@ def _forget_applications() -> None:
 def _over_tls(
     tls: Callable[[], PortTls], connection: Callable[[tuple[str, bytes]], GatewayProtocol]
 ) -> HandshakeOptions:
-    """For one connection."""
+    """Return the handshake options for one new connection."""
     current = tls()
     return HandshakeOptions(current.context, partial(connection, current.binding), current.handshake)
 
 
 def _refused(request: web.Request, error: FlyqError) -> web.Response:
-    """401 for a stranger: he may try again when he has said who he is; people get the page for it."""
+    """Convert an error to a response. An unauthenticated client gets 401, or a redirect to the login page."""
     stranger = isinstance(error, NotAuthorized) and session_of(request) is None
     if not stranger and not isinstance(error, AuthenticationFailed):
         return error_response(error)

@@ -22,7 +22,7 @@ _TYPES = {
     ".svg": "image/svg+xml",
 }
 SECURITY = {
-    # nothing from elsewhere, no inline script or style, and no way from text to markup
+    # No external resources, no inline scripts or styles, and no conversion of strings to markup.
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
     "object-src 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
     "Cross-Origin-Opener-Policy": "same-origin",
@@ -32,7 +32,7 @@ SECURITY = {
     "X-Frame-Options": "DENY",
 }
 PAGES = ("/", "/ui", "/ui/")
-"""What a link on another site may lead to."""
+"""The paths that a link on another site may open."""
 
 
 class _File(NamedTuple):
@@ -42,7 +42,7 @@ class _File(NamedTuple):
 
 
 class Assets:
-    """Read when somebody first wants them, then kept: some hundred kilobytes."""
+    """Serves the files from memory. They total a few hundred kilobytes, and are read on the first request."""
 
     def __init__(self) -> None:
         self._files: dict[str, _File] | None = None
@@ -59,7 +59,7 @@ class Assets:
         return web.Response(status=302, headers={"Location": "/ui/", **SECURITY})
 
     async def file(self, request: web.Request) -> web.Response:
-        """A browser asks each time whether it has the newest, so that an upgrade of the broker is one of the page."""
+        """Serve a file. Browsers must revalidate it every time, so that a broker upgrade also updates the page."""
         if self._files is None:
             self._files = await asyncio.to_thread(read_files, FOLDER)
         found = self._files.get(request.match_info.get("name") or "index.html")
@@ -72,7 +72,7 @@ class Assets:
 
 
 def read_files(folder: str) -> dict[str, _File]:
-    """By their path below `folder`."""
+    """Read all servable files, keyed by their path relative to `folder`."""
     fs = OsFileSystem()
     found: dict[str, _File] = {}
     below = [""]

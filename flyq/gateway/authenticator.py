@@ -16,21 +16,24 @@ COOKIE = "flyq_login"
 
 
 class HttpAuthenticator:
-    """Asked before every request; what it finds counts for that request alone, but for an upgraded connection."""
+    """Authenticates each request separately. Only an upgraded connection keeps its session."""
 
     def __init__(self, logins: Logins) -> None:
         self._logins = logins
 
     def note(self, request: web.Request) -> Session | None:
-        """Keep the session with the request; None = a stranger. Raises `AuthenticationFailed` for a token that is not
-        valid; a cookie that is not is as good as none, its owner has to see the login page."""
+        """Authenticate the request, and store its session on the connection. Return None if it is anonymous.
+
+        Raises `AuthenticationFailed` for an invalid token. An invalid cookie is ignored, so that its owner can still
+        reach the login page.
+        """
         protocol = cast(GatewayProtocol, request.protocol)
         protocol.session = None
         protocol.session = session = self._session(request)
         return session
 
     def known(self, request: web.Request) -> Session | None:
-        """The same, and raises `NotAuthorized` for a stranger where strangers have no business."""
+        """Like `note`, but raise `NotAuthorized` for an anonymous request if authentication is required."""
         session = self.note(request)
         if session is None and self._logins.asks():
             raise NotAuthorized("authentication required: log in at /login or send a bearer token")

@@ -20,7 +20,7 @@ M = TypeVar("M", bound=m.Message)
 
 
 class RequestDispatcher:
-    """Call it; what handlers raise comes through."""
+    """A callable that executes a native request for an HTTP request. Errors of the handlers propagate."""
 
     def __init__(self, handler: Handler) -> None:
         self._handler = handler
@@ -28,7 +28,7 @@ class RequestDispatcher:
     async def __call__(
         self, request: web.Request, api: Api, message: m.Message, kind: type[M], *, broker: int | None = None
     ) -> tuple[M, Buffer]:
-        """Answer and payload of a request of the newest version; `broker` None = this one, or whoever leads."""
+        """Return the response and its payload. Without `broker`, this broker or the partition leader responds."""
         asked = Request(api, api.max_version, 0, message, memoryview(b""), peer_of(request), broker=broker)
         result: Any = self._handler(asked)
         if inspect.isawaitable(result):
@@ -38,14 +38,14 @@ class RequestDispatcher:
         return result.message, b"".join(result.payload)
 
     async def brokers(self, request: web.Request) -> list[int]:
-        """All that are registered, also those that are away."""
+        """Return the ids of all registered brokers, including those that are down."""
         found, _ = await self(request, apis.METADATA, m.MetadataRequest(topics=[]), m.MetadataResponse)
         return sorted(broker.broker_id for broker in found.brokers)
 
     async def each(
         self, request: web.Request, api: Api, message: m.Message, kind: type[M], brokers: list[int] | None = None
     ) -> dict[int, M | FlyqError]:
-        """What these brokers (None = all) say, side by side, or why they do not."""
+        """Send a request to `brokers` (by default all) concurrently, and return each one's response or error."""
 
         async def one(broker: int) -> M | FlyqError:
             try:
@@ -58,7 +58,7 @@ class RequestDispatcher:
 
 
 def broker_of(request: web.Request) -> int | None:
-    """`?broker=`: of whom the answer is to be."""
+    """Parse `?broker=`, the broker that should respond."""
     broker = request.query.get("broker")
     if broker is None:
         return None
@@ -66,14 +66,14 @@ def broker_of(request: web.Request) -> int | None:
 
 
 def number(text: str, name: str, low: int, high: int) -> int:
-    """A whole number of a query. Raises `InvalidRequest`."""
+    """Parse an integer query parameter in the range `low` to `high`. Raises `InvalidRequest`."""
     if not (text.isascii() and text.isdigit() and len(text) < 20 and low <= int(text) <= high):
         raise InvalidRequest(f"`{name}` must be a number from {low} to {high}, not {text[:20]!r}")
     return int(text)
 
 
 def partition_of(text: str, topic: str, count: int) -> int:
-    """One of the topic's `count` partitions, named in a query. Raises `InvalidRequest`, `UnknownPartition`."""
+    """Parse a partition number of a topic with `count` partitions. Raises `InvalidRequest` or `UnknownPartition`."""
     partition = number(text, "partition", 0, 2**31 - 1)
     if partition >= count:
         raise UnknownPartition(f"topic {topic!r} has partitions 0 to {count - 1}, not {partition}")

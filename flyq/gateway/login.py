@@ -44,7 +44,7 @@ input, button { font: inherit; padding: .5rem; margin: .3rem 0 1rem }
 
 
 class LoginPage:
-    """GET shows the form, POST takes it; `home` is where one is afterwards."""
+    """GET shows the form, and POST submits it. A successful login redirects to `home`."""
 
     def __init__(self, logins: Logins, home: str) -> None:
         self._logins = logins
@@ -58,8 +58,8 @@ class LoginPage:
         return _page("")
 
     async def enter(self, request: web.Request) -> web.Response:
-        """To `home` with a cookie, or the form again."""
-        # another charset could take long to read, and nobody is served meanwhile
+        """Set the cookie and redirect to `home`, or show the form again with the error."""
+        # Other charsets can be slow to decode, which would block the event loop.
         charset = (request.charset or "utf-8").lower()
         if request.content_type != "application/x-www-form-urlencoded" or charset != "utf-8":
             raise InvalidRequest("expected the form submitted by the login page")
@@ -81,7 +81,7 @@ class LoginPage:
         logins = self._logins
         if not user:
             return logins.cookie(logins.by_token(remote, password.strip()))
-        async with self._one:  # a flood costs one core at most, and guesses made side by side count like others
+        async with self._one:  # a flood uses at most one core, and concurrent guesses cannot evade the rate limit
             logins.check_pause(remote, user)
             shown = await asyncio.to_thread(logins.fitting, user, password)
             if shown is None:
@@ -95,5 +95,5 @@ def _page(message: str, status: int = 200) -> web.Response:
 
 
 def wants_page(request: web.Request) -> bool:
-    """Is that a person with a browser?"""
+    """Whether this is a browser's request for a page."""
     return "text/html" in request.headers.get("Accept", "") and request.method == "GET"

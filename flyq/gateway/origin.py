@@ -8,8 +8,7 @@ LOCAL_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
 
 
 def split_host(value: str) -> tuple[str, int | None] | None:
-    """`host`, `host:port`, `[v6]` or `[v6]:port` into name (lower case, without brackets) and port; None when it is
-    neither."""
+    """Split `host`, `host:port`, `[v6]` or `[v6]:port` into a lowercase name and a port. Return None if malformed."""
     value = value.strip().lower()
     if value.startswith("["):
         host, closed, rest = value[1:].partition("]")
@@ -30,15 +29,18 @@ def split_host(value: str) -> tuple[str, int | None] | None:
 
 
 def allowed_names(names: Iterable[str]) -> frozenset[str]:
-    """The names that `Host` may hold: this machine's, and those that the broker listens on or advertises."""
+    """Return the names allowed in `Host`: the loopback names, and those that the broker listens on or advertises."""
     return LOCAL_NAMES | {name.strip("[]").lower().removesuffix(".") for name in names if name}
 
 
 def refusal(
     host: str | None, origin: str | None, fetch_site: str | None, allowed: frozenset[str], local_address: str
 ) -> str | None:
-    """Why a request must not be served, or None. `local_address` is where the connection arrived: its own address is as
-    good as a name, since DNS rebinding always brings a name."""
+    """Return the reason to refuse a request, or None.
+
+    `local_address`, the IP address at which the connection arrived, is always an allowed host, because DNS rebinding
+    requires a name.
+    """
     if host is None:
         return "the request has no Host header"
     parsed = split_host(host)

@@ -31,9 +31,9 @@ _log = logging.getLogger("flyq.gateway")
 MAX_LINE = 8 * KIB
 MAX_HEADERS = 64
 MAX_REQUEST_BYTES = 64 * KIB
-"""Head and body of one request, except for the body of a produce request."""
+"""The size limit of a request's head and body together. The body of a produce request is exempt."""
 MAX_EARLY_BYTES = 64 * KIB
-"""Bytes of frames sent before the 101 that are kept; the socket is read no further then."""
+"""Reading pauses once this many bytes of frames sent before the 101 response are buffered."""
 
 _UPGRADE_PATH = "/v1/binary"
 _UPGRADE_START = f"GET {_UPGRADE_PATH} ".encode()
@@ -45,7 +45,7 @@ _KAFKA_WARNING_SECONDS = 10.0
 
 
 class _State(enum.Enum):
-    """What the bytes of a connection are: not known yet, plain HTTP, the head of an upgrade, or behind it."""
+    """The meaning of the next bytes: undetermined, HTTP, the head of an upgrade request, or frames that follow it."""
 
     START = enum.auto()
     HTTP = enum.auto()
@@ -54,7 +54,7 @@ class _State(enum.Enum):
 
 
 class GatewayCounts:
-    """Connections of the port."""
+    """The client port's connection limit and counters."""
 
     def __init__(self, limit: int = MAX_CONNECTIONS) -> None:
         self.limit = limit
@@ -63,11 +63,11 @@ class GatewayCounts:
         self.bad_requests = 0
         self.kafka_warned_at = -_KAFKA_WARNING_SECONDS
         self.turned_away = 0
-        """Requests that named another host, or came from another site's page."""
+        """Requests refused for a disallowed `Host`, or for coming from another site."""
 
 
 class GatewayProtocol(RequestHandler):
-    """One connection until it is upgraded, or for good when it speaks HTTP."""
+    """Handles one connection until it is closed or upgraded."""
 
     __slots__ = (
         "_counted", "_counts", "_kept", "_last", "_paced", "_produce_body", "_registry", "_seen_requests", "_state",
@@ -95,9 +95,9 @@ class GatewayProtocol(RequestHandler):
             read_bufsize=MAX_EARLY_BYTES,
         )
         self.binding: tuple[str, bytes] | None = None
-        """Name and bytes of what both ends know of the TLS connection; None = plain text."""
+        """The type and data of the TLS channel binding, or None for plain text."""
         self.session: Session | None = None
-        """Who sends the present request; None = a stranger."""
+        """The session of the current request, or None if it is anonymous."""
         self._counts = counts
         self._registry = registry
         self._paced: PacedTls | None = None
@@ -184,7 +184,7 @@ class GatewayProtocol(RequestHandler):
         return result
 
     def _check_start(self, data: bytes) -> None:
-        """The first bytes say who is there; a few may be too few."""
+        """Identify the protocol from the first bytes, waiting for more while they are ambiguous."""
         self._kept += data
         start = bytes(self._kept)
         if len(start) < len(MAGIC) and MAGIC.startswith(start):
@@ -214,7 +214,7 @@ class GatewayProtocol(RequestHandler):
         self._pass_head(data[length:])
 
     def _pass_head(self, data: bytes) -> None:
-        """Give aiohttp what belongs to the head; `_last` holds the three bytes before, the end may be split."""
+        """Pass the request head to aiohttp. Its terminator may span reads, so `_last` keeps the last three bytes."""
         seen = self._last + data
         end = seen.find(_HEAD_END)
         if end < 0:
@@ -268,7 +268,7 @@ class GatewayProtocol(RequestHandler):
     def handle_error(
         self, request: web.BaseRequest, status: int = 500, exc: BaseException | None = None, message: str | None = None
     ) -> web.StreamResponse:
-        """A request that is not HTTP (400), or an error of our own (500)."""
+        """Respond to a request that is not valid HTTP (400), or to an internal error (500)."""
         if status < 500:
             self._counts.bad_requests += 1
             said = (message or "it cannot be parsed").strip().splitlines()
@@ -280,7 +280,7 @@ class GatewayProtocol(RequestHandler):
         return answer
 
     def _refuse_frames(self) -> None:
-        """Somebody speaks frames without the upgrade: answer in frames."""
+        """Send an error frame to a client that sent native frames without upgrading."""
         self._counts.bad_requests += 1
         error: FlyqError = NotUpgraded(
             "send `GET /v1/binary` with `Upgrade: flyq/1` and wait for the 101, then send frames"

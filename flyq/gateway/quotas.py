@@ -14,13 +14,13 @@ from flyq.model.errors import BrokerBusy
 from flyq.net.registry import ConnectionRegistry
 
 FREE = frozenset(("/livez", "/readyz", "/healthz", "/login", "/v1/binary"))
-"""Those who look whether the broker lives must hear it, and the frame protocol counts for itself."""
+"""Paths exempt from quotas. Health checks and logins must always work, and the native protocol meters itself."""
 
 
 async def metered(
     registry: ConnectionRegistry, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """What `handler` answers, counted."""
+    """Call `handler`, and charge the request and response to the client's quotas."""
     meter = registry.meter
     if meter is None or request.path in FREE:
         return await handler(request)

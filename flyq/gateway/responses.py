@@ -58,7 +58,7 @@ def error_body(error: FlyqError) -> dict[str, Any]:
 
 
 def error_response(error: FlyqError, status: int | None = None) -> web.Response:
-    """An error; its status says to plain HTTP tools what kind it is."""
+    """Return an error as JSON, with an HTTP status that generic tools can act on."""
     return json_response(error_body(error), status or status_of(error))
 
 
@@ -67,7 +67,7 @@ def status_of(error: FlyqError) -> int:
 
 
 def whole(message: Message, without: tuple[str, ...] = ()) -> dict[str, Any]:
-    """All fields of a message, those at their default too: a reader of JSON should not have to know the defaults."""
+    """Convert a message to a dict. Default values are included, so that JSON clients need not know the defaults."""
     found: dict[str, Any] = {}
     for field in message.__struct_fields__:
         if field in without:

@@ -15,11 +15,11 @@ from flyq.protocol.request import Peer
 _log = logging.getLogger("flyq.gateway")
 
 _SMALL = 64 * KIB
-"""The least that a broker always has for one answer."""
+"""The minimum response allowance: responses up to this size are never refused."""
 
 
 class UnreadResponse:
-    """From when its connection takes no more until it takes all again, or is over: then call `over`."""
+    """Tracks a connection whose write buffer is full. Call `over` when writing resumes or the connection closes."""
 
     def __init__(self, registry: ConnectionRegistry, transport: asyncio.Transport, now: float) -> None:
         self.peer = Peer(remote=str(transport.get_extra_info("peername")))
@@ -35,7 +35,7 @@ class UnreadResponse:
         return self._transport.get_write_buffer_size()
 
     def check_deadlines(self, now: float) -> None:
-        """Close the connection when nothing was taken of it for a minute."""
+        """Update the count of unsent bytes, and close the connection if the client has read nothing for a minute."""
         unsent = self.unsent
         if unsent < self._counted:
             self._since = now
@@ -49,14 +49,14 @@ class UnreadResponse:
         self._transport.abort()
 
     def over(self) -> None:
-        """Nothing waits any more."""
+        """Stop tracking the connection, and release its share of the budget."""
         self._registry.unsent -= self._counted
         self._counted = 0
         self._registry.held.discard(self)
 
 
 def check_response_budget(registry: ConnectionRegistry, response: web.StreamResponse) -> web.StreamResponse:
-    """The same response. Raises `BrokerBusy` when it is large, and too much waits already for those who do not read."""
+    """Return `response`, or raise `BrokerBusy` if it is large and slow clients have exhausted the response memory."""
     body = response.body if isinstance(response, web.Response) else None
     if isinstance(body, bytes) and len(body) > _SMALL >= registry.answer_allowance():
         raise BrokerBusy("too many responses are buffered for slow clients; retry with backoff")

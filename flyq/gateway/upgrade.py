@@ -28,7 +28,7 @@ _SWITCHING = f"HTTP/1.1 101 Switching Protocols\r\nUpgrade: {UPGRADE_PROTOCOL}\r
 
 
 class _NoResponse(web.StreamResponse):
-    """What the handler returns when the connection is over: aiohttp must write nothing."""
+    """A response that writes nothing, returned to aiohttp after the upgraded connection has closed."""
 
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
         self.force_close()
@@ -45,7 +45,7 @@ class Upgrade:
         self._registry = registry
 
     async def serve(self, request: web.Request) -> web.StreamResponse:
-        """Answers 426 to what is not an upgrade to a version that is spoken here."""
+        """Upgrade the connection and wait until it closes. Respond with 426 unless the upgrade is supported."""
         wanted = request.headers.get("Upgrade", "")
         if UPGRADE_PROTOCOL not in [token.strip().lower() for token in wanted.split(",")]:
             return _declined(f"send `Connection: Upgrade` and `Upgrade: {UPGRADE_PROTOCOL}`, not {wanted[:100]!r}")
@@ -80,7 +80,7 @@ def _declined(reason: str) -> web.Response:
 
 
 def peer_of(request: web.Request) -> Peer:
-    """Who it is, where it comes from, and the address that it dialed: the Host header, or the socket's own."""
+    """Return the client's identity, its address, and the address that it dialed (from `Host`, or else the socket)."""
     transport = request.transport
     local = (transport.get_extra_info("sockname") if transport is not None else None) or ("", 0)
     dialed = split_host(request.headers.get("Host", "")) or (local[0], None)
@@ -93,13 +93,13 @@ def peer_of(request: web.Request) -> Peer:
 
 
 def session_of(request: web.Request) -> Session | None:
-    """How who sends it has shown who he is; None = a stranger. A connection has one request at a time."""
+    """Return the request's session, or None if anonymous. It is kept on the connection, which is not multiplexed."""
     session: Session | None = getattr(request.protocol, "session", None)
     return session
 
 
 def address_of(request: web.Request) -> str:
-    """`host:port` of who sends it."""
+    """Return the client's `host:port`."""
     transport = request.transport
     host, port = ((transport.get_extra_info("peername") if transport is not None else None) or ("", 0))[:2]
     return f"[{host}]:{port}" if ":" in str(host) else f"{host}:{port}"

@@ -18,14 +18,14 @@ from flyq.records.message import StoredRecord
 from flyq.records.slices import open_slices, whole
 
 PAGE_BYTES = 4 * MIB
-"""The JSON of one page; one record may be more."""
+"""The size limit of a page's JSON. The last record may exceed it."""
 _DECODED_BYTES = 8 * MIB
 """One call returns after decoding this much, so that it does not keep the memory budget for long."""
 _MAX_HEADER_BYTES = MIB
 
 
 class Filter(NamedTuple):
-    """What a record must have: this key, a header of this name (and value), these bytes somewhere in its value."""
+    """Selects records by exact key, by header name (and optionally value), and by a substring of the value."""
 
     key: bytes | None = None
     header: tuple[str, bytes | None] | None = None
@@ -33,7 +33,7 @@ class Filter(NamedTuple):
 
     @classmethod
     def of(cls, query: Mapping[str, str]) -> Filter:
-        """`key`, `header` (`NAME` or `NAME=VALUE`) and `value` of a query. Raises `InvalidRequest`."""
+        """Parse the query parameters `key`, `header` (`NAME` or `NAME=VALUE`) and `value`. Raises `InvalidRequest`."""
         for name in ("key", "header", "value"):
             if len(query.get(name, "")) > MAX_LOOKUP_VALUE:
                 raise InvalidRequest(f"`{name}` is longer than {MAX_LOOKUP_VALUE} characters")
@@ -56,7 +56,7 @@ class Filter(NamedTuple):
 
 
 class PageRequest(NamedTuple):
-    """At most `limit` records, keys and values cut after `cut` bytes."""
+    """Requests at most `limit` records, with keys and values truncated to `cut` bytes."""
 
     limit: int
     cut: int
@@ -64,7 +64,7 @@ class PageRequest(NamedTuple):
 
 
 class Page(NamedTuple):
-    """Records as JSON values; where to go on; what they hold in bytes."""
+    """Records as JSON values, the offset at which to continue, and the size of the records' JSON."""
 
     records: list[dict[str, Any]]
     next: int
@@ -74,7 +74,7 @@ class Page(NamedTuple):
         return len(self.records) >= wanted.limit or self.size >= PAGE_BYTES
 
     def behind(self, older: list[dict[str, Any]], start: int, wanted: PageRequest) -> Page:
-        """This page (newest first) with older records (oldest first), which lie from `start` on."""
+        """Extend this page (newest first) with `older` (oldest first), the matching records from offset `start` on."""
         records, size = list(self.records), self.size
         for record in reversed(older):
             if len(records) >= wanted.limit or size >= PAGE_BYTES:
@@ -108,7 +108,7 @@ def take(data: Buffer, page: Page, wanted: PageRequest, end: int) -> Page:
 
 
 def take_before(data: Buffer, page: Page, wanted: PageRequest, low: int) -> Page:
-    """Like `take`, newest first: `data` comes right before the page's `next`, and nothing below `low` is taken."""
+    """Like `take`, but newest first. `data` directly precedes the page's `next`; offsets below `low` are skipped."""
     decoded = 0
     for at, _ in reversed(list(iter_headers(data))):
         header = check_batch(data, at, len(data) - at)
@@ -140,7 +140,11 @@ def _open_records(batch: Buffer, header: BatchHeader) -> Iterator[tuple[Iterable
 
 
 def document(record: StoredRecord, cut: int) -> dict[str, Any]:
-    """In the form of `flyq consume -f json`. `cut` has the size of a truncated field, or the number of headers."""
+    """Format a record like `flyq consume -f json`, truncating its fields to `cut` bytes.
+
+    The result's "cut" entry has the original size of a truncated key or value, and the number of headers if some were
+    omitted.
+    """
     found: dict[str, Any] = {"offset": record.offset, "timestamp": record.timestamp}
     sizes: dict[str, int] = {}
     for name, data in (("key", record.key), ("value", record.value)):
@@ -166,7 +170,7 @@ def _contains(field: bytes, wanted: bytes) -> bool:
 
 
 def _shortened(field: bytes | None, most: int) -> bytes | None:
-    """Text is not cut inside a character."""
+    """Truncate a field to at most `most` bytes, without splitting a UTF-8 character."""
     if field is None:
         return None
     data = whole(field)

@@ -23,7 +23,7 @@ from flyq.model.reasons import runbook
 from flyq.protocol import apis
 
 MOST_REASONS = 200
-"""Told one by one; all are counted."""
+"""The limit on problems that are listed individually. The counts include all of them."""
 MAX_LAGGING_GROUPS = 5
 MOST_EVENTS = 1_000
 _DAY_SECONDS = 86_400
@@ -51,7 +51,7 @@ class RestCluster:
         return (await self._ask(request, apis.DESCRIBE_CLUSTER, message, c.DescribeClusterResponse))[0]
 
     async def cluster(self, request: web.Request) -> web.Response:
-        """Who leads, which brokers live and what they hold, and how many partitions are unhealthy."""
+        """Report the controller, the brokers with their state and replicas, and the number of unhealthy partitions."""
         return json_response(whole(await self._cluster(request)))
 
     async def health(self, request: web.Request) -> web.Response:
@@ -86,7 +86,7 @@ class RestCluster:
         return await self._groups.lagging(request) if wanted else []
 
     async def _unhealthy(self, request: web.Request, leader: int | None) -> list[c.PartitionDescription]:
-        """Those that `leader` leads, if it answers; None = all, as far as this broker's metadata tells."""
+        """Return the unhealthy partitions that `leader` reports, or for None all that the local metadata shows."""
         message = c.DescribePartitionsRequest(led_only=leader is not None, unhealthy_only=True)
         found: list[c.PartitionDescription] = []
         while True:
@@ -102,7 +102,7 @@ class RestCluster:
             message.after = page.next_page
 
     async def brokers(self, request: web.Request) -> web.Response:
-        """Each broker as metadata has it, with what it says of its process and of Raft, or why it does not answer."""
+        """Report each broker's metadata, with its own description of its process and Raft state, or else the error."""
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         told, nodes = await asyncio.gather(
@@ -124,7 +124,7 @@ class RestCluster:
         return {broker: answer for broker, answer in told.items() if not isinstance(answer, FlyqError)}
 
     async def history(self, request: web.Request) -> web.Response:
-        """Numbers of the last quarter of an hour, of each broker that answers; `?last=` seconds."""
+        """Report the last 15 minutes of samples from each broker that responds, or only the `?last=` seconds."""
         told = await self._history(request, events=False)
         brokers = [
             {"broker_id": broker, "samples": [whole(one) for one in answer.samples]} for broker, answer in told.items()
@@ -133,8 +133,7 @@ class RestCluster:
         return json_response({"sample_ms": sample_ms, "brokers": brokers})
 
     async def activity(self, request: web.Request) -> web.Response:
-        """What happened lately, the newest first; what every broker knows is told once. `?last=` seconds,
-        `?limit=`."""
+        """List recent events, newest first, with each metadata event once. Accepts `?last=` (seconds) and `?limit=`."""
         limit = number(request.query.get("limit", "200"), "limit", 1, MOST_EVENTS)
         told = await self._history(request, samples=False)
         rows: dict[Any, dict[str, Any]] = {}

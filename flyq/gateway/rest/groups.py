@@ -26,7 +26,7 @@ from flyq.records.header import ALL_FORMATS
 from flyq.records.slices import find_first_timestamp
 
 AT_ONCE = 16
-"""Look-ups of one answer side by side: each may hold a batch."""
+"""The limit on concurrent lag lookups for one response. Each may hold a batch in memory."""
 
 
 class RestGroups:
@@ -44,7 +44,7 @@ class RestGroups:
         ]
 
     async def groups(self, request: web.Request) -> web.Response:
-        """Groups in the order of their ids, a page of them; `?lag=1`: how far they are behind, and were."""
+        """List a page of groups, ordered by id. `?lag=1` adds their lag and its trend."""
         message = o.ListGroupsRequest(_after(request))
         found, _ = await self._ask(request, apis.LIST_GROUPS, message, o.ListGroupsResponse)
         groups = [_summary(listing) for listing in found.groups]
@@ -90,7 +90,7 @@ class RestGroups:
         return json_response({"groups": rows, "next_page": quote(found.groups[-1].group, "") if more else ""})
 
     async def group(self, request: web.Request) -> web.Response:
-        """Members with what is assigned to them, committed offsets with their lag."""
+        """Describe a group: its members with their assignments, and its committed offsets with their lag."""
         group_id = _checked(unquote_to_bytes(request.rel_url.raw_path.rsplit("/", 1)[1]))
         message = o.DescribeGroupsRequest([group_id])
         found, _ = await self._ask(request, apis.DESCRIBE_GROUPS, message, o.DescribeGroupsResponse)
@@ -119,8 +119,10 @@ class RestGroups:
         )
 
     async def _behind(self, request: web.Request) -> tuple[dict[bytes, GroupTrend], int]:
-        """How far groups are behind in the partitions whose leaders answer, and the ms between two numbers of a trend.
-        Whoever has committed in more partitions than that is not known to be anywhere."""
+        """Return each group's lag over the partitions whose leaders respond, and the trends' interval in milliseconds.
+
+        If a group has committed offsets in more partitions than are counted here, its total lag is unknown.
+        """
         message = h.DescribeHistoryRequest(samples=False, events=False, groups=True)
         told = await self._ask.each(request, apis.DESCRIBE_HISTORY, message, h.DescribeHistoryResponse)
         answers = [answer for answer in told.values() if not isinstance(answer, FlyqError)]
@@ -167,7 +169,7 @@ class RestGroups:
         return list(await asyncio.gather(*map(one, offsets)))
 
     async def _lag(self, request: web.Request, entry: o.CommittedPartition) -> tuple[int | None, float | None, str]:
-        """(records, seconds, why something is not known)."""
+        """Return the lag in records and in seconds, and the reason if either is unknown."""
         offset, lag = entry.offset, None
         for _ in range(MOST_HOLES):
             wanted = m.FetchPartition(entry.topic_id, entry.partition, offset, 1)
@@ -195,7 +197,7 @@ class RestGroups:
             if written is not None:
                 return lag, max(0.0, (self._wall_ms() - written) / 1000), ""
             if offset >= result.high_watermark:
-                return 0, 0.0, ""  # compaction has removed all the rest
+                return 0, 0.0, ""  # compaction has removed all remaining records
         return lag, None, "too many empty batches after the committed offset"
 
 

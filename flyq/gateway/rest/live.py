@@ -28,26 +28,29 @@ from flyq.net.registry import ConnectionRegistry
 _log = logging.getLogger("flyq.gateway")
 
 MAX_STREAMS = 32
-"""Pages that are open at once; each asks once a second."""
+"""The limit on open streams. By default, each polls its paths once a second."""
 MOST_OF_ONE = 8
-"""Of these, of one user: whoever may do little can keep nobody else from looking."""
+"""The limit on streams per user, so that one unprivileged user cannot lock out the others."""
 MAX_PATHS = 8
 MAX_EVENT = 2 * MIB
-"""A longer answer is not followed: ask for less of it."""
+"""A larger response is replaced by an error."""
 MAX_WAITING = 16 * MIB
-"""Answers that wait to be sent, of all streams."""
+"""The limit on queued response bytes, over all streams."""
 PATIENCE_SECONDS = 10.0
-"""So long a browser may take nothing."""
+"""A stream is aborted if the client takes longer than this to read an event."""
 HEARTBEAT_SECONDS = 10.0
 SHARED_SECONDS = 0.5
-"""So long an answer counts as new."""
+"""How long a response is reused for identical requests."""
 _UNSENT = 64 * KIB
 _NOT_FOLLOWED = ("/v1/live", "/v1/binary")
 
 
 class LiveStreams:
-    """`serve` is the handler. `stop` ends all streams. `who` tells who sends a request, as of now: a page may stay open
-    for longer than its login is good; raises `FlyqError` when it is not. Answers count for the quotas of `registry`."""
+    """Serves live streams. Their responses count towards the quotas of `registry`.
+
+    `who` authenticates the request again for every update, because a stream can outlive its login. It raises
+    `FlyqError` once the login is invalid.
+    """
 
     def __init__(
         self, registry: ConnectionRegistry, who: Callable[[web.Request], Session | None] = lambda request: None
@@ -58,7 +61,7 @@ class LiveStreams:
         self._answers: dict[Hashable, tuple[float, asyncio.Task[bytes]]] = {}
 
     async def serve(self, request: web.Request) -> web.StreamResponse:
-        """`?path=/v1/...`, up to 8 times; `&every=` seconds, 1 if it is not said."""
+        """Stream up to 8 `?path=/v1/...` resources, polling at an interval of `?every=` seconds (default 1)."""
         paths = [_checked(path) for path in request.query.getall("path", [])]
         every = number(request.query.get("every", "1"), "every", 1, 60)
         if not 1 <= len(paths) <= MAX_PATHS:
@@ -79,7 +82,7 @@ class LiveStreams:
             self.streams.discard(stream)
 
     async def answer(self, request: web.Request, path: URL) -> bytes:
-        """What a GET of the path gives, errors too; pages of one user that look at the same time share it."""
+        """Return the body of a GET of `path`, or of its error. Concurrent streams of one session share the result."""
         try:
             who = self._who(request)
         except FlyqError as error:
@@ -98,10 +101,10 @@ class LiveStreams:
 
 
 class _Stream:
-    """One page."""
+    """One client's event stream."""
 
     def __init__(self, live: LiveStreams, request: web.Request, paths: list[URL], every: int, owner: str) -> None:
-        """`owner`: a principal, empty = a stranger."""
+        """`owner` is the client's principal, or empty if it is anonymous."""
         self.owner = owner
         self._live = live
         self._request = request
@@ -113,7 +116,7 @@ class _Stream:
 
     @property
     def waiting(self) -> int:
-        """Bytes of answers that are not sent yet."""
+        """The bytes of queued responses."""
         return sum(map(len, self._newest.values()))
 
     def end(self) -> None:
@@ -121,7 +124,7 @@ class _Stream:
         self._wake.set()
 
     async def run(self) -> web.StreamResponse:
-        """Until either side ends it."""
+        """Send events until the client or the broker ends the stream."""
         response = web.StreamResponse(
             headers={
                 "Content-Type": "text/event-stream",
@@ -162,10 +165,10 @@ class _Stream:
         self._wake.set()
         streams = self._live.streams
         if sum(stream.waiting for stream in streams) > MAX_WAITING:
-            max(streams, key=lambda stream: stream.waiting).end()  # whoever does not read makes room for the others
+            max(streams, key=lambda stream: stream.waiting).end()  # evict the stream with the largest backlog
 
     async def _send(self, response: web.StreamResponse) -> None:
-        """Raises `TimeoutError` when the browser does not read, `ConnectionError` when it is gone."""
+        """Raises `TimeoutError` if the client stops reading, or `ConnectionError` if it disconnects."""
         await response.write(b"retry: 1000\n\n")
         while not self._over:
             if not self._newest:

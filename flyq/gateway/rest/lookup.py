@@ -24,17 +24,17 @@ from flyq.records.message import StoredRecord
 from flyq.records.slices import open_slices, whole
 
 _SECONDS = 2.0
-"""Then the page is given as it is, with a cursor."""
+"""After this time, a partial page is returned with a cursor."""
 _PAGE_BYTES = 8 * MIB
-"""The JSON of one page; one record may be more."""
+"""The size limit of a page's JSON. The last record may exceed it."""
 _CUT_BYTES = MIB
-"""What remains of each field of a compressed record that alone would exceed a page."""
+"""Fields are truncated to this size if a compressed record alone would exceed a page."""
 _CONTROL = bytes(range(32))
 _AT_ONCE = 4
 
 
 class RestLookup:
-    """The handler is `find`. `ask` sends a request through the pipeline and gives back answer and payload."""
+    """Handles index lookups."""
 
     def __init__(self, ask: RequestDispatcher) -> None:
         self._ask = ask
@@ -106,7 +106,7 @@ def _template(query: Any) -> LookupRequest:
 
 
 def _cursor(text: str, numbers: list[int]) -> tuple[int, int]:
-    """Which of the partitions, and where in it."""
+    """Parse a cursor into an index of `numbers` and the offset at which to continue."""
     if not text:
         return 0, FROM_EDGE
     partition, _, start = text.partition(":")

@@ -26,9 +26,9 @@ from flyq.records.partitioner import DEFAULT_PARTITIONER, PARTITIONERS
 
 MAX_RECORDS = 10_000
 MAX_HEADERS = 50_000
-"""In all records of a request."""
+"""The limit over all records of a request."""
 MAX_HEADERS_BYTES = 256 * KIB
-"""Of the JSON of one record's headers."""
+"""The size limit of the JSON of one record's headers."""
 
 _ABSENT, _NULL = Raw(), Raw(b"null")
 _TRAILING = re.compile(r"trailing characters \(byte (\d+)\)")
@@ -130,7 +130,7 @@ def _sequence(body: bytes | bytearray) -> Iterator[Raw]:
         except (msgspec.DecodeError, RecursionError) as error:
             trailing = _TRAILING.search(str(error))  # the position is just after the first trailing character
             end = len(body) if trailing is None else start + max(1, int(trailing[1]) - 1)
-        yield Raw(view[start:end])  # an invalid rest is reported with its position when it is decoded
+        yield Raw(view[start:end])  # an invalid remainder is reported with its position when it is decoded
         start = end
 
 

@@ -29,19 +29,19 @@ from flyq.records.header import ALL_FORMATS
 MOST_RECORDS = 500
 MOST_PARTITIONS = 64
 MOST_BYTES = MIB
-"""Of one key or value; what is longer is cut, and its size told."""
+"""A longer key or value is truncated, and its full size is reported."""
 _SECONDS = 1.5
-"""Then the page is given as it is: a filter may find nothing in a long log."""
+"""After this time a partial page is returned, because a filter may match nothing in a long log."""
 _AT_ONCE = 2
 """Requests that are served concurrently, and partitions that each of them reads concurrently."""
 _RESPONSE_BYTES = 8 * MIB
-"""The JSON of the records of all partitions; one record may be more."""
+"""The size limit of the records' JSON, over all partitions. A single record may exceed it."""
 _READ_BYTES = 256 * KIB
 _TIME = 2**53
 
 
 class _ReadRange(NamedTuple):
-    """A partition, where what can be read of it begins and ends, and where to begin."""
+    """A partition, its readable range from `low` to `high`, and the offset `at` which reading starts."""
 
     topic_id: int
     partition: int
@@ -51,7 +51,7 @@ class _ReadRange(NamedTuple):
 
 
 class RestRecords:
-    """The handler is `records`."""
+    """Handles requests to browse a topic's records."""
 
     def __init__(self, ask: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
         self._ask = ask
@@ -62,8 +62,12 @@ class RestRecords:
         return [web.get("/v1/topics/{name}/records", self.records)]
 
     async def records(self, request: web.Request) -> web.Response:
-        """`?from=start|end|OFFSET|@MS[&backwards=1][&partition=N,N][&limit=][&cut=][&key=][&header=NAME=VALUE][&value=]`,
-        then `&cursor=` of the answer before in place of `from`. Backwards: the newest first, below `from`."""
+        """Return a page of records.
+
+        Query: `from=start|end|OFFSET|@MS`, `backwards=1`, `partition=N,N`, `limit`, `cut`, `key`, `header=NAME=VALUE`
+        and `value`. To continue, pass the previous response's `cursor` instead of `from`. With `backwards`, the
+        records below `from` are returned, newest first.
+        """
         query = request.query
         limit = number(query.get("limit", "50"), "limit", 1, MOST_RECORDS)
         cut = number(query.get("cut", str(MOST_BYTES)), "cut", 0, MOST_BYTES)
@@ -124,7 +128,7 @@ class RestRecords:
         return data
 
     async def _places(self, request: web.Request, start: str) -> list[_ReadRange]:
-        """The partitions that are asked for, and the offset that `start` means in each."""
+        """Return the requested partitions, each with the offset that `start` or the cursor resolves to."""
         name = request.match_info["name"][:255]
         found, _ = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[name]), m.MetadataResponse)
         topic = found.topics[0]
@@ -169,7 +173,7 @@ def _offset(text: str, low: int, high: int, by_time: list[int]) -> int:
 
 
 def _partitions(text: str, topic: str, count: int) -> list[int]:
-    """Those that are named, else all."""
+    """Parse a comma-separated list of partitions. An empty list selects all."""
     chosen = [partition_of(part, topic, count) for part in text.split(",") if part] or list(range(count))
     if len(chosen) > MOST_PARTITIONS:
         raise InvalidRequest(f"{len(chosen)} partitions are too many for one page; select some with `partition=0,1`")
@@ -177,7 +181,7 @@ def _partitions(text: str, topic: str, count: int) -> list[int]:
 
 
 def _cursor(text: str, count: int) -> dict[int, int]:
-    """Partition -> where to go on."""
+    """Parse a cursor into the offset at which each partition continues."""
     found: dict[int, int] = {}
     for part in text.split(",")[: MOST_PARTITIONS + 1] if text else ():
         partition, _, offset = part.partition(":")
@@ -188,8 +192,10 @@ def _cursor(text: str, count: int) -> dict[int, int]:
 def _merged(
     places: list[_ReadRange], pages: list[Page], limit: int, backwards: bool
 ) -> tuple[list[dict[str, Any]], list[int]]:
-    """The first records of all by their times, in the order of offsets within a partition; and where each partition
-    goes on."""
+    """Merge the pages by timestamp, keeping offset order within each partition.
+
+    Return the first `limit` records, and the offset at which each partition continues.
+    """
     way = -1 if backwards else 1
     lists = ([(way * r["timestamp"], at, r) for r in page.records] for at, page in enumerate(pages))
     chosen = [item for _, item in zip(range(limit), heapq.merge(*lists, key=lambda item: item[0]), strict=False)]

@@ -25,7 +25,7 @@ from flyq.protocol.apis import Api
 from flyq.protocol.request import Handler
 
 _INDEX_PAGE = 250
-"""Partitions of a page: with as many fields as a topic may have they fit one answer."""
+"""Partitions per page of indexes. They fit into one response even with the maximum number of indexed fields."""
 
 M = TypeVar("M", bound=m.Message)
 
@@ -57,7 +57,7 @@ class Rest:
         ]
 
     async def topics(self, request: web.Request) -> web.Response:
-        """Names, ids, and how many partitions there are, lack a leader, lack replicas in sync."""
+        """List topics, with their numbers of total, leaderless and under-replicated partitions."""
         message = m.MetadataRequest(after=_after(request))
         found = await self._ask(request, apis.METADATA, message, m.MetadataResponse)
         topics = [
@@ -74,7 +74,7 @@ class Rest:
         return json_response({"topics": topics, "next_page": found.next_page})
 
     async def topic(self, request: web.Request) -> web.Response:
-        """One topic: configuration with origins, partitions with leaders."""
+        """Describe a topic: its settings with their sources, and its partitions with their leaders."""
         return json_response(whole(await self._topic(request), without=("error", "message", "details")))
 
     async def _topic(self, request: web.Request) -> m.TopicDescription:
@@ -86,7 +86,7 @@ class Rest:
         return topic
 
     async def topic_indexes(self, request: web.Request) -> web.Response:
-        """The indexes of a broker's replicas of a topic (`?broker=`, else this one's): density, staleness, gaps."""
+        """Report the density, staleness and gaps of a topic's indexes on `?broker=` (by default this broker)."""
         topic = await self._topic(request)
         after = _after_partition(request)
         here = [p.partition for p in topic.partitions if after is None or p.partition > after[1]]
@@ -104,20 +104,22 @@ class Rest:
         return await self._logs(request, [request.match_info["name"][:255]])
 
     async def partitions(self, request: web.Request) -> web.Response:
-        """The same for all partitions, as their leaders have them, or for those of `?topics=A,B`."""
+        """Like `topic_partitions`, for all topics or for `?topics=A,B`."""
         return await self._logs(request, _topics(request))
 
     async def topic_health(self, request: web.Request) -> web.Response:
-        """Replicas, in-sync ones, followers' lag, and what is wrong with one topic's partitions."""
+        """Report the replicas, ISR, follower lag and problems of one topic's partitions."""
         return await self._health(request, [request.match_info["name"][:255]])
 
     async def partitions_health(self, request: web.Request) -> web.Response:
-        """The same for all partitions of the cluster, or for those of `?topics=A,B`."""
+        """Like `topic_health`, for all topics or for `?topics=A,B`."""
         return await self._health(request, _topics(request))
 
     async def compaction(self, request: web.Request) -> web.Response:
-        """What a broker's copies have before them, and what was done (`?broker=`, else this one's); `?topic=` one,
-        `?compacted=1` such alone."""
+        """Report the compaction backlog and history of the replicas on `?broker=` (by default this broker).
+
+        `?topic=` selects one topic, and `?compacted=1` only compacted topics.
+        """
         topic = request.query.get("topic")
         message = k.DescribeCompactionRequest(
             topics=None if topic is None else [topic[:255]],
@@ -137,7 +139,7 @@ class Rest:
         )
 
     async def brokers(self, request: web.Request) -> web.Response:
-        """Brokers with their addresses, and which one leads the metadata."""
+        """List the brokers with their addresses, and the controller."""
         found = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[]), m.MetadataResponse)
         brokers = [whole(broker) for broker in found.brokers]
         return json_response({"cluster_id": found.cluster_id, "controller": found.controller, "brokers": brokers})
@@ -158,7 +160,7 @@ class Rest:
     async def _ask_leaders(
         self, request: web.Request, message: c.DescribePartitionsRequest, page: c.DescribePartitionsResponse
     ) -> None:
-        """Put in place what the leaders elsewhere know; of those that do not answer the page stays as it is."""
+        """Replace rows of `page` with their remote leaders' versions. Rows of unresponsive leaders stay unchanged."""
         leaders = sorted(
             {state.leader for state in page.partitions if state.leader is not None and state.high_watermark < 0}
         )
@@ -226,13 +228,13 @@ def _after_partition(request: web.Request) -> list[Any] | None:
 
 
 def _with_error(found: dict[str, Any]) -> dict[str, Any]:
-    """A partition's fields, with its error as one, if there is one."""
+    """Nest a partition's error fields under "error", or remove them if there is no error."""
     error, message, details = found.pop("error"), found.pop("message"), found.pop("details")
     return {**found, "error": {"code": error, "message": message, "details": details}} if error else found
 
 
 def _log(info: m.LogInfo) -> dict[str, Any]:
-    """A partition's state, grouped as a reader looks for it; offsets have the words of `flyq admin partitions`."""
+    """Group a log's fields for display. The offsets are named as in `flyq admin partitions`."""
     fields = _with_error(whole(info))
     error = fields.pop("error", None)
     watermarks = {
