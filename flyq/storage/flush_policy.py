@@ -17,7 +17,7 @@ import msgspec
 from flyq.model.topic_config import TopicConfig
 
 MAX_MARKS = 256
-"""Appends that are remembered one by one; further ones are merged, which counts their bytes as unflushed longer."""
+"""The most appends tracked individually. Later ones are merged, so their bytes count as unflushed for longer."""
 
 
 class _Mark(msgspec.Struct, frozen=True, gc=False):
@@ -29,7 +29,7 @@ class _Mark(msgspec.Struct, frozen=True, gc=False):
 
 
 class FlushPolicy:
-    """One log's flush state. Invariant: marks rise in all fields and stand above `flushed_offset`."""
+    """The flush state of one log. Invariant: marks increase in every field and lie above `flushed_offset`."""
 
     def __init__(self, config: TopicConfig, flushed_offset: int) -> None:
         self._flushed_offset = flushed_offset
@@ -42,7 +42,7 @@ class FlushPolicy:
         self.apply_config(config)
 
     def apply_config(self, config: TopicConfig) -> None:
-        """Another policy or other limits, at once."""
+        """Apply a new flush policy and limits immediately."""
         self.policy = config.flush_policy
         self._interval = config.flush_ms / 1000
         self._messages = config.flush_messages
@@ -50,53 +50,53 @@ class FlushPolicy:
 
     @property
     def flushed_offset(self) -> int:
-        """Everything below is on the disk."""
+        """The offset below which all records are durable."""
         return self._flushed_offset
 
     @property
     def unflushed_bytes(self) -> int:
-        """Upper bound of the bytes that a power cut may take."""
+        """An upper bound on the bytes that a power failure could lose."""
         return self._total_bytes - self._flushed_bytes
 
     @property
     def unflushed_records(self) -> int:
-        """Offsets that a power cut may take."""
+        """The number of offsets that a power failure could lose."""
         return self._marks[-1].end_offset - self._flushed_offset if self._marks else 0
 
     def appended(self, end_offset: int, size: int, now: float) -> None:
-        """`size` bytes were appended; the log ends at `end_offset`."""
+        """Record an append of `size` bytes that ends at `end_offset`."""
         self._total_bytes += size
         if len(self._marks) >= MAX_MARKS:
             now = self._marks.pop().time
         self._marks.append(_Mark(end_offset, self._total_bytes, now))
 
     def flushed(self, end_offset: int) -> None:
-        """Everything below `end_offset` is on the disk."""
+        """Record that all records below `end_offset` are durable."""
         while self._marks and self._marks[0].end_offset <= end_offset:
             self._flushed_bytes = self._marks.popleft().total_bytes
         self._flushed_offset = max(self._flushed_offset, end_offset)
         self._urgent = False
 
     def truncated(self, end_offset: int) -> None:
-        """The log was cut to `end_offset`, and all that is left is on the disk (F5: ftruncate and fsync)."""
+        """Record a truncation to `end_offset`. A truncation syncs the log, so nothing is unflushed (F5)."""
         self._marks.clear()
         self._flushed_bytes = self._total_bytes
         self._flushed_offset = end_offset
         self._urgent = False
 
     def hurry(self) -> None:
-        """A writer waits: the next flush is due now."""
+        """Make the next flush due now, because an append is waiting for it."""
         self._urgent = True
 
     def due(self, now: float) -> bool:
-        """Is it time to flush?"""
+        """Return whether a flush is due."""
         if self.policy == "os" and not self.eager:
             return False
         deadline = self.deadline()
         return deadline is not None and now >= deadline
 
     def deadline(self) -> float | None:
-        """When the next flush is due (s); None = not before something happens."""
+        """Return when the next flush is due, in seconds, or None if no flush is scheduled."""
         if not self._marks or (self.policy == "os" and not self.eager):
             return None
         oldest = self._marks[0].time
@@ -105,8 +105,10 @@ class FlushPolicy:
         return oldest + self._interval
 
     def must_wait(self, size: int) -> bool:
-        """Must an append of `size` bytes wait for a flush? Not when nothing is unflushed, however large it is. The
-        caller then calls `hurry` and flushes."""
+        """Return whether an append of `size` bytes must wait. If so, the caller calls `hurry` and flushes.
+
+        An append of any size may proceed when nothing is unflushed.
+        """
         if self.policy == "os" or not self._marks:
             return False
         return self.unflushed_bytes + size > self._max_bytes
@@ -116,6 +118,8 @@ class FlushPolicy:
 
 
 def is_marked_unflushed(policy: str) -> bool:
-    """B3: must a log under this policy stand in the `unflushed` marker before its first append? `group` need not:
-    nothing that it acknowledges is unflushed."""
+    """Return whether a log must be listed in the `unflushed` marker before its first append (B3).
+
+    `group` is exempt because it acknowledges only flushed records.
+    """
     return policy != "group"

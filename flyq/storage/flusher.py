@@ -24,15 +24,15 @@ Done = Callable[[int], None]
 
 
 class Flushable(Protocol):
-    """What the flusher needs of a log. It raises `LogClosed` or `StorageFailed`."""
+    """The flusher's interface to a log."""
 
     def sync(self) -> int:
-        """Make what was appended before the call durable; returns the end offset that then is."""
+        """Make earlier appends durable and return the flushed end offset. Raises `LogClosed` or `StorageFailed`."""
         ...
 
 
 class _Request:
-    """A log that waits for a sync, and those who want to know."""
+    """A log that is waiting for a sync, and the callbacks to run afterwards."""
 
     __slots__ = ("done", "log")
 
@@ -42,9 +42,13 @@ class _Request:
 
 
 class Flusher:
-    """See the module. `on_sync` is told the seconds of each sync, `on_failure` the reason, once. They and the `done`
-    callbacks are called in a flusher thread; they must be short and never raise. Invariant: a log is in `_waiting` at
-    most once, and in at most one thread's hands."""
+    """A pool of threads that sync logs.
+
+    `on_sync` receives the duration of each sync in seconds, and `on_failure` the first error. These and the `done`
+    callbacks run in a flusher thread, so they must be fast and must not raise.
+
+    Invariant: a log is in `_waiting` at most once, and at most one thread syncs it at a time.
+    """
 
     def __init__(
         self,
@@ -76,9 +80,11 @@ class Flusher:
             thread.start()
 
     def submit(self, log: Flushable, done: Done) -> None:
-        """Call `done(end)` once everything that `log` holds now is durable. Never blocks for the disk; raises
-        `StorageFailed` after a failure and `LogClosed` after `close`. `done` is dropped when the log is closed or a
-        sync fails: those who wait learn it from whoever closed the log, or from `on_failure`."""
+        """Call `done(end_offset)` once the current contents of `log` are durable. Does not block on the disk.
+
+        If the log is closed or a sync fails, `done` is never called: the code that closes the log, or `on_failure`,
+        must notify the waiters. Raises `StorageFailed` after a failure and `LogClosed` after `close`.
+        """
         key = id(log)
         with self._changed:
             if self._failure is not None:
@@ -95,15 +101,15 @@ class Flusher:
 
     @property
     def failure(self) -> StorageFailed | None:
-        """Why flushing has stopped for good, if it has."""
+        """The error that permanently stopped the flusher, if any."""
         return self._failure
 
     def running_since(self) -> list[float]:
-        """When each sync that a thread is executing began."""
+        """Return the start time of each sync in progress."""
         return list(self._began.values())
 
     def close(self) -> None:
-        """Serve what was submitted, then stop the threads. Idempotent."""
+        """Finish the submitted requests, then stop the threads. Idempotent."""
         with self._changed:
             self._closing = True
             self._changed.notify_all()
@@ -118,7 +124,7 @@ class Flusher:
                 return
             try:
                 self._timed(taken)
-            except Exception as error:  # whatever it was, nobody may believe that the disk has it
+            except Exception as error:  # after any error, the data cannot be assumed durable
                 self._fail(error)
             if len(taken) == 1:
                 self._give_back(taken[0])
@@ -136,7 +142,7 @@ class Flusher:
             self._on_sync(self._clock.monotonic() - began)
 
     def _take(self) -> list[_Request]:
-        """The next log, or all waiting ones when they are many; empty = stop."""
+        """Wait for the next request, or take all queued ones if there are many. An empty list stops the thread."""
         with self._changed:
             while self._failure is None:
                 if self._written_back:
@@ -161,8 +167,10 @@ class Flusher:
             self._changed.notify_all()
 
     def _give_back(self, request: _Request) -> None:
-        """What came in meanwhile goes to the end of the queue. This thread takes the next one itself: waking others
-        for less than there is to do makes them contend for nothing."""
+        """Release a synced log, and queue it again if more requests arrived during the sync.
+
+        This thread takes the next request itself, so it wakes only enough threads for the rest, to avoid contention.
+        """
         with self._changed:
             key = id(request.log)
             self._running.discard(key)
@@ -174,7 +182,7 @@ class Flusher:
                 self._changed.notify(len(self._order) - 1)
 
     def _fail(self, error: Exception) -> None:
-        """S3: no retry, nothing further is flushed."""
+        """Stop all flushing and report the first error. A failed sync is never retried (S3)."""
         failure = (
             error
             if isinstance(error, StorageFailed)

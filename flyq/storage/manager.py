@@ -53,7 +53,7 @@ class _Open(NamedTuple):
 
 
 class LogManager:
-    """See the module. Order of calls: `lock`, `open_logs`, then the others, `close_all`."""
+    """Owns the logs of a data directory. Call `lock` first, then `open_logs`, and `close_all` last."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class LogManager:
         self._points = RecoveryPoints(fs, self._data_dir)
         self._notes: list[str] = []
         self.flush_failed = False
-        """S3: the flush at the start has failed; of no owned log it is certain that the disk has what it shows."""
+        """Whether the flush at startup failed, in which case any owned log may differ from its data on disk (S3)."""
 
     @property
     def logs(self) -> Mapping[PartitionId, Log]:
@@ -91,23 +91,22 @@ class LogManager:
 
     @property
     def data_dir(self) -> str:
-        """The data folder."""
         return self._data_dir
 
     @property
     def life(self) -> IncarnationTracker:
-        """Incarnation and lossy set of this life."""
+        """The current incarnation and its markers."""
         return self._state().life
 
     @property
     def owned(self) -> tuple[PartitionId, ...]:
-        """What the manifest lists."""
+        """The partitions listed in the manifest."""
         return tuple(self._state().manifest)
 
     # -- start --------------------------------------------------------------------------------------------
 
     def lock(self) -> IncarnationTracker:
-        """Take the folder, check whose it is, judge the last life and begin a new one (B1, B3, B4).
+        """Lock the directory, verify its owner, assess the last shutdown and start a new incarnation (B1, B3, B4).
 
         Raises `DataFolderLocked`, `ReadOnlyFolder`, `ForeignFolder`, `CorruptState`, `StorageFull`, `StorageFailed`.
         """
@@ -131,13 +130,16 @@ class LogManager:
             return life
 
     def identities(self) -> list[PartitionIdentity]:
-        """Whose folders there are, of this cluster; changes nothing. Raises `StorageFailed`."""
+        """Return the identities of this cluster's partition directories. Read-only. Raises `StorageFailed`."""
         with self._lock, translated("scanning the data directory", self._data_dir):
             return own_identities(self._fs, self._data_dir, self._cluster_id)
 
     def open_logs(self, wanted: Wanted, threads: int = 4) -> OpenReport:
-        """Open every wanted log that is there, and say what became of the others. Folders that cannot be this
-        cluster's are moved to `set-aside/`; nothing else is changed. Raises `StorageFailed` when the disk fails."""
+        """Open every wanted log that exists, and report the state of the others.
+
+        Directories that cannot be identified as this cluster's are moved to `set-aside/`. No other directory is moved
+        or deleted. Raises `StorageFailed` on a disk error.
+        """
         with self._lock, translated("opening the logs", self._data_dir):
             manifest, life = self._state().manifest, self._state().life
             if not life.was_clean:
@@ -154,20 +156,22 @@ class LogManager:
             if not life.was_clean:  # syncfs may have missed a write error
                 confirm = partial(self._flush_after_crash, self._fs.sync_dir)
                 parallel_map(confirm, [self._data_dir, *(self._folders[partition] for partition in found)], threads)
-            # B1: the folder is durable; the entry comes before the first append
+            # B1: add a manifest entry after the directory is durable and before the first append.
             manifest.enter({p: wanted[p][0] for p in found if p not in manifest})
             for marker in (life.unflushed, life.lossy, life.damaged):  # a crash within `remove` may leave some
                 marker.discard(marker.partitions.difference(manifest))
             if note := self._points.load(manifest):
                 report.notes.append(note)
             self._open_all(found, wanted, threads, report, names_durable=not life.was_clean)
-            # An older high watermark must not come back once new records stand where lost ones were.
+            # Checkpoint now: a stale high watermark must not be restored after new records reuse lost offsets.
             self._points.write(self._sound())
             return report
 
     def _flush_after_crash(self, flush: Callable[[str], None], path: str) -> None:
-        """After a kill the page cache may hold what the disk does not, so it is flushed before logs are opened.
-        Any failure is final, because a later flush would not report it again (S3)."""
+        """Flush writes that a killed process left in the page cache. Must run before the logs are opened.
+
+        Any failure is fatal, because a later flush would not report it again (S3).
+        """
         try:
             flush(path)
         except OSError as error:
@@ -214,12 +218,15 @@ class LogManager:
     # -- while running ------------------------------------------------------------------------------------
 
     def create(self, identity: PartitionIdentity, config: TopicConfig) -> Log:
-        """A new empty log, owned durably when this returns (B1). Raises `StorageFull`, `StorageFailed`,
-        `PartitionOffline` when the partition has been here before and its data is damaged or missing."""
+        """Create an empty log and durably add it to the manifest (B1).
+
+        Raises `StorageFull`, `StorageFailed`, or `PartitionOffline` if the manifest already lists the partition, even
+        if its data is damaged or missing.
+        """
         return self.create_many([(identity, config)])[0]
 
     def create_many(self, logs: Iterable[tuple[PartitionIdentity, TopicConfig]], threads: int = 4) -> list[Log]:
-        """The same for many, side by side and with one write of the manifest. After an error none of them is open."""
+        """Create logs as `create` does, but concurrently and with one manifest write. After an error, none is open."""
         with self._lock, translated("creating a log", self._data_dir):
             manifest, wanted = self._state().manifest, list(logs)
             names = choose_names((identity for identity, _ in wanted), self._fs.list_dir(self._data_dir))
@@ -247,8 +254,11 @@ class LogManager:
             return [self._logs[identity.partition_id] for identity, _ in wanted]
 
     def _clear_the_way(self, identity: PartitionIdentity, name: str, owners: Mapping[str, PartitionId]) -> None:
-        """A folder of that name is a leftover: of this partition, when a crash came before the manifest's entry (then
-        it is empty by B1), or of an older topic. An empty one goes, any other is put aside."""
+        """Delete an existing directory called `name` if it has no records, and otherwise set it aside.
+
+        It belongs to an older topic, or to this partition if a crash preceded the manifest entry. In the latter case
+        it has no records (B1).
+        """
         folder = f"{self._data_dir}/{name}"
         if identity.partition_id in self._to_quarantine or folder in self._to_quarantine.values():
             raise PartitionOffline("a directory with the same name or id has not been moved to quarantine/ yet")
@@ -264,8 +274,11 @@ class LogManager:
             del self._folders[partition]
 
     def remove(self, *partitions: PartitionId) -> None:
-        """Delete partitions: struck from the manifest, renamed, deleted; a crash between any two steps leaves nothing
-        that could be opened again (B1). Fine when there is none. Raises `StorageFull`, `StorageFailed`."""
+        """Delete partitions, ignoring those that do not exist. Raises `StorageFull`, `StorageFailed`.
+
+        Each is removed from the manifest, then renamed, then deleted, so that a crash cannot leave a partly deleted
+        log that could be opened (B1).
+        """
         with self._lock, translated("removing a log", self._data_dir):
             state = self._state()
             state.manifest.strike(partitions)
@@ -326,8 +339,10 @@ class LogManager:
             write_metadata_index(self._fs, self._data_dir, index)
 
     def set_aside(self, partition: PartitionId) -> str | None:
-        """Take a damaged log out of service: struck from the manifest and moved to `set-aside/`, so that `create` can
-        make it anew and a leader can fill it. Returns where it lies now; None when there was no folder."""
+        """Remove a damaged log from the manifest and move it to `set-aside/`, so that it can be replicated again.
+
+        Returns the new path, or None if the partition had no directory.
+        """
         with self._lock, translated("moving a log aside", self._data_dir):
             self._state().manifest.strike([partition])
             folder = self._close(partition)
@@ -337,17 +352,19 @@ class LogManager:
             return moved_to
 
     def accept_loss(self, partition: PartitionId, topic: str, config: TopicConfig) -> Log:
-        """Open what is whole of a damaged log, up to the first bad batch (M5: an operator has said so); all of it is
-        read for that. Raises `CorruptLog`, `CorruptState`, `ForeignFolder` when even that cannot be had (no record is
-        lost then), `PartitionOffline` when there is no folder, `StorageFull`, `StorageFailed`."""
+        """Open a damaged log up to its first corrupt batch, for an operator's unclean recovery (M5).
+
+        Reads the whole log. Raises `CorruptLog`, `CorruptState` or `ForeignFolder`, without discarding records, if the
+        log still cannot be opened; `PartitionOffline` if its directory is missing; `StorageFull`; `StorageFailed`.
+        """
         with self._lock:
             if (folder := self._folders.get(partition)) is None:
                 raise PartitionOffline(f"the directory of {topic}-{partition.partition} is missing")
-            if (log := self._logs.pop(partition, None)) is not None:  # it has opened without complaint
+            if (log := self._logs.pop(partition, None)) is not None:  # opening it did not detect the damage
                 self._points.keep(partition, log)
                 log.close(clean=False)
         open_log = partial(self._open_log, partition, topic, config, RecoveryPoint(), names_durable=False)
-        with translated("opening a damaged log", self._data_dir):  # others need not wait for so long
+        with translated("opening a damaged log", self._data_dir):  # slow, so it runs without the lock
             log = open_whole_part(self._fs, folder, open_log)
         try:
             with self._lock, translated("recovering a damaged log", self._data_dir):
@@ -361,7 +378,7 @@ class LogManager:
         return log
 
     def _close(self, partition: PartitionId) -> str | None:
-        """Close a log, if it is open; returns its folder, which is known until nothing is left in its place."""
+        """Close the log if it is open, and return its directory, which stays in `_folders` until it is moved."""
         self._points.forget(partition)
         self._found.pop(partition, None)
         log = self._logs.pop(partition, None)
@@ -370,37 +387,40 @@ class LogManager:
         return self._folders.get(partition)
 
     def mark_unflushed(self, partitions: Iterable[PartitionId]) -> None:
-        """B3: before the first append under `interval` or `os`. Durable when it returns."""
+        """Durably mark partitions as unflushed, before their first append under `interval` or `os` (B3)."""
         with self._lock, translated("writing the unflushed marker", self._data_dir):
             self._state().life.unflushed.add(partitions)
 
     def unmark_unflushed(self, partitions: Iterable[PartitionId]) -> None:
-        """B3: these logs are flushed whole and their policy is `group`."""
+        """Remove partitions from the `unflushed` marker. They must be fully flushed and under `group` (B3)."""
         with self._lock, translated("writing the unflushed marker", self._data_dir):
             self._state().life.unflushed.discard(partitions)
 
     def clear_lossy(self) -> None:
-        """B3: the Register that carried the lossy set has been applied."""
+        """Clear the `lossy` marker, once the registration that reported it has been applied (B3)."""
         with self._lock, translated("writing the lossy marker", self._data_dir):
             self._state().life.lossy.replace(frozenset())
 
     def raise_incarnation(self, above: int) -> None:
-        """B1: this life gets a number beyond `above`."""
+        """Durably raise the incarnation to a number greater than `above` (B1)."""
         with self._lock, translated("writing the incarnation", self._data_dir):
             self._state().life.raise_incarnation(above)
 
     def mark_registered(self) -> None:
-        """B1: the Register of this life has been applied."""
+        """Record that the registration of this incarnation has been applied (B1)."""
         with self._lock, translated("writing the incarnation", self._data_dir):
             self._state().life.registered()
 
     def mark_lossy(self, partitions: Iterable[PartitionId]) -> None:
-        """S3: the disk failed under these; the process is about to end."""
+        """Mark partitions as lossy after a disk failure, before the process exits (S3)."""
         with self._lock, translated("writing the lossy marker", self._data_dir):
             self._state().life.lossy.add(partitions)
 
     def mark_damaged(self, partitions: Iterable[PartitionId]) -> None:
-        """S5: a read met damage; told in Register until the copy is set aside or removed."""
+        """Mark partitions in which a read found corruption (S5).
+
+        Registrations report each one until its replica is set aside or removed.
+        """
         with self._lock, translated("writing the damaged marker", self._data_dir):
             self._state().life.damaged.add(partitions)
 
@@ -411,14 +431,17 @@ class LogManager:
             self._points.write(self._sound())
 
     def _sound(self) -> dict[PartitionId, Log]:
-        """Open logs that have not failed."""
+        """Return the open logs that have not failed."""
         return {partition: log for partition, log in self._logs.items() if not log.closed}
 
     # -- stop ---------------------------------------------------------------------------------------------
 
     def close_all(self, clean: bool, threads: int = 4) -> None:
-        """Close every log and give the folder free. `clean`: flush all, write the checkpoint, and say durably that
-        nothing is missing (B4); if any of that fails the error is raised and the stop counts as a crash."""
+        """Close every log and unlock the data directory.
+
+        With `clean`, also flush the logs, write the checkpoint and record a clean shutdown (B4). If any step fails,
+        its error is raised and the shutdown counts as a crash.
+        """
         with self._lock:
             if self._open is None:
                 return
@@ -442,10 +465,17 @@ class LogManager:
 
 
 class OpenReport(msgspec.Struct):
-    """What `open_logs` found. `logs` are open. `damaged` ones lie untouched in their folders (S4: `set_aside` when
-    the cluster allows it). `missing`: owned according to the manifest, but the folder is gone (B1: damage, never a new
-    empty log). `absent`: wanted and never created here: call `create`. `unwanted`: folders of this cluster that are
-    not wanted: call `remove` once metadata is known to be current (B1). `notes` are for an operator."""
+    """The result of `open_logs`.
+
+    Attributes:
+        logs: The logs that were opened.
+        damaged: Logs that failed to open and were left in place. Call `set_aside` when the cluster allows it (S4).
+        missing: Partitions in the manifest without a directory. They count as damaged, never as empty (B1).
+        absent: Wanted partitions that were never created here. Call `create`.
+        unwanted: This cluster's directories that are not wanted. Call `remove` once the metadata is current (B1).
+        foreign: Directories that were moved to `set-aside/`.
+        notes: Messages for the operator.
+    """
 
     logs: dict[PartitionId, Log] = msgspec.field(default_factory=dict)
     damaged: dict[PartitionId, EngineError] = msgspec.field(default_factory=dict)

@@ -17,17 +17,17 @@ from flyq.model.errors import CorruptState, MalformedCbor
 _HEAD = struct.Struct(">4sIII")
 VERSION = 1
 _LIMIT = 64 * 1024 * 1024
-"""Far above the largest file of this kind (a million leader epochs)."""
+"""The read limit, far above the largest checked file (a million leader epochs)."""
 
 
 def encode_checked(kind: bytes, content: Any) -> bytes:
-    """The file's bytes. `kind` has four characters."""
+    """Return the header and the encoded content. `kind` must be four bytes long."""
     body = encode(content)
     return _HEAD.pack(kind, VERSION, len(body), crc32c(body)) + body
 
 
 def decode_checked(data: bytes, kind: bytes, path: str) -> Any:
-    """The content. Raises `CorruptState` naming the file."""
+    """Verify the header and return the decoded content. Raises `CorruptState`, naming `path`."""
     if len(data) < _HEAD.size:
         raise CorruptState(f"{path} is too short ({len(data)} bytes)")
     found, version, length, crc = _HEAD.unpack_from(data)
@@ -50,5 +50,5 @@ def write_checked(fs: FileSystem, path: str, kind: bytes, content: Any) -> None:
 
 
 def read_checked(fs: FileSystem, path: str, kind: bytes) -> Any:
-    """The content. Raises `FileNotFoundError`, `OSError`, `CorruptState`."""
+    """Read and verify a file, and return its content. Raises `FileNotFoundError`, `OSError`, `CorruptState`."""
     return decode_checked(fs.read_bytes(path, limit=_LIMIT), kind, path)

@@ -18,12 +18,12 @@ _REJECTED = {
 
 
 def is_full(error: OSError) -> bool:
-    """No room: nothing is broken, and a later attempt may succeed."""
+    """Return whether the disk or quota is full. The disk is not faulty, so a later attempt may succeed."""
     return error.errno in NO_ROOM
 
 
 def cannot_write(error: OSError) -> bool:
-    """The disk is full or read-only, but not broken: what can be kept in memory may go on."""
+    """Return whether the disk is full or not writable, but not faulty, so that work in memory may continue."""
     return error.errno in _NOT_WRITABLE
 
 
@@ -34,7 +34,7 @@ def is_disk_failure(error: BaseException) -> bool:
 
 
 def storage_error(error: OSError, what: str) -> EngineError:
-    """`StorageFull` or `StorageFailed` for an error met while doing `what`."""
+    """Convert `error` to `StorageFull` or `StorageFailed`. `what` describes the operation that failed."""
     if is_full(error):
         return StorageFull(f"the disk is full: {what} failed ({error}); {DISK_FULL_ADVICE}")
     return StorageFailed(f"{what} failed: {error}; the broker must stop, check the disk")

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class Token:
-    """A key for one file or map in its life. `forgotten`: that has ended, what a late reader opens is his alone."""
+    """The cache key of one file or map. Once it is `forgotten`, a file opened with it is no longer cached."""
 
     __slots__ = ("forgotten",)
 
@@ -31,7 +31,7 @@ class ActiveFile(Protocol):
     last_used: int
 
     def close_if_clean(self) -> bool:
-        """Close the file unless it has bytes that were not flushed; True if it is closed now."""
+        """Close the file unless it has unflushed bytes, and return whether it is closed."""
         ...
 
     def sync_for_eviction(self) -> None:
@@ -40,9 +40,11 @@ class ActiveFile(Protocol):
 
 
 class FileCache:
-    """Thread-safe. `capacity` bounds cached files and maps, and separately the files open for appending, unless
-    `appending` allows more of these. They are closed when they are clean, the longest unused first; if too few are
-    clean, others are flushed first."""
+    """A thread-safe LRU cache of at most `capacity` files and maps.
+
+    Files open for appending have a separate limit, the larger of `capacity` and `appending`. Above it, flushed files
+    are closed, least recently used first. If that is not enough, other files are flushed and closed.
+    """
 
     def __init__(self, capacity: int = MAX_OPEN_SEGMENT_FILES, appending: int = 0) -> None:
         self._appending = max(capacity, appending)
@@ -55,7 +57,7 @@ class FileCache:
         return len(self._entries) + len(self._active)
 
     def get(self, token: Token, opener: Callable[[], T]) -> T:
-        """The entry of `token`, opened if need be (outside the lock: it may wait for the disk)."""
+        """Return the entry for `token`. On a miss, call `opener` outside the lock, because it may block."""
         with self._lock:
             found: T | None = self._entries.get(token)
             if found is not None:
@@ -63,9 +65,9 @@ class FileCache:
                 return found
         opened = opener()
         with self._lock:
-            if token.forgotten:  # nobody would drop it, and it would hold a deleted file's bytes on the disk
+            if token.forgotten:  # caching it would keep a deleted file's disk space allocated
                 return opened
-            # another thread may have been faster: its entry stays, ours is closed with its last reference
+            # If another thread cached the file first, keep its entry. Ours closes with its last reference.
             kept: T = self._entries.setdefault(token, opened)
             self._entries.move_to_end(token)
             while len(self._entries) > self._capacity:
@@ -73,7 +75,7 @@ class FileCache:
         return kept
 
     def peek(self, token: Token) -> Any | None:
-        """The entry if it is open; never opens."""
+        """Return the cached entry, or None. Never opens a file."""
         with self._lock:
             found = self._entries.get(token)
             if found is not None:
@@ -81,14 +83,14 @@ class FileCache:
             return found
 
     def forget(self, *tokens: Token) -> None:
-        """Drop entries for good: their files are gone or replaced."""
+        """Permanently drop the entries of files that were deleted or replaced."""
         with self._lock:
             for token in tokens:
                 token.forgotten = True
                 self._entries.pop(token, None)
 
     def opened_for_append(self, token: Token, file: ActiveFile) -> None:
-        """Count a file that was opened for appending; closes the longest unused ones beyond the bound."""
+        """Track a file opened for appending, and close the least recently used ones above the limit."""
         with self._lock:
             self._active[token] = file
             excess = len(self._active) - self._appending
@@ -105,6 +107,6 @@ class FileCache:
                     self.closed_for_append(other)
 
     def closed_for_append(self, token: Token) -> None:
-        """The file is closed or sealed."""
+        """Stop tracking a file that was closed or sealed."""
         with self._lock:
             self._active.pop(token, None)

@@ -14,7 +14,7 @@ _KIND = b"FQPM"
 
 
 class PartitionIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Cluster, topic and partition that a folder belongs to. A topic made again has another `topic_id`."""
+    """The cluster, topic and partition that a directory belongs to. A recreated topic has a new `topic_id`."""
 
     cluster_id: str
     topic_id: int
@@ -30,17 +30,17 @@ class PartitionIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def partition_id(self) -> PartitionId:
-        """The id that brokers use."""
+        """The topic id and partition number, used between brokers."""
         return PartitionId(self.topic_id, self.partition)
 
     @property
     def topic_partition(self) -> TopicPartition:
-        """The name that users know."""
+        """The topic name and partition number, used by clients."""
         return TopicPartition(self.topic, self.partition)
 
 
 def encode_identity(identity: PartitionIdentity) -> bytes:
-    """Content of `partition.meta`."""
+    """Return the contents of `partition.meta`."""
     return encode_checked(_KIND, msgspec.to_builtins(identity))
 
 
@@ -50,7 +50,7 @@ def write_identity(fs: FileSystem, folder: str, identity: PartitionIdentity) -> 
 
 
 def read_identity(fs: FileSystem, folder: str) -> PartitionIdentity:
-    """The folder's identity. Raises `ForeignFolder` when there is none or it is damaged."""
+    """Read `partition.meta`. Raises `ForeignFolder` if it is missing or damaged."""
     path = f"{folder}/{META_FILE}"
     try:
         return msgspec.convert(read_checked(fs, path, _KIND), PartitionIdentity)
@@ -61,7 +61,7 @@ def read_identity(fs: FileSystem, folder: str) -> PartitionIdentity:
 
 
 def check_identity(fs: FileSystem, folder: str, wanted: PartitionIdentity) -> None:
-    """Raise `ForeignFolder` unless the folder belongs to `wanted`."""
+    """Raise `ForeignFolder` unless the directory belongs to `wanted`."""
     found = read_identity(fs, folder)
     if found != wanted:
         raise ForeignFolder(

@@ -13,7 +13,7 @@ NO_TIMESTAMP = -1
 
 
 class AppendResult(NamedTuple):
-    """Where an append went: offsets [base_offset, next_offset), bytes, largest timestamp (ms)."""
+    """The offset range [base_offset, next_offset), size in bytes and largest timestamp (ms) of an append."""
 
     base_offset: int
     next_offset: int
@@ -22,8 +22,10 @@ class AppendResult(NamedTuple):
 
 
 class ReadResult(NamedTuple):
-    """Whole, verified batches. `start_offset` is the base offset of the first one (at or below the offset asked
-    for), `next_offset` stands behind the last one; both are the offset asked for when `data` is empty."""
+    """Complete, verified batches that cover the offsets [start_offset, next_offset).
+
+    `start_offset` may be below the requested offset. If `data` is empty, both offsets equal the requested one.
+    """
 
     data: Buffer
     start_offset: int
@@ -31,10 +33,10 @@ class ReadResult(NamedTuple):
 
 
 class RecoveryPoint(msgspec.Struct, frozen=True):
-    """What a broker remembers of a log outside its folder (S4): everything below `offset` was on the disk.
+    """A log's entry in the broker's checkpoint (S4). All records below `offset` were durable.
 
-    `generation` counts truncations and resets of the log; a point of another generation than the log's own is
-    not used. `high_watermark_epoch` is the leader epoch of the last raise (F5).
+    `generation` counts the log's truncations and resets; a log ignores a point from another generation.
+    `high_watermark_epoch` is the leader epoch in which the high watermark last advanced (F5).
     """
 
     offset: int = 0
@@ -44,23 +46,23 @@ class RecoveryPoint(msgspec.Struct, frozen=True):
 
 
 class RecoveryReport(msgspec.Struct):
-    """What opening a log found and did; lists hold one plain sentence each."""
+    """The actions taken while opening a log. `cut` means truncated, and each list item is a message."""
 
     recovery_offset: int = 0
     scanned_bytes: int = 0
     cut_bytes: int = 0
     cut_reason: str = ""
     cut_kept: str = ""
-    """File that holds what was cut, because whole batches stood behind the bad one: damage, or a power cut that wrote
-    later pages and not earlier ones; nobody can tell."""
+    """The file that holds the truncated tail, saved because intact batches followed the invalid one. Corruption cannot
+    be distinguished from a power failure that persisted pages out of order."""
     rebuilt: list[str] = msgspec.field(default_factory=list)
-    """Indexes, epoch or state files that were built anew from the log."""
+    """Index, epoch or state files that were rebuilt from the log."""
     removed: list[str] = msgspec.field(default_factory=list)
-    """Leftovers of steps that a crash interrupted."""
+    """Files left by operations that a crash interrupted."""
 
     @property
     def eventful(self) -> bool:
-        """Is there anything to tell an operator?"""
+        """Whether recovery did anything that an operator should know about."""
         return bool(self.cut_bytes or self.rebuilt)
 
 
@@ -83,7 +85,7 @@ class SegmentInfo(NamedTuple):
 
 
 class DeletedSegments(msgspec.Struct, frozen=True):
-    """What `delete_segments` took away: segments, bytes, and where the log starts now."""
+    """The number and total size of the segments that were deleted, and the new log start offset."""
 
     count: int
     size: int
@@ -91,8 +93,10 @@ class DeletedSegments(msgspec.Struct, frozen=True):
 
 
 class SegmentDescription(msgspec.Struct, frozen=True):
-    """A segment with its index. `index_tag` names strategy and parameters; `stale` = built by another one than the
-    topic's configuration asks for."""
+    """A segment and its index.
+
+    `index_tag` names the index strategy and its parameters. `stale` means that they differ from the topic's.
+    """
 
     base_offset: int
     next_offset: int
@@ -106,7 +110,7 @@ class SegmentDescription(msgspec.Struct, frozen=True):
 
 
 class IndexGap(msgspec.Struct, frozen=True):
-    """Offsets [base_offset, next_offset), `size` bytes of log, without a good index, and why."""
+    """The offsets [base_offset, next_offset), `size` bytes of log, that lack an up-to-date index, and the reason."""
 
     base_offset: int
     next_offset: int
@@ -115,9 +119,15 @@ class IndexGap(msgspec.Struct, frozen=True):
 
 
 class IndexState(msgspec.Struct, frozen=True):
-    """How far the indexes of a log are what its configuration asks for. `tag`: strategy and parameters; `to_build`:
-    sealed segments among the gaps. By the wall clock in ms: `since_ms` when the first gap came, as far as this broker
-    has seen it, `built_ms` the last rebuild; -1 = none."""
+    """How far a log's indexes match its configuration.
+
+    Attributes:
+        tag: The configured strategy and its parameters.
+        gaps: The ranges that are not indexed as configured.
+        to_build: The number of sealed segments among the gaps.
+        since_ms: The wall-clock time at which this broker first saw a gap, or -1.
+        built_ms: The wall-clock time of the last rebuild, or -1.
+    """
 
     tag: str
     gaps: tuple[IndexGap, ...]
@@ -127,22 +137,21 @@ class IndexState(msgspec.Struct, frozen=True):
 
     @property
     def stale_bytes(self) -> int:
-        """Log that is not indexed as the configuration asks."""
+        """The bytes of log that are not indexed as configured."""
         return sum([gap.size for gap in self.gaps])
 
     @property
     def stale_records(self) -> int:
-        """Offsets that are not."""
+        """The number of offsets that are not indexed as configured."""
         return sum([gap.next_offset - gap.base_offset for gap in self.gaps])
 
     def stale_ms(self, now_ms: int) -> int:
-        """For how long that has been so."""
+        """Return how long there have been gaps, or 0 if there are none."""
         return max(0, now_ms - self.since_ms) if self.gaps else 0
 
 
 class LogTotals(NamedTuple):
-    """A log in a few sums, cheap however many segments it has. Sizes are bytes, `records` the offsets that they
-    cover."""
+    """Totals that are cheap to get for any number of segments. Sizes are in bytes; `records` counts offsets."""
 
     size: int
     records: int
@@ -152,7 +161,7 @@ class LogTotals(NamedTuple):
 
 
 class LogDescription(msgspec.Struct, frozen=True):
-    """A log in numbers. Sizes are bytes."""
+    """The offsets, sizes and segments of a log. Sizes are in bytes."""
 
     log_start_offset: int
     log_end_offset: int
@@ -167,7 +176,7 @@ class LogDescription(msgspec.Struct, frozen=True):
 
     @property
     def records(self) -> int:
-        """Offsets that the segments cover."""
+        """The number of offsets that the segments cover."""
         return self.segments[-1].next_offset - self.segments[0].base_offset if self.segments else 0
 
     @property

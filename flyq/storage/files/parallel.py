@@ -11,8 +11,10 @@ R = TypeVar("R")
 
 
 def parallel_map(do: Callable[[T], R], items: Sequence[T], threads: int) -> list[R]:
-    """`do` of every item, in their order. After an error no further one is begun, and it is raised once those under
-    way have ended. One item needs no other thread."""
+    """Apply `do` to each item and return the results in order. A single item runs in the calling thread.
+
+    An error cancels the calls that have not started, and is raised once the running calls have finished.
+    """
     if len(items) < 2 or threads < 2:
         return [do(item) for item in items]
     with ThreadPoolExecutor(max_workers=threads, thread_name_prefix="flyq-logs") as pool:
