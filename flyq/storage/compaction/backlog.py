@@ -19,7 +19,7 @@ DUE = "due"
 
 
 class HeldBack(NamedTuple):
-    """Bytes that no pass may touch now, in so many segments, for a reason."""
+    """The bytes and number of segments that cannot be compacted yet, and the reason."""
 
     reason: str
     size: int
@@ -27,10 +27,18 @@ class HeldBack(NamedTuple):
 
 
 class CompactionBacklog(NamedTuple):
-    """Sizes in bytes, by whole segments. `clean` was seen by a pass; `dirty` is the rest; `cleanable` is what of it a
-    pass may clean now, `reach` all that it would read for that, in `segments`. `ratio` is what
-    min.cleanable.dirty.ratio is compared with. `due`: the topic's strategy would begin now. `free_in_ms`: when the
-    first segment that is too young will not be (-1 = none is)."""
+    """The compaction state of a log. Sizes are in bytes and count whole segments.
+
+    Attributes:
+        clean: The size of the segments that have been compacted.
+        dirty: The size of the other segments.
+        cleanable: The part of `dirty` that may be compacted now.
+        reach: The size of all segments that a pass would read.
+        segments: The number of those segments.
+        ratio: The value that is compared with min.cleanable.dirty.ratio.
+        due: Whether the topic's strategy would start a pass now.
+        free_in_ms: The time until the next segment passes min.compaction.lag.ms, or -1 if none is waiting for it.
+    """
 
     size: int
     clean: int
@@ -47,15 +55,17 @@ class CompactionBacklog(NamedTuple):
 
     @property
     def may_run(self) -> bool:
-        """Would a pass that somebody asks for find something?"""
+        """Whether a manually requested pass would have work to do."""
         return self.segments > 0 and (self.cleanable > 0 or self.tombstones_due)
 
 
 def backlog_of(
     segments: Sequence[SegmentInfo], view: CompactionView, config: TopicConfig, now_ms: int, high_watermark: int
 ) -> CompactionBacklog:
-    """The account of a log: `segments` are all of it, `view` is what a choice is made of. Raises `InvalidConfig` (no
-    such strategy)."""
+    """Compute a log's backlog from all its `segments` and its compactable section, `view`.
+
+    Raises `InvalidConfig` if the strategy is unknown.
+    """
     size = sum(segment.size for segment in segments)
     if not config.compacts:
         held = (HeldBack(NOT_COMPACTED, size, len(segments)),) if size else ()
@@ -91,7 +101,7 @@ def _is_young(segment: SegmentInfo, config: TopicConfig, now_ms: int) -> bool:
 def _reasons(
     rest: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int
 ) -> Iterator[tuple[str, SegmentInfo]]:
-    """What keeps each from a pass: something of its own, or of the one before it, since passes go by the order."""
+    """Yield why each segment is held back. Passes run in order, so a segment may inherit its predecessor's reason."""
     reason = ACTIVE
     for segment in rest:
         if not segment.sealed:
@@ -104,7 +114,7 @@ def _reasons(
 
 
 def verdict(found: CompactionBacklog, config: TopicConfig) -> tuple[str, str]:
-    """(state, a sentence): what will become of a log whose compaction nobody hinders."""
+    """Return the compaction state of a log and an explanation, assuming that nothing else blocks compaction."""
     if not config.compacts:
         return NOT_COMPACTED, f"cleanup.policy is {config.cleanup_policy}"
     if found.due:

@@ -28,16 +28,22 @@ from flyq.storage.segment.scan import Damage, scan
 from flyq.storage.segment.segment import Segment, corrupt
 
 _MOST_OFFSETS = 2**31
-"""Of one segment: its relative offsets fit 32 bits."""
+"""The most offsets in one segment, so that relative offsets fit in 32 bits."""
 
 
 class Abandoned(Exception):
-    """What the pass reads is not part of the log any more, or the broker stops."""
+    """The pass was cancelled, because its segments are no longer part of the log or the broker is stopping."""
 
 
 class PassSource(msgspec.Struct, frozen=True):
-    """The log as it is when a pass begins. `segments` are those that it may touch; tombstones below `expired` go;
-    `protected` are base offsets of the last batches of its producers; `free_bytes` must stay on the disk."""
+    """The state of a log at the start of a pass.
+
+    Attributes:
+        segments: The segments that may be compacted.
+        expired: Tombstones below this offset are removed.
+        protected: The base offsets of each producer's last batches.
+        free_bytes: The disk space that must remain free.
+    """
 
     fs: FileSystem
     folder: str
@@ -55,8 +61,11 @@ class PassSource(msgspec.Struct, frozen=True):
 
 
 class Prepared(msgspec.Struct, eq=False):
-    """A segment that is to take the place of its `sources`: on the disk under its `.swap` names. `horizon`: behind the
-    last tombstone that was removed because its time was over, 0 = none was. `swapped` is None until it was tried."""
+    """A segment that is durable under `.swap` names and ready to replace its `sources`.
+
+    `horizon` is the offset after the last expired tombstone that was removed, or 0 if there was none. `swapped` is None
+    until the swap has been attempted.
+    """
 
     sources: tuple[Segment, ...]
     segment: Segment
@@ -68,7 +77,7 @@ class Prepared(msgspec.Struct, eq=False):
 
 
 class PassReport(msgspec.Struct):
-    """What a pass did. Bytes before and after are those of the segments that were replaced."""
+    """Statistics of a pass. The segment counts and sizes cover only the segments that were replaced."""
 
     read_bytes: int = 0
     written_bytes: int = 0
@@ -82,37 +91,40 @@ class PassReport(msgspec.Struct):
 
 
 class CompactionPass:
-    """`learn`, then every `Prepared` of `rewrite` is swapped in before the next one is asked for, then `Log.compacted`.
+    """One pass over a log.
 
-    `budget` bounds the bytes of the key map: with more keys the pass covers a part of the dirty section, and the next
-    one goes on behind it. `pace` is told how many bytes were read or written; it may wait, and may raise `Abandoned`.
-    Methods raise `Abandoned`, `CorruptLog`, `StorageFull`, `StorageFailed`, `RecordTooLarge`."""
+    Call `learn`, then swap in each result of `rewrite` before requesting the next, then call `Log.compacted`.
+
+    `budget` limits the key map's size in bytes. If the keys do not fit, the pass covers part of the dirty section and
+    the next pass continues from there. `pace` is called with the bytes read or written, and may block or raise
+    `Abandoned`. Methods raise `Abandoned`, `CorruptLog`, `StorageFull`, `StorageFailed`, `RecordTooLarge`.
+    """
 
     def __init__(self, source: PassSource, budget: int, salt: bytes, pace: Callable[[int], None]) -> None:
         self.source = source
         self.report = PassReport()
         self.last_tombstone = -1
-        """Offset of the last one that stays."""
+        """The offset of the last tombstone that was kept."""
         self.below = max(source.compacted_to, source.segments[0].base_offset)
-        """Every key below it is known to be superseded or not."""
+        """The end of the range that this pass compacts. `learn` advances it."""
         self._pace = pace
         span = min(max(source.segments[-1].next_offset - self.below, 0), MOST_SPAN - 1)
         self._map = KeyMap(self.below, slots_for(budget, span), salt)
 
     @property
     def generation(self) -> int:
-        """That of the log when the pass began."""
+        """The log's generation when the pass started."""
         return self.source.generation
 
     @property
     def expired(self) -> int:
-        """Tombstones below it are removed."""
+        """The offset below which tombstones are removed."""
         return self.source.expired
 
     # -- the keys -------------------------------------------------------------------------------------------
 
     def learn(self) -> None:
-        """Read the dirty part, as far as its keys fit; `below` is where that ends."""
+        """Map the keys of the dirty section until the key map is full, and advance `below` accordingly."""
         start = self.below
         for segment in self.source.segments:
             if segment.next_offset <= start:
@@ -146,8 +158,10 @@ class CompactionPass:
     # -- the segments ---------------------------------------------------------------------------------------
 
     def rewrite(self) -> Iterator[Prepared]:
-        """One new segment after the other. Neighbours that have become small share one; a segment of which nothing goes
-        is not written again, unless it shares one."""
+        """Yield the replacement segments in order.
+
+        Small adjacent segments are merged. An unchanged segment is rewritten only as part of a merge.
+        """
         left = [segment for segment in self.source.segments if segment.base_offset < self.below]
         while left:
             sources, prepared = self._prepare(left)
@@ -156,7 +170,7 @@ class CompactionPass:
                 yield prepared
 
     def _prepare(self, left: list[Segment]) -> tuple[list[Segment], Prepared | None]:
-        """The oldest of `left`, as many as fit into one new segment; and that, if there is one."""
+        """Compact as many of the oldest segments as fit into one. Return them and their replacement, if any."""
         source, sources = self.source, left[:1]
         thinner = CompactionFilter(
             self._map, self.below, source.expired, source.protected, source.log_start, source.evicted_producers
@@ -185,8 +199,10 @@ class CompactionPass:
         return sources, Prepared(tuple(sources), fresh, source.generation, thinner.horizon)
 
     def trim(self, kept_bytes: int) -> Prepared | None:
-        """Instead of compacting, empty the batches of the oldest segment that lie below the log start (S7). Their
-        headers stay, because producer state is derived from them."""
+        """Empty the batches of the oldest segment that are below the log start offset, without compacting (S7).
+
+        Their headers are kept, because producer state is derived from them.
+        """
         source, segment = self.source, self.source.segments[0]
         self._check_room(kept_bytes)
         writer = SwapWriter(source.fs, source.folder, segment, source.new_segment(segment.base_offset), self._wrote)
@@ -216,7 +232,7 @@ class CompactionPass:
             raise
 
     def _check_room(self, wanted: int) -> None:
-        """A disk must not be filled by what is to give room: old and new lie there together."""
+        """Raise `StorageFull` unless the new segment fits. The old segments use their space until the swap."""
         free = self.source.fs.disk_usage(self.source.folder).free
         if free < wanted + self.source.free_bytes:
             raise StorageFull(
@@ -241,7 +257,7 @@ class CompactionPass:
     # -- reading --------------------------------------------------------------------------------------------
 
     def _batches(self, segment: Segment, start: int) -> Iterator[tuple[BatchHeader, memoryview]]:
-        """The batches that begin at `start` or behind, verified (S5)."""
+        """Yield the verified batches whose base offset is at least `start` (S5)."""
         check = epoch_check(self.source.epochs)
         try:
             place = segment.locate(start)
@@ -271,7 +287,7 @@ class CompactionPass:
 
 
 def _newest(part: Slice) -> dict[bytes, int]:
-    """The newest offset of each key."""
+    """Return the latest offset of each key in the slice."""
     header, columns, _ = part
     if columns.keys is None:
         return {}

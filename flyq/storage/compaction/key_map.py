@@ -20,7 +20,7 @@ DIGEST = 12
 SLOT_SIZE = DIGEST + 4
 SALT_SIZE = 16
 MOST_SPAN = 2**31
-"""Offsets that one map may cover: they are kept relative in 32 bits."""
+"""The most offsets that one map can cover, because it stores them as 32-bit relative offsets."""
 _EXACT = DIGEST - 1
 _TAILS = [bytes([length]) for length in range(DIGEST)]
 _HALF = SALT_SIZE // 2
@@ -28,7 +28,7 @@ assert LEAST_COMPACTION_KEY_BYTES // SLOT_SIZE * 3 // 4 >= MAX_RECORDS_PER_BATCH
 
 
 def slots_for(budget: int, offsets: int) -> int:
-    """Slots of a map that may take `budget` bytes and covers at most so many `offsets`."""
+    """Return the number of slots for a map of at most `budget` bytes that covers `offsets` offsets."""
     return max(8, min(budget // SLOT_SIZE, offsets * 4 // 3 + 8))
 
 
@@ -51,15 +51,15 @@ class KeyMap:
 
     @property
     def size(self) -> int:
-        """Bytes of the table."""
+        """The size of the table in bytes."""
         return self._slots * SLOT_SIZE
 
     def has_room(self, keys: int) -> bool:
-        """Do so many further keys fit for certain?"""
+        """Return whether `keys` more keys fit, even if all of them are new."""
         return self._used + keys <= self.capacity
 
     def put(self, newest: Mapping[bytes, int]) -> None:
-        """Keys with offsets, which are higher than all that were put before. They must have room."""
+        """Store the offset of each key. The offsets must exceed all earlier ones, and the keys must fit."""
         digests, offsets, slots, base = self._digests, self._offsets, self._slots, self._base
         for (_, offset), digest in zip(newest.items(), self._digests_of(newest), strict=True):
             slot = hash(digest) % slots
@@ -75,7 +75,7 @@ class KeyMap:
             offsets[slot] = offset - base
 
     def newest(self, keys: Sequence[bytes | None]) -> list[int]:
-        """The newest offset of each key, -1 for one that is not in the map and for None."""
+        """Return the latest offset of each key, or -1 for None and for keys that are not in the map."""
         if not self._used:
             return [-1] * len(keys)
         digests, offsets, slots, base = self._digests, self._offsets, self._slots, self._base
@@ -92,7 +92,7 @@ class KeyMap:
         return found
 
     def _digests_of(self, keys: Iterable[bytes | None]) -> list[bytes]:
-        """12 bytes for each key; what stands for None does not matter."""
+        """Return a 12-byte digest of each key, and a placeholder for None."""
         start, tails, result = self._hasher.copy, _TAILS, []
         for key in keys:
             if key is None:

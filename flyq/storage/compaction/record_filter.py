@@ -28,7 +28,7 @@ _LONGEST_HOLE = 2**31 - 1
 
 
 class Written(NamedTuple):
-    """A batch of the compacted log. `unchanged`: it stands in the source, byte for byte."""
+    """A batch of the compacted log. `unchanged` means that it is byte-identical to the source batch."""
 
     base_offset: int
     next_offset: int
@@ -38,11 +38,17 @@ class Written(NamedTuple):
 
 
 class CompactionFilter:
-    """For one run of batches in their order: `feed` each, then `end`. Each gives what is written.
+    """Filters consecutive batches. Call `feed` for each in order, then `end`; both return the batches to write.
 
-    `newest` has the newest offset of each key between `compacted_to` and `below`; tombstones below `expired` go;
-    `protected` are base offsets of batches that must not become holes; no hole reaches across `log_start`. Batches of
-    `evicted` producers keep their headers too, or a replica that catches up would take a retry for a new batch."""
+    Args:
+        newest: The latest offset of each key between `compacted_to` and `below`.
+        below: Batches from this offset on are left unchanged.
+        expired: Tombstones below this offset are removed.
+        protected: The base offsets of batches that must not become holes.
+        log_start: Holes are not merged across this offset.
+        evicted: Evicted producers. Their batch headers are kept too, or a replica that catches up would mistake a
+            retry for a new batch.
+    """
 
     def __init__(
         self,
@@ -55,9 +61,9 @@ class CompactionFilter:
     ) -> None:
         self.records_before = self.records_after = 0
         self.horizon = 0
-        """Behind the last tombstone that was removed because its time was over; 0 = none was."""
+        """The offset after the last expired tombstone that was removed, or 0 if there was none."""
         self.last_tombstone = -1
-        """Offset of the last one that stays."""
+        """The offset of the last tombstone that was kept."""
         self._newest = newest
         self._below = below
         self._expired = expired
@@ -65,12 +71,12 @@ class CompactionFilter:
         self._evicted = evicted
         self._log_start = log_start
         self._hole: tuple[int, int, int] | None = None
-        """First offset, offset behind, leader epoch."""
+        """The first offset, next offset and leader epoch of the pending hole."""
         self._as_it_was: Buffer | None = None
-        """The hole's bytes, if it is one that stands in the source."""
+        """The original bytes of the pending hole, if it is unchanged from the source."""
 
     def feed(self, header: BatchHeader, batch: memoryview) -> list[Written]:
-        """The next batch, whose checksum was verified. Raises `RecordTooLarge`."""
+        """Filter the next batch, whose checksum the caller has verified. Raises `RecordTooLarge`."""
         if header.base_offset >= self._below:
             return self._put(header, batch, unchanged=True)
         if header.is_hole:
@@ -89,7 +95,7 @@ class CompactionFilter:
         with ExitStack() as stack:
             try:
                 slices = stack.enter_context(open_slices(batch, header))
-            except (CorruptBatch, UnsupportedCodec):  # only its producer can explain it
+            except (CorruptBatch, UnsupportedCodec):  # the producer sent an undecodable body; keep it
                 self.records_after += header.record_count
                 return self._put(header, batch, unchanged=True)
             kept, first = array("i"), 0
@@ -142,7 +148,7 @@ class CompactionFilter:
         return [*self.end(), Written(header.base_offset, header.next_offset, timestamp, data, unchanged)]
 
     def _dig(self, header: BatchHeader, found: bytes | None = None) -> list[Written]:
-        """The batch's offsets hold nothing any more."""
+        """Add the batch's offsets to the pending hole, or start a new hole. `found` is the batch if already a hole."""
         hole, out = self._hole, []
         if hole is not None and (
             hole[2] != header.leader_epoch
@@ -157,7 +163,7 @@ class CompactionFilter:
         return out
 
     def end(self) -> list[Written]:
-        """The hole that is still open."""
+        """Finish and return the pending hole, if any."""
         if self._hole is None:
             return []
         first, following, epoch = self._hole

@@ -17,9 +17,9 @@ from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
 from flyq.storage.segment.retention import deletable
 
 Marks = tuple[tuple[int, int], ...]
-"""(offset, wall clock ms), both rising: what lies below the offset, from the mark before on, was cleaned first then."""
+"""Increasing (offset, wall-clock ms) pairs: when the range from the previous mark to `offset` was first compacted."""
 MAX_MARKS = 32
-"""With more, neighbours become one, with the later time: a tombstone may stay longer, never shorter."""
+"""Above this, adjacent marks are merged and keep the later time, so a tombstone can expire late but never early."""
 
 
 class CompactionView(NamedTuple):
@@ -66,8 +66,7 @@ class CompactionStrategy(Protocol):
 
 
 class DirtyRatio:
-    """Everything, once min.cleanable.dirty.ratio of it is dirty, a record has waited for max.compaction.lag.ms, or
-    tombstones are due."""
+    """Compacts all segments at min.cleanable.dirty.ratio, after max.compaction.lag.ms, or when tombstones expire."""
 
     def choose(self, view: CompactionView, config: TopicConfig, now_ms: int) -> int:
         if view.tombstones_due:
@@ -81,7 +80,7 @@ class DirtyRatio:
 
 
 class Eager:
-    """Everything, as soon as anything is dirty: for logs that must stay small, whatever it costs to write."""
+    """Compacts all segments whenever any is dirty, for logs that must stay small regardless of the write cost."""
 
     def choose(self, view: CompactionView, config: TopicConfig, now_ms: int) -> int:
         return len(view.segments) if view.dirty_bytes or view.tombstones_due else 0
@@ -95,8 +94,7 @@ COMPACTION_STRATEGIES.register("eager", Eager())
 def compactable(
     segments: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int
 ) -> tuple[SegmentInfo, ...]:
-    """The oldest segments that a pass may touch: sealed, wholly below the high watermark, and without records that are
-    younger than min.compaction.lag.ms."""
+    """Return the oldest segments that are sealed, below the high watermark and older than min.compaction.lag.ms."""
     found = []
     for segment in deletable(segments, high_watermark):
         if config.min_compaction_lag_ms and segment.max_timestamp > now_ms - config.min_compaction_lag_ms:
@@ -106,19 +104,21 @@ def compactable(
 
 
 def segments_to_compact(view: CompactionView, config: TopicConfig, now_ms: int) -> int:
-    """What the topic's strategy says; one that asks for too much gets what may be touched. Raises `InvalidConfig` (no
-    such strategy)."""
+    """Return the number of segments that the topic's strategy selects, capped at those in `view`.
+
+    Raises `InvalidConfig` if the strategy is unknown.
+    """
     chosen = COMPACTION_STRATEGIES.get(config.compaction_strategy).choose(view, config, now_ms)
     return max(0, min(chosen, len(view.segments)))
 
 
 def segments_on_demand(view: CompactionView) -> int:
-    """The same when somebody asks for it: all that may be touched, if anything of it is dirty or tombstones are due."""
+    """Return the number of segments for a manual pass: all in `view` if any is dirty or tombstones have expired."""
     return len(view.segments) if view.dirty_bytes or view.tombstones_due else 0
 
 
 def fits(segment: SegmentInfo, size: int, base_offset: int, most_bytes: int, most_offsets: int) -> bool:
-    """Does what is left of `segment` fit, at the most, behind `size` bytes into a new segment of that base offset?"""
+    """Return whether all of `segment` fits into a new segment that starts at `base_offset` and has `size` bytes."""
     return size + segment.size <= most_bytes and segment.next_offset - base_offset <= most_offsets
 
 
@@ -126,16 +126,18 @@ def fits(segment: SegmentInfo, size: int, base_offset: int, most_bytes: int, mos
 
 
 def expired_below(marks: Marks, config: TopicConfig, now_ms: int) -> int:
-    """Tombstones below this offset have been kept for delete.retention.ms; 0 = none has."""
+    """Return the offset below which tombstones have been kept for delete.retention.ms, or 0."""
     return max((offset for offset, at in marks if at + config.delete_retention_ms <= now_ms), default=0)
 
 
 def marks_after(marks: Marks, removed_below: int, cleaned_to: int, now_ms: int, *, has_tombstones: bool) -> Marks:
-    """The marks after a pass that removed the tombstones below `removed_below` and cleaned up to `cleaned_to` for the
-    first time. `has_tombstones`: it found some in what it cleaned first."""
+    """Return the marks after a pass that removed tombstones below `removed_below` and compacted up to `cleaned_to`.
+
+    `has_tombstones` is whether the newly compacted range contains any.
+    """
     left = [mark for mark in marks if mark[0] > removed_below]
     if has_tombstones and cleaned_to > (marks[-1][0] if marks else 0):
-        # times rise too, whatever the clock does: then one offset says all that is expired
+        # Keep the times in order even if the clock goes back, so that the expired marks are always a prefix.
         left.append((cleaned_to, max(now_ms, left[-1][1] if left else now_ms)))
     while len(left) > MAX_MARKS:
         closest = min(range(len(left) - 1), key=lambda i: left[i + 1][1] - left[i][1])
@@ -144,5 +146,5 @@ def marks_after(marks: Marks, removed_below: int, cleaned_to: int, now_ms: int, 
 
 
 def is_rising(marks: Marks) -> bool:
-    """Could `marks_after` have made them?"""
+    """Return whether the marks are in order, as `marks_after` produces them."""
     return all(a[0] < b[0] and a[1] <= b[1] for a, b in pairwise(marks))

@@ -19,24 +19,25 @@ _DIGITS = 20
 
 
 def write_indexes(fs: FileSystem, stem: str, files: tuple[bytes, bytes]) -> None:
-    """The sealed offset and time index of a segment that is to be swapped in, on the disk once the folder is synced.
-    Raises `OSError`."""
+    """Write the offset and time indexes under `.swap` names. The caller syncs the directory. Raises `OSError`."""
     for kind, data in zip((OFFSETS, TIMES), files, strict=True):
         write_new(fs, stem + kind.suffix + SWAP_SUFFIX, data)
 
 
 def drop_swap_files(fs: FileSystem, stem: str) -> None:
-    """A swap that is not done: its files are in nobody's way, and go. Raises `OSError`."""
+    """Delete the files of an abandoned swap. Raises `OSError`."""
     for suffix in SEGMENT_SUFFIXES:
         fs.unlink(stem + suffix + SWAP_SUFFIX)
 
 
 def put_in_place(fs: FileSystem, folder: str, base: int, end: int) -> None:
-    """The swap itself: the files get their names, then all segments between `base` and `end` go, with the producer
-    snapshots that only they needed; durable when this returns. Raises `OSError`."""
+    """Complete a swap durably. Raises `OSError`.
+
+    Renames the `.swap` files, then deletes the segments and producer snapshots strictly between `base` and `end`.
+    """
     stem = stem_of(folder, base)
     if fs.exists(stem + LOG_SUFFIX + SWAP_SUFFIX):
-        for suffix in reversed(SEGMENT_SUFFIXES):  # the log file last: where it is in place all are
+        for suffix in reversed(SEGMENT_SUFFIXES):  # the log file goes last, so its rename implies the others
             if fs.exists(stem + suffix + SWAP_SUFFIX):
                 fs.rename(stem + suffix + SWAP_SUFFIX, stem + suffix)
         fs.sync_dir(folder)
@@ -51,8 +52,11 @@ def put_in_place(fs: FileSystem, folder: str, base: int, end: int) -> None:
 
 
 def compacted_end(fs: FileSystem, folder: str, bases: Iterable[int]) -> int:
-    """Behind the last batch of the sealed segments that has fewer records than offsets: what a lost state file said of
-    compaction, at the most. Damage ends the search of a segment: who opens the log meets it too. Raises `OSError`."""
+    """Infer the end of the compacted range from the sealed segments, when the state file is lost.
+
+    Returns the offset after the last batch that has fewer records than offsets, a lower bound on the lost value.
+    Corruption only ends the scan of that segment; reading the log detects it again. Raises `OSError`.
+    """
     end = 0
     for base in bases:
         file = fs.open_read(stem_of(folder, base) + LOG_SUFFIX)
@@ -68,6 +72,6 @@ def compacted_end(fs: FileSystem, folder: str, bases: Iterable[int]) -> int:
 
 
 def _offset_of(name: str) -> int:
-    """The number that a file's name begins with, -1 = it does not."""
+    """Return the offset at the start of a file name, or -1 if there is none."""
     stem = name.partition(".")[0]
     return int(stem) if len(stem) == _DIGITS and stem.isascii() and stem.isdigit() else -1

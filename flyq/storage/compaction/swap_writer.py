@@ -16,12 +16,15 @@ from flyq.storage.segment.segment import LOG_SUFFIX, Segment
 
 _PIECE = MIB
 _SYNC_EVERY = 32 * MIB
-"""Small flushes on the way: one of a GiB would keep those of appends waiting."""
+"""Sync in small steps, because one large sync would delay the syncs of appends."""
 
 
 class SwapWriter:
-    """`add` all batches of `source`, and after each `join` those of the segment that follows; then `finish` or
-    `abandon`. `fresh` is an empty segment of the same base offset. All raise `OSError`."""
+    """Writes the batches of one or more source segments to `fresh`, an empty segment with the base offset of `source`.
+
+    Call `add` for each batch, `join` before each further segment, and finally `finish` or `abandon`. Methods raise
+    `OSError`.
+    """
 
     def __init__(
         self,
@@ -34,7 +37,7 @@ class SwapWriter:
         self._fs = fs
         self._folder = folder
         self._source: Segment | None = source
-        """Not None: all so far is as it stands there."""
+        """The source segment while the output is still identical to it, then None."""
         self._segment = fresh
         self._wrote = wrote
         self._file: File | None = None
@@ -44,17 +47,17 @@ class SwapWriter:
 
     @property
     def size(self) -> int:
-        """Bytes of all batches so far."""
+        """The total size of the batches added so far."""
         return self._segment.size
 
     def join(self) -> None:
-        """Another segment's batches follow: it becomes one with this."""
+        """Start writing, because the output is about to differ from the source, as when another segment is merged."""
         if self._source is not None:
             self._copy(self._source, self._segment.size)
             self._source = None
 
     def add(self, written: Written) -> None:
-        """The next batch."""
+        """Add the next batch."""
         segment, size = self._segment, len(written.data)
         if not written.unchanged:
             self.join()
@@ -64,7 +67,7 @@ class SwapWriter:
             self._put(written.data)
 
     def _copy(self, source: Segment, size: int) -> None:
-        """What stood before the first batch that changes."""
+        """Copy the first `size` bytes of the source, which are unchanged."""
         at = 0
         while at < size:
             piece = source.file().pread(min(_PIECE, size - at), at)
@@ -98,7 +101,7 @@ class SwapWriter:
         self._wrote(len(data))
 
     def finish(self) -> Segment | None:
-        """The segment, sealed and durable under its `.swap` names; None when nothing has changed."""
+        """Return the segment, sealed and durable under its `.swap` names, or None if nothing changed."""
         if self._source is not None:
             return None
         self._write()
@@ -116,7 +119,7 @@ class SwapWriter:
         return segment
 
     def abandon(self) -> None:
-        """Leave nothing."""
+        """Delete any files written so far."""
         if self._file is not None:
             self._file.close()
             drop_swap_files(self._fs, self._segment.stem)

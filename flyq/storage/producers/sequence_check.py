@@ -20,10 +20,10 @@ from flyq.records.header import BatchHeader
 from flyq.storage.producers.state import SEQUENCE_MASK, SEQUENCES, ProducerState, ProducerTable
 
 NEW = -1
-"""In a judgement: this batch is to be appended."""
+"""In the result of `check_sequences`, marks a batch that must be appended."""
 
 _BEHIND = SEQUENCES // 2
-"""A distance of sequences from there on means: behind, not ahead."""
+"""Sequences wrap around, so a distance of at least this much means behind rather than ahead."""
 _RETRY_MS = 120_000
 """The default delivery timeout: a producer that wrote more recently may still be retrying."""
 
@@ -37,12 +37,12 @@ class ResumingBatches(list[tuple[int, BatchHeader]]):
 def check_sequences(
     table: ProducerTable, batches: Sequence[tuple[int, BatchHeader]], now_ms: int, may_evict: bool = False
 ) -> list[int] | None:
-    """None: append all batches. Else, for each, the base offset of the copy that is in the log already, or `NEW`.
+    """Return None if all batches are new. Otherwise return, for each batch, `NEW` or the base offset of its duplicate.
 
     With `may_evict`, a new producer is admitted to a full table.
 
-    Raises `FencedProducer`, `UnknownProducer`, `OutOfOrderSequence`, `TooManyProducers`, and `DuplicateSequence`
-    (details: `below` = an offset above that of the copy).
+    Raises `FencedProducer`, `UnknownProducer`, `OutOfOrderSequence`, `TooManyProducers`, and `DuplicateSequence`,
+    whose `below` detail is an offset above the original batch.
     """
     if len(batches) == 1:
         header = batches[0][1]
@@ -61,7 +61,7 @@ def check_sequences(
             return None
         found = _check_batch(table, header, state, None, 0, now_ms, may_evict)
         return None if found == NEW else [found]
-    ahead: dict[int, tuple[int, int]] = {}  # epoch and last sequence once the batches before are appended
+    ahead: dict[int, tuple[int, int]] = {}  # each producer's epoch and last sequence after the preceding batches
     newcomers = 0
     verdicts = []
     for _, header in batches:
@@ -79,7 +79,7 @@ def check_sequences(
 
 
 def _may_be_retrying(table: ProducerTable, producer_id: int, now_ms: int) -> bool:
-    """An evicted producer has been idle for longer than any that remains."""
+    """Return whether an evicted producer may still be retrying. It has been idle longer than any in the table."""
     return producer_id in table.evicted and table.longest_idle_ms(now_ms) < MAX_IDEMPOTENT_DELIVERY_MS
 
 
@@ -92,7 +92,7 @@ def _check_batch(
     now_ms: int,
     may_evict: bool,
 ) -> int:
-    """One batch against the log's state and what earlier batches of the request have made of it (`before`)."""
+    """Check one batch. `before` is its producer's epoch and last sequence after the request's earlier batches."""
     first, epoch = header.base_sequence, header.producer_epoch
     if before is None:
         if state is None:
@@ -128,14 +128,14 @@ def _check_batch(
 
 
 def _known_copy(header: BatchHeader, state: ProducerState | None, expected: int) -> int:
-    """The base offset of the copy of a batch that is not the next one."""
+    """Return the base offset of the original of an out-of-sequence batch, or raise if it is not in the window."""
     first, last = header.base_sequence, _last_sequence(header)
     if state is not None and state.epoch == header.producer_epoch:
         found = state.offset_of(first, last)
         if found >= 0:
             return found
         oldest = state.batches[0]
-        # behind what is expected, and all of it before the oldest batch that is remembered
+        # The batch is behind the expected sequence and entirely before the window.
         if (first - expected) & SEQUENCE_MASK >= _BEHIND and (last - oldest.first) & SEQUENCE_MASK >= _BEHIND:
             raise DuplicateSequence(
                 f"sequences {first} to {last} of producer {header.producer_id} are duplicates; their offset is no "

@@ -24,7 +24,7 @@ RESET_FILE = "reset.psnap"
 _KIND = b"FQPS"
 _DIGITS = 20
 _LIMIT = 64 * MIB
-"""Far above the largest: 30,000 rows of about 110 bytes each."""
+"""The read limit, far above the largest snapshot: 30,000 rows of about 110 bytes each."""
 
 Rows = Sequence[tuple[int, int, int, bytes]]
 """See `ProducerTable.rows`."""
@@ -43,13 +43,13 @@ def snapshot_path(folder: str, offset: int) -> str:
 
 
 def snapshot_offsets(names: Iterable[str]) -> list[int]:
-    """Offsets of the snapshots among the names in a folder, sorted."""
+    """Return the sorted offsets of the snapshots among the file names."""
     stems = [name.removesuffix(SNAPSHOT_SUFFIX) for name in names if name.endswith(SNAPSHOT_SUFFIX)]
     return sorted(int(stem) for stem in stems if len(stem) == _DIGITS and stem.isascii() and stem.isdigit())
 
 
 def encode_snapshot(offset: int, rows: Rows) -> bytes:
-    """The file's bytes."""
+    """Return the contents of a snapshot file."""
     return encode_checked(_KIND, msgspec.to_builtins(_Content(offset, list(rows)), builtin_types=(bytes,)))
 
 
@@ -59,12 +59,12 @@ def write_snapshot(fs: FileSystem, path: str, offset: int, rows: Rows) -> None:
 
 
 def read_snapshot(fs: FileSystem, path: str, offset: int) -> Rows:
-    """The rows. Raises `FileNotFoundError`, `OSError`, and as `decode_snapshot`."""
+    """Return the rows of a snapshot file. Raises `FileNotFoundError`, `OSError`, `CorruptState`."""
     return decode_snapshot(fs.read_bytes(path, limit=_LIMIT), path, offset)
 
 
 def decode_snapshot(data: bytes, path: str, offset: int) -> Rows:
-    """The rows. Raises `CorruptState` for anything but a snapshot at `offset`."""
+    """Return the rows. Raises `CorruptState` unless `data` is a valid snapshot at `offset`."""
     content = decode_checked(data, _KIND, path)
     try:
         found = msgspec.convert(content, _Content, builtin_types=(bytes,))
@@ -78,9 +78,10 @@ def decode_snapshot(data: bytes, path: str, offset: int) -> Rows:
 def restore(
     fs: FileSystem, folder: str, segments: Sequence[Segment], end: int, now_ms: int, notes: list[str]
 ) -> ProducerTable:
-    """The state at `end`, which is the end of a batch of `segments`: the newest snapshot that can be used, and a scan
-    of what follows. One that is damaged is named in `notes`. Raises `OSError`, and `CorruptLog` when the scan meets
-    damage."""
+    """Return the producer state at the batch boundary `end`, from the latest usable snapshot and the later batches.
+
+    Damaged snapshots are skipped and reported in `notes`. Raises `OSError`, or `CorruptLog` for a corrupt batch.
+    """
     first = segments[0].base_offset
     for offset in reversed(snapshot_offsets(fs.list_dir(folder))):
         if not first <= offset <= end:
@@ -99,7 +100,7 @@ def restore(
 
 
 def fold(table: ProducerTable, segments: Sequence[Segment], start: int, end: int, now_ms: int) -> None:
-    """Fold the batches of [start, end) into `table`. Raises `OSError`, `CorruptLog`."""
+    """Replay the batches in [start, end) into `table`. Raises `OSError`, `CorruptLog`."""
     for segment in segments:
         if segment.next_offset <= start or segment.base_offset >= end:
             continue
@@ -118,8 +119,10 @@ def fold(table: ProducerTable, segments: Sequence[Segment], start: int, end: int
 
 
 def drop_snapshots(fs: FileSystem, folder: str, *, above: int = -1, below: int = 0) -> bool:
-    """Unlink the snapshots above an offset, or below one; durable after the caller's `sync_dir` (a crash that brings
-    back those below harms nobody). True if there was one. Raises `OSError`."""
+    """Delete the snapshots above or below an offset, and return whether there were any. Raises `OSError`.
+
+    The caller must sync the directory to make this durable. It is harmless if a crash restores those below.
+    """
     found = [o for o in snapshot_offsets(fs.list_dir(folder)) if (o > above if above >= 0 else o < below)]
     for offset in found:
         fs.unlink(snapshot_path(folder, offset))
@@ -127,7 +130,7 @@ def drop_snapshots(fs: FileSystem, folder: str, *, above: int = -1, below: int =
 
 
 def prepare_reset(fs: FileSystem, folder: str, offset: int, rows: Rows) -> None:
-    """Before a reset to `offset` is promised: what the new log must know of its producers. Raises `OSError`."""
+    """Save the producer state for a reset to `offset`, before the reset is recorded. Raises `OSError`."""
     path = f"{folder}/{RESET_FILE}"
     if rows:
         write_snapshot(fs, path, offset, rows)
@@ -137,8 +140,10 @@ def prepare_reset(fs: FileSystem, folder: str, offset: int, rows: Rows) -> None:
 
 
 def finish_reset_snapshot(fs: FileSystem, folder: str, offset: int, now_ms: int) -> ProducerTable:
-    """Within a reset, after the old snapshots are gone: put the new one in place. May be repeated. Raises `OSError`;
-    a damaged `reset.psnap` counts as none."""
+    """Install and return the state saved by `prepare_reset`, after the reset has deleted the old snapshots.
+
+    Idempotent. A damaged `reset.psnap` is treated as missing. Raises `OSError`.
+    """
     table = ProducerTable()
     try:
         rows = read_snapshot(fs, f"{folder}/{RESET_FILE}", offset)

@@ -19,9 +19,9 @@ from flyq.model.limits import MAX_PRODUCERS_PER_PARTITION, PRODUCER_EXPIRY_MS
 from flyq.storage.producers.evictions import FIRST_PAGE_ROW, EvictedProducers
 
 WINDOW = 5
-"""Batches remembered of each producer; a client has no more than that many unanswered in a partition (P4)."""
+"""The batches remembered per producer. A client has at most this many in flight per partition (P4)."""
 SEQUENCES = 2**31
-"""Sequences count records and go from 2^31 - 1 to 0 (P4)."""
+"""Sequences count records and wrap from 2^31 - 1 to 0 (P4)."""
 SEQUENCE_MASK = SEQUENCES - 1
 
 _ENTRY = struct.Struct(">IIQ")
@@ -31,7 +31,7 @@ _KEPT = (WINDOW - 1) * ENTRY_SIZE
 
 
 class SeenBatch(NamedTuple):
-    """One remembered batch."""
+    """The first sequence, last sequence and base offset of a batch in a producer's window."""
 
     first: int
     last: int
@@ -52,7 +52,7 @@ class ProducerState(msgspec.Struct, gc=False):
         return [SeenBatch._make(entry) for entry in _ENTRY.iter_unpack(self.window)]
 
     def offset_of(self, first: int, last: int) -> int:
-        """Base offset of the remembered batch with exactly these sequences, -1 = there is none."""
+        """Return the base offset of the batch in the window with exactly these sequences, or -1."""
         wanted = _RANGE.pack(first, last)
         for at in range(0, len(self.window), ENTRY_SIZE):
             if self.window.startswith(wanted, at):
@@ -61,8 +61,7 @@ class ProducerState(msgspec.Struct, gc=False):
 
 
 class ProducerTable:
-    """The producers of a partition. Beyond `limit` the least recently used one is evicted. One owner; nothing here
-    waits or fails."""
+    """The producers of a partition. Above `limit`, the least recently used is evicted. Only one thread changes it."""
 
     def __init__(self, limit: int = MAX_PRODUCERS_PER_PARTITION) -> None:
         self.limit = limit
@@ -76,7 +75,7 @@ class ProducerTable:
         return iter(self._states)
 
     def live(self, producer_id: int, now_ms: int) -> ProducerState | None:
-        """The producer, unless it is unknown or its time is over; then it is forgotten."""
+        """Return a producer's state, or None if it is unknown or has expired. An expired producer is removed."""
         state = self._states.get(producer_id)
         if state is not None and now_ms - state.seen_ms >= PRODUCER_EXPIRY_MS:
             del self._states[producer_id]
@@ -92,9 +91,11 @@ class ProducerTable:
         base_offset: int,
         now_ms: int,
     ) -> None:
-        """The log has a further batch of a producer. Total: a batch that does not continue what is known (another
-        epoch, a producer that expired on the leader) begins a new window. The last sequence counts offsets, not
-        records, so that a compacted batch counts as it was written (S8)."""
+        """Record an appended batch. Never rejects one.
+
+        A batch that does not continue the known sequence (a new epoch, or a producer that expired on the leader) starts
+        a new window. The last sequence is computed from offsets, not records, so compaction does not change it (S8).
+        """
         states = self._states
         first = base_sequence & SEQUENCE_MASK
         last = (base_sequence + last_offset_delta) & SEQUENCE_MASK
@@ -131,7 +132,7 @@ class ProducerTable:
         return next((now_ms - state.seen_ms for state in self._states.values()), 0)
 
     def expire(self, now_ms: int) -> int:
-        """Forget whose last batch is PRODUCER_EXPIRY_MS old; returns how many."""
+        """Remove the producers that have been idle for `PRODUCER_EXPIRY_MS`, and return their number."""
         self.evicted.expire(now_ms)
         gone = []
         for producer_id, state in self._states.items():
@@ -145,21 +146,23 @@ class ProducerTable:
     # -- snapshots ----------------------------------------------------------------------------------------
 
     def rows(self, now_ms: int) -> list[tuple[int, int, int, bytes]]:
-        """(producer id, epoch, ms idle, window) of each, idle for longest first, after the pages of evicted ids."""
+        """Return the pages of evicted ids, then (id, epoch, idle ms, window) for each producer, longest idle first."""
         states = list(self._states.items())
         rows = [(number, state.epoch, max(0, now_ms - state.seen_ms), state.window) for number, state in states]
         return self.evicted.rows(now_ms) + rows
 
     def rows_then(self, then: ProducerTable, now_ms: int) -> list[tuple[int, int, int, bytes]]:
-        """`rows` of what the log held earlier, without who is forgotten by now (P4); idle since as known now."""
+        """Return the rows of the earlier table `then`, with current idle times and only the current producers (P4)."""
         states = list(self._states.items())
         found = [(number, state.seen_ms, then._states.get(number)) for number, state in states]
         rows = [(n, old.epoch, max(0, now_ms - seen), old.window) for n, seen, old in found if old is not None]
         return self.evicted.rows(now_ms) + rows
 
     def load(self, rows: Iterable[tuple[int, int, int, bytes]], now_ms: int) -> None:
-        """Add what `rows` gave, with the idle times that were saved. Raises `ValueError` for what it cannot have
-        given; the table is not to be used then."""
+        """Load the output of `rows`, restoring the saved idle times.
+
+        Raises `ValueError` for an invalid row, after which the table must not be used.
+        """
         found = []
         for producer_id, epoch, idle_ms, window in rows:
             count, rest = divmod(len(window), ENTRY_SIZE)
@@ -179,10 +182,10 @@ class ProducerTable:
                 self._states[producer_id] = state
 
     def facts(self) -> dict[int, tuple[int, tuple[SeenBatch, ...]]]:
-        """Epoch and window of each producer: what must be the same on every replica (I13)."""
+        """Return the epoch and window of each producer, which must be the same on every replica (I13)."""
         return {producer_id: (state.epoch, tuple(state.batches)) for producer_id, state in self._states.items()}
 
 
 def windows(rows: Iterable[tuple[int, int, int, bytes]]) -> frozenset[int]:
-    """Base offsets of all remembered batches in `rows`."""
+    """Return the base offsets of all batches in the windows of `rows`."""
     return frozenset(base for row in rows if row[0] < FIRST_PAGE_ROW for _, _, base in _ENTRY.iter_unpack(row[3]))
