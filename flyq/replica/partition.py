@@ -122,10 +122,11 @@ class Partition:
         return await self._context.run(self.log.segment_details, seconds)
 
     def index_state(self) -> IndexState:
-        """Return how far the secondary indexes match the configuration, without I/O."""
+        """Return how far the segment indexes match the configuration, without I/O."""
         return self.log.index_state()
 
     async def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
+        """See `Log.verify_indexes`. Log corruption is handled as in a read."""
         self._check_open()
         try:
             return await self._context.run(self.log.verify_indexes, offset, max_bytes)

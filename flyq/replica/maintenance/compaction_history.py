@@ -12,7 +12,7 @@ from flyq.storage.compaction.cleaner import PassReport
 
 
 class Pass(NamedTuple):
-    """One that was finished: when (wall clock, ms), how long it took, and what it did."""
+    """A completed compaction pass. `ended_ms` is wall-clock time."""
 
     ended_ms: int
     seconds: float
@@ -20,8 +20,10 @@ class Pass(NamedTuple):
 
 
 class LogHistory(msgspec.Struct):
-    """Of one log. `ended` counts all attempts, whatever came of them; `failed` is why the last one did not work, empty
-    once one has."""
+    """The statistics of one log.
+
+    `ended` counts all attempts, whatever their outcome. `failed` is the latest error; a successful pass clears it.
+    """
 
     ended: int = 0
     passes: int = 0
@@ -34,19 +36,19 @@ class LogHistory(msgspec.Struct):
 
 
 class CompactionHistory:
-    """Of all logs; those of partitions that are gone are forgotten."""
+    """The statistics of all logs on this broker."""
 
     def __init__(self) -> None:
         self._logs: dict[PartitionId, LogHistory] = {}
         self.total = LogHistory()
-        """Of all together, also of those that are gone."""
+        """Totals over all logs, including removed ones."""
 
     def of(self, partition_id: PartitionId) -> LogHistory:
-        """That of a log; an empty one if nothing was done."""
+        """Return a log's history, which is empty if compaction was never attempted."""
         return self._logs.get(partition_id) or LogHistory()
 
     def finished(self, partition_id: PartitionId, done: Pass) -> None:
-        """A pass is over, and all that it wrote is in place."""
+        """Record a pass whose segments have all been swapped in."""
         history, report = self._touched(partition_id), done.report
         for counted in (history, self.total):
             counted.passes += 1
@@ -55,18 +57,18 @@ class CompactionHistory:
         history.last, history.failed = done, ""
 
     def failed(self, partition_id: PartitionId, reason: str, now_ms: int) -> None:
-        """An attempt came to nothing."""
+        """Record a failed attempt."""
         history = self._touched(partition_id)
         history.failures += 1
         self.total.failures += 1
         history.failed, history.failed_ms = reason, now_ms
 
     def nothing_to_do(self, partition_id: PartitionId) -> None:
-        """Somebody asked for a pass, and there was nothing left to do."""
+        """Record a requested pass that found nothing to compact."""
         self._touched(partition_id)
 
     def keep(self, partition_ids: Collection[PartitionId]) -> None:
-        """Forget all others."""
+        """Drop the histories of all other partitions."""
         self._logs = {p: history for p, history in self._logs.items() if p in partition_ids}
 
     def _touched(self, partition_id: PartitionId) -> LogHistory:

@@ -32,12 +32,12 @@ from flyq.storage.log.log import Log
 P = ParamSpec("P")
 T = TypeVar("T")
 AGAIN_SECONDS = 60.0
-"""A log whose compaction failed is left alone for that long: the disk was full, say."""
+"""Retry delay after a log's compaction has failed, for example on a full disk."""
 SLICE_SECONDS = 0.002
-"""A pass works that long and rests as long: less than what the interpreter lets a thread go on (5 ms) while the event
-loop waits for its turn. A loop that sleeps for 1 ms came round every 6.7 ms beside a pass, with this every 2.6."""
+"""A pass alternates between working and sleeping for this long. It is below the 5 ms GIL switch interval, which cut
+the measured period of a 1 ms event loop timer during a pass from 6.7 ms to 2.6 ms."""
 LONGEST_REST_SECONDS = 0.05
-"""One large batch is no reason for a long rest, nor is a machine that slept."""
+"""Caps the sleep after a large batch or a machine suspend."""
 
 _CHANGED = (
     "compaction was abandoned because the log changed or closed, or the disk was full; it is retried in the next round"
@@ -47,8 +47,11 @@ _log = logging.getLogger("flyq.replica")
 
 
 class CompactionSettings(NamedTuple):
-    """`bytes_per_second` bounds what passes read and write together, 0 = no bound; `memory` the table of keys of the
-    one that runs: with more keys in a log's dirty part than fit, at 21 bytes each, there are several passes."""
+    """Resource limits for compaction.
+
+    `bytes_per_second` limits reads and writes together; 0 means unlimited. `memory` limits the key map, at 21 bytes
+    per key. A log with more dirty keys than fit takes several passes.
+    """
 
     bytes_per_second: int = 64 * MIB
     memory: int = 128 * MIB
@@ -62,11 +65,11 @@ class _Candidate(NamedTuple):
     partition: Partition
     segments: int
     ended: int
-    """Attempts at this log when it was looked at."""
+    """The log's attempt count when it was selected."""
 
 
 class Running(NamedTuple):
-    """The pass that is under way; `began` is the monotonic clock's time."""
+    """The pass in progress. `began` is monotonic time."""
 
     partition_id: PartitionId
     report: PassReport
@@ -74,11 +77,11 @@ class Running(NamedTuple):
 
 
 class Compactor:
-    """`consider` after every round of housekeeping; `stop` before logs are closed. One owner: the event loop."""
+    """Call `consider` after each housekeeping round and `stop` before closing the logs, only from the event loop."""
 
     def __init__(self, context: ReplicaContext, settings: CompactionSettings) -> None:
         self.passes = 0
-        """So many were finished."""
+        """The number of completed passes."""
         self.history = CompactionHistory()
         self.running: Running | None = None
         self._context = context
@@ -97,11 +100,11 @@ class Compactor:
 
     @property
     def settings(self) -> CompactionSettings:
-        """The bounds of all passes."""
+        """The resource limits for all passes."""
         return self._settings
 
     async def outlooks(self, partitions: Sequence[Partition]) -> list[CompactionBacklog | FlyqError]:
-        """What a pass could do now in each of these logs, or why that cannot be said."""
+        """Return each log's compaction backlog, or the error that prevented computing it."""
         now_ms = self._context.clock.wall_ms()
 
         def look() -> list[CompactionBacklog | FlyqError]:
@@ -110,24 +113,27 @@ class Compactor:
         return await self._context.run(look)
 
     def is_queued(self, partition_id: PartitionId) -> bool:
-        """Will it have its turn in the round that goes on now?"""
+        """Return whether the log is being compacted or is queued in the current round."""
         return partition_id in self._asked or partition_id in self._planned or partition_id == self._attempted
 
     def retry_seconds(self, partition_id: PartitionId) -> float:
-        """How long a log is left alone yet, because its compaction failed; 0.0 = it is not."""
+        """Return the remaining retry delay after a failed compaction, or 0.0."""
         return max(0.0, self._not_before.get(partition_id, 0.0) - self._loop.time())
 
     def seconds_since(self, began: float) -> float:
-        """By the clock of `Running.began`."""
+        """Return the seconds elapsed since a `Running.began` time."""
         return self._context.clock.monotonic() - began
 
     def bandwidth_is_used_up(self) -> bool:
-        """Do passes wait now because they have read and written as much as they may?"""
+        """Return whether passes are currently waiting for the bandwidth limit."""
         return self._throttle.is_exhausted(self._context.clock.monotonic())
 
     def run(self, partition: Partition) -> int:
-        """Compact a log now, all that may be, whatever its strategy says; within the bandwidth, before those that
-        nobody asked for. The number of attempts at it (`history`) once it is done. Raises `BrokerShuttingDown`."""
+        """Request compaction of all eligible segments of a log, regardless of its strategy.
+
+        The request goes before scheduled passes, but obeys the bandwidth limit. Return the value that the log's
+        `LogHistory.ended` will have when it is done. Raises `BrokerShuttingDown`.
+        """
         if self._stopping.is_set():
             raise BrokerShuttingDown
         self._asked[partition.id] = partition
@@ -136,7 +142,7 @@ class Compactor:
         return self.history.of(partition.id).ended + 1 + (self._attempted == partition.id)
 
     def consider(self, partitions: Collection[Partition]) -> None:
-        """Look for what is to be compacted, unless that is being done."""
+        """Start a round for the logs that may need compacting or trimming, unless one is running."""
         self.history.keep({partition.id for partition in partitions})
         if self._stopping.is_set() or (self._task is not None and not self._task.done()):
             return
@@ -155,12 +161,12 @@ class Compactor:
             self._task = self._loop.create_task(self._round(found, trims), name="flyq-compaction")
 
     async def idle(self) -> None:
-        """Return when no round is under way."""
+        """Wait for the current round to end."""
         if self._task is not None:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def stop(self) -> None:
-        """Leave what is under way where it is: nothing of it is part of a log yet."""
+        """Abandon the current pass. This is safe because its output is not part of a log until it is swapped in."""
         self._stopping.set()
         if self._task is not None:
             self._task.cancel()
@@ -182,7 +188,7 @@ class Compactor:
             for _, partition, segments, ended in sorted(wanted, key=lambda w: -w.ratio):
                 await self._do_asked()
                 self._planned.discard(partition.id)
-                if ended == self.history.of(partition.id).ended:  # else somebody's wish came first
+                if ended == self.history.of(partition.id).ended:  # otherwise a requested pass came first
                     await self._attempt(partition, self._compact(partition, segments))
             await self._do_asked()
         finally:
@@ -194,7 +200,7 @@ class Compactor:
             await self._attempt(partition, self._on_demand(partition))
 
     async def _attempt(self, partition: Partition, work: Awaitable[None]) -> None:
-        """It counts one more in the log's history, whatever comes of it."""
+        """Run one attempt, which the log's history counts whatever its outcome."""
         self._attempted = partition.id
         try:
             await self._guarded(partition, work)
@@ -209,7 +215,7 @@ class Compactor:
             self.history.nothing_to_do(partition.id)
 
     async def _guarded(self, partition: Partition, work: Awaitable[T]) -> T | None:
-        """What goes wrong with one log concerns no other; None then."""
+        """Await `work`. Record an error and return None, so that other logs proceed."""
         name = f"{partition.topic}-{partition.id.partition}"
         try:
             return await work
@@ -255,7 +261,7 @@ class Compactor:
         return view._replace(tombstones_due=False) if partition.keeps_tombstones else view
 
     async def _look(self, partition: Partition) -> tuple[float, int]:
-        """How dirty a log is, and how many of its segments to compact now."""
+        """Return a log's dirty ratio and the number of segments to compact now."""
         log, now_ms = partition.log, self._context.clock.wall_ms()
         view = await self._view(partition, now_ms)
         return view.dirty_ratio, segments_to_compact(view, log.config, now_ms)
@@ -285,7 +291,7 @@ class Compactor:
         _tell(partition, done, seconds)
 
     def _pace(self, log: Log) -> Callable[[int], None]:
-        """Called in the pass's thread for everything that it has read or written."""
+        """Return the throttling callback that a pass calls in its thread after every read or write."""
         clock, throttle, stopping = self._context.clock, self._throttle, self._stopping
         rested = clock.monotonic()
 

@@ -18,7 +18,7 @@ CHECKPOINT_SECONDS = 60.0
 
 
 async def run_housekeeping(context: ReplicaContext, seconds: float, a_round: Callable[[], Awaitable[None]]) -> None:
-    """Until cancelled: `a_round` after every pause of `seconds`, or when one is wanted; a checkpoint now and then."""
+    """Call `a_round` after each pause of `seconds`, or on request, and checkpoint periodically, until cancelled."""
     loop = asyncio.get_running_loop()
     checkpoint_due = loop.time() + CHECKPOINT_SECONDS
     while True:

@@ -26,24 +26,27 @@ from flyq.secondary.partition_index import PartitionIndex
 from flyq.storage.log.log import Log
 
 IDLE_SECONDS = 0.25
-"""How often it is looked for what has been written."""
+"""Interval for polling for new records."""
 SURVEY_SECONDS = 1.0
-"""How often it is looked which topics have fields: a broker may hold thousands of partitions, and most have none."""
+"""Interval for finding the partitions with indexed fields. A broker may have thousands, mostly without any."""
 CLEANED_AT_ONCE = 50
-"""Of those that have none, so many in a survey are looked at once for files of fields that they had."""
+"""Partitions without indexed fields that one survey checks for leftover index files."""
 TURN_SECONDS = 0.2
-"""One log's turn while others wait."""
+"""Time spent on one log before moving to the next."""
 REST = 2.0
-"""Times as long as it has worked: producing comes first, and the interpreter runs one thread at a time."""
+"""Sleep time as a multiple of work time. Indexing competes for the GIL with produce requests, which have priority."""
 AGAIN_SECONDS = 30.0
-"""A log whose index could not be built is left alone for that long: the disk was full, say."""
+"""Retry delay after indexing a log has failed, for example on a full disk."""
 
 _log = logging.getLogger("flyq.replica")
 
 
 class IndexerSettings(NamedTuple):
-    """`bytes_per_second` bounds what is read and written, 0 = no bound; `memory` what all indexes together keep in
-    memory before it is written down."""
+    """Resource limits for indexing.
+
+    `bytes_per_second` limits reads and writes; 0 means unlimited. `memory` limits the data that all indexes together
+    hold before writing it to disk.
+    """
 
     bytes_per_second: int = 64 * MIB
     memory: int = 64 * MIB
@@ -53,11 +56,10 @@ INDEXER_DEFAULTS = IndexerSettings()
 
 
 class Indexer:
-    """`start` once partitions are served; `stop` before logs are closed. One owner: the event loop."""
+    """Call `start` once partitions are served and `stop` before closing the logs, only from the event loop."""
 
     def __init__(self, context: ReplicaContext, fs: FileSystem, settings: IndexerSettings = INDEXER_DEFAULTS) -> None:
         self.lookups = Lookups(fs, context.clock)
-        """The indexes, and look-ups in them."""
         self._context = context
         self._settings = settings
         self._throttle = Throttle(settings.bytes_per_second or None)
@@ -68,11 +70,11 @@ class Indexer:
         self._settled: dict[PartitionId, object] = {}
 
     def start(self, partitions: Callable[[], Iterable[Partition]]) -> None:
-        """Build for these, until `stop`."""
+        """Index the partitions in the background until `stop` is called."""
         self._task = self._loop.create_task(self._run(partitions), name="flyq-indexer")
 
     async def stop(self) -> None:
-        """Leave what is under way, look-ups too: the log has it."""
+        """Abandon indexing and lookups. Unsaved index data can be rebuilt from the log."""
         self.lookups.stopping.set()
         if self._task is not None:
             self._task.cancel()
@@ -95,7 +97,7 @@ class Indexer:
                 await asyncio.sleep(IDLE_SECONDS)
 
     def _survey(self, served: Sequence[Partition]) -> list[Partition]:
-        """Those that have something to index, or to remove."""
+        """Return the partitions that have indexed fields or may have leftover index files."""
         here = {partition.id for partition in served}
         self.lookups.keep_only(here)
         for gone in self._settled.keys() - here:
@@ -105,7 +107,7 @@ class Indexer:
         return [*indexed, *islice(without, CLEANED_AT_ONCE)]
 
     def _is_due(self, partition: Partition) -> bool:
-        """Has anything changed since there was nothing to do?"""
+        """Return whether the partition has changed since its index last caught up, and may be indexed now."""
         if partition.replica.damage is not None:
             return False
         if self._settled.get(partition.id) == self._state_of(partition.log):
@@ -123,7 +125,7 @@ class Indexer:
         return id(log), fields, log.log_start_offset, log.high_watermark, changes
 
     async def _turn(self, partition: Partition) -> bool:
-        """Work for one log; what goes wrong concerns no other, and no append. False = there is nothing more to do."""
+        """Index one log for a turn, and return whether work remains. Errors do not affect other logs or appends."""
         name, log = f"{partition.topic}-{partition.id.partition}", partition.log
         try:
             index = self.lookups.index_of(log)
@@ -146,7 +148,7 @@ class Indexer:
         return False
 
     def _work(self, log: Log, index: PartitionIndex) -> tuple[bool, object]:
-        """In the thread: (is there more to do, the state that was looked at)."""
+        """Index in the worker thread. Return whether work remains, and the log state before the last step."""
         clock, pace = (
             self._context.clock,
             IoThrottle(self._context.clock, log, self.lookups.stopping, self._throttle, REST),
@@ -162,6 +164,6 @@ class Indexer:
         return more, state
 
     def _bound_memory(self, pace: IoThrottle) -> None:
-        """Write down the largest parts, whosever they are, until the rest fits."""
+        """Write the largest in-memory indexes, of any partition, to disk until the rest fits the limit."""
         while self.lookups.memory > self._settings.memory:
             max(list(self.lookups.indexes.values()), key=lambda index: index.memory).spill(pace)

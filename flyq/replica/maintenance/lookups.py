@@ -22,29 +22,31 @@ from flyq.storage.files.log_types import IndexGap
 from flyq.storage.log.log import Log
 
 LOOKUP_SECONDS = 2.0
-"""One look-up reads no longer; its answer says where to go on."""
+"""Time limit for one lookup. Its response says where to resume."""
 AT_ONCE = 2
 MOST_WAITING = 64
-"""Look-ups that wait for a thread; further ones are told to come back."""
+"""Lookups that may wait for a thread. Further ones fail with `BrokerBusy`."""
 MAPPED_FILES = 256
 """Index files that stay mapped."""
 SLICE_SECONDS = 0.002
-"""Work that long, then rest: less than what the interpreter lets a thread go on while the event loop waits."""
+"""Work time between sleeps. Shorter than the GIL switch interval, so that the event loop waits less."""
 LONGEST_REST_SECONDS = 0.05
 CHECK_SECONDS = 5.0
-"""One answer about what is wrong takes about that long."""
+"""Approximate time limit for one verification request."""
 
 
 T = TypeVar("T")
 
 
 class Stopped(Exception):
-    """The broker stops, or the log is closed: leave the work where it is."""
+    """Abandons background work because the broker is stopping or the log is closed."""
 
 
 class IoThrottle:
-    """Called in a worker thread with the bytes that it has read or written: lets it rest `rest` times as long as it has
-    worked, and waits for the `throttle` if there is one. Raises `Stopped`."""
+    """Paces a worker thread, which calls it with the number of bytes just read or written.
+
+    The call sleeps for `rest` times the time worked, or longer if `throttle` requires it. Raises `Stopped`.
+    """
 
     def __init__(
         self, clock: Clock, log: Log, stopping: threading.Event, throttle: Throttle | None = None, rest: float = 1.0
@@ -72,7 +74,7 @@ class IoThrottle:
 
 
 class Lookups:
-    """`index_of` is for the one who builds; `look_up` for everybody. One owner: the event loop."""
+    """Holds the secondary indexes and runs queries on them. Use it only from the event loop."""
 
     def __init__(self, fs: FileSystem, clock: Clock) -> None:
         self.indexes: dict[PartitionId, PartitionIndex] = {}
@@ -86,7 +88,7 @@ class Lookups:
         self._in_flight = 0
 
     def index_of(self, log: Log) -> PartitionIndex:
-        """The index of a log; of another log than before, a new one."""
+        """Return a log's index, creating a new one if the partition's log was replaced."""
         partition = log.identity.partition_id
         known = self.indexes.get(partition)
         if known is None or known.log is not log:
@@ -94,13 +96,13 @@ class Lookups:
         return known
 
     def keep_only(self, partitions: set[PartitionId]) -> None:
-        """Forget the others: they are not served any more."""
+        """Drop the indexes of all other partitions, which are no longer served."""
         for gone in self.indexes.keys() - partitions:
             del self.indexes[gone]
 
     @property
     def memory(self) -> int:
-        """Bytes of all parts in memory."""
+        """Bytes that all indexes hold in memory."""
         return sum(index.memory for index in list(self.indexes.values()))
 
     async def look_up(self, log: Log, query: Query) -> Found:
@@ -124,7 +126,7 @@ class Lookups:
     async def _run(
         self, pool: Executor, seconds: float, log: Log, work: Callable[[IoThrottle, Callable[[], bool]], T]
     ) -> T:
-        """In a thread, with rests, for so many seconds at most."""
+        """Run `work` in a thread, passing it a throttle and a function that reports when `seconds` have passed."""
         clock = self._clock
 
         def paced() -> T:
@@ -143,7 +145,7 @@ class Lookups:
             raise StorageFailed(f"reading an index of {log.identity.topic_partition} failed: {error}") from error
 
     async def stop(self) -> None:
-        """Leave what is under way; before logs are closed."""
+        """Abandon the work in flight. Call this before closing the logs."""
         self.stopping.set()
         await asyncio.to_thread(self._pool.shutdown)
         await asyncio.to_thread(self._checker.shutdown)

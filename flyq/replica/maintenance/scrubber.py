@@ -27,15 +27,15 @@ from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
 P = ParamSpec("P")
 T = TypeVar("T")
 ROUND_SECONDS = 60.0
-"""How often it is looked for what is due, and written down what was verified: a crash repeats no more."""
+"""Interval for finding due segments and saving progress, which bounds the work that a crash repeats."""
 REST = 4.0
-"""Times as long as it has worked: everything else comes first."""
+"""Sleep time as a multiple of work time. High, because all other work has priority."""
 
 _log = logging.getLogger("flyq.replica")
 
 
 class ScrubSettings(NamedTuple):
-    """`interval_ms` 0 = never; `bytes_per_second` 0 = no bound."""
+    """An `interval_ms` of 0 disables scrubbing. A `bytes_per_second` of 0 means unlimited."""
 
     interval_ms: int = 7 * 24 * 3_600_000
     bytes_per_second: int = 16 * MIB
@@ -45,11 +45,11 @@ SCRUB_DEFAULTS = ScrubSettings()
 
 
 class Scrubber:
-    """`run` is a task from when partitions are served until it is cancelled, before logs are closed."""
+    """Start `run` as a task once partitions are served, and cancel it before the logs are closed."""
 
     def __init__(self, context: ReplicaContext, fs: FileSystem, settings: ScrubSettings) -> None:
         self.read_bytes = 0
-        """Since the start (for metrics)."""
+        """Metric: bytes read since the broker started."""
         self._context = context
         self._fs = fs
         self._settings = settings
@@ -59,12 +59,12 @@ class Scrubber:
         self._times: dict[SealedSegment, int] | None = None
 
     def oldest_seconds(self) -> float:
-        """Since the segment that has waited longest was verified or written; 0.0 = there is none."""
+        """Return the longest time since any sealed segment was verified or written, or 0.0 if there is none."""
         now_ms = self._context.clock.wall_ms()
         return max(0, now_ms - min((self._times or {}).values(), default=now_ms)) / 1000
 
     async def run(self, partitions: Callable[[], Iterable[Partition]]) -> None:
-        """Scrub these, until cancelled."""
+        """Scrub the partitions until cancelled."""
         if not self._settings.interval_ms:
             return
         pause = min(ROUND_SECONDS, self._settings.interval_ms / 1000)
@@ -82,8 +82,10 @@ class Scrubber:
             await asyncio.to_thread(self._pool.shutdown)
 
     async def round(self, partitions: Iterable[Partition]) -> int:
-        """Verify what is due, for about a minute; returns how many segments were. Copies that are known to be damaged
-        wait: to be fetched anew, or, an only copy, for an operator."""
+        """Verify due segments for about a minute, and return how many were verified.
+
+        Replicas known to be damaged are skipped: they await replication or, for a sole replica, an operator.
+        """
         served = {partition.id: partition for partition in partitions if not partition.damage}
         clock, verified = self._context.clock, 0
         until = clock.monotonic() + ROUND_SECONDS
@@ -104,7 +106,7 @@ class Scrubber:
         return await asyncio.get_running_loop().run_in_executor(self._pool, lambda: job(*args, **kwargs))
 
     async def _verify(self, partition: Partition, segment: SealedSegment) -> bool:
-        """True = it is whole. What goes wrong with one concerns no other."""
+        """Return whether the segment was verified as intact. Errors are handled here, so other segments proceed."""
         log = partition.log
         pace = IoThrottle(self._context.clock, log, self._stopping, self._throttle, REST)
 
@@ -118,7 +120,7 @@ class Scrubber:
             pass
         except CorruptLog as error:
             _log.warning("scrub of %s-%d: %s", partition.topic, partition.id.partition, error.message)
-            if partition.log is log:  # else the copy was set aside meanwhile
+            if partition.log is log:  # otherwise the log was set aside in the meantime
                 partition.met_damage(error)
         except StorageFailed as error:
             self._context.on_fatal(error)
@@ -131,7 +133,7 @@ class Scrubber:
     # -- in the thread ----------------------------------------------------------------------------------------
 
     def _look(self, logs: Mapping[PartitionId, Log]) -> dict[SealedSegment, int]:
-        """When all segments that are there now were last verified; those that are gone are forgotten."""
+        """Return the last verification time of each sealed segment that currently exists."""
         before = self._load() if self._times is None else self._times
         now_ms, times = self._context.clock.wall_ms(), {}
         for partition_id, log in logs.items():
@@ -142,11 +144,11 @@ class Scrubber:
         return times
 
     def _written_ms(self, log: Log, base_offset: int) -> int:
-        """What was just written is no news. 0 = not known."""
+        """Return a segment's modification time, or 0 if unknown. A new segment counts as verified when written."""
         try:
             return max(0, self._fs.file_times(stem_of(log.folder, base_offset) + LOG_SUFFIX).modified_ms)
         except OSError:
-            return 0  # who reads it finds out
+            return 0  # makes the segment due, so that verification reports the error
 
     def _load(self) -> dict[SealedSegment, int]:
         try:

@@ -16,18 +16,18 @@ from flyq.storage.files.log_types import IndexGap
 
 
 class SecondaryIndexes:
-    """See the module. Calls about one partition raise as `PartitionDirectory.local`, look-ups as its `get`."""
+    """Methods for one partition raise the errors of `PartitionDirectory.local`; `look_up` raises those of `get`."""
 
     def __init__(self, partitions: PartitionDirectory, lookups: Lookups) -> None:
         self._partitions = partitions
         self._lookups = lookups
 
     def describe(self, partition_id: PartitionId) -> list[FieldDescription]:
-        """One for each field that the topic has. No I/O, some 20 us each."""
+        """Describe each indexed field of the topic. Does no I/O and takes about 20 microseconds per field."""
         return self._describe(self._partitions.local(partition_id))
 
     def describe_all(self) -> Iterator[tuple[Partition, list[FieldDescription]]]:
-        """The same of every replica whose topic has fields; partitions may come and go between two of them."""
+        """Describe every local replica that has indexed fields. Partitions may be added or removed between items."""
         for partition in list(self._partitions.partitions):
             if partition.config.index_secondary:
                 yield partition, self._describe(partition)
@@ -36,7 +36,7 @@ class SecondaryIndexes:
         return self._lookups.index_of(partition.log).describe(index_fields(partition.config.index_secondary))
 
     async def look_up(self, partition_id: PartitionId, query: Query) -> Found:
-        """Search a partition that is led here. Raises as `Lookups.look_up`."""
+        """Search a partition that this broker leads. Raises the errors of `Lookups.look_up`."""
         partition = self._partitions.get(partition_id)
         try:
             return await self._lookups.look_up(partition.log, query)
@@ -45,8 +45,10 @@ class SecondaryIndexes:
             raise
 
     async def verify(self, partition_id: PartitionId, field: IndexField, offset: int) -> tuple[list[IndexGap], int]:
-        """Compare a field's index with the log, for some seconds from `offset` on: what is wrong, and the offset to go
-        on at, -1 = that was all. Raises as `Lookups.verify`."""
+        """Compare a field's index with the log for a few seconds, starting at `offset`.
+
+        Return the mismatches and the offset to resume at, or -1 at the end. Raises the errors of `Lookups.verify`.
+        """
         partition = self._partitions.local(partition_id)
         try:
             return await self._lookups.verify(partition.log, field, offset)
@@ -55,5 +57,5 @@ class SecondaryIndexes:
             raise
 
     def rebuild(self, partition_id: PartitionId, fields: Collection[str]) -> int:
-        """Build the indexes of these fields anew, in the background; how many there are."""
+        """Rebuild the indexes of these fields in the background. Return how many will be rebuilt."""
         return self._lookups.index_of(self._partitions.local(partition_id).log).rebuild(fields)
