@@ -23,7 +23,7 @@ _FIELDS = 6
 
 
 class Checkpoint(NamedTuple):
-    """What was read; `note` says why it is empty, if that is worth telling."""
+    """The recovery points that were read. If the file was invalid, `points` is empty and `note` says why."""
 
     points: dict[PartitionId, RecoveryPoint]
     note: str = ""
@@ -39,7 +39,7 @@ def write_checkpoint(fs: FileSystem, data_dir: str, points: Mapping[PartitionId,
 
 
 def read_checkpoint(fs: FileSystem, data_dir: str) -> Checkpoint:
-    """All points, or none. Raises `OSError` only when the disk fails."""
+    """Read the checkpoint, which is empty if the file is missing or invalid. Raises `OSError` on a disk error."""
     path = f"{data_dir}/{CHECKPOINT_FILE}"
     try:
         content = read_checked(fs, path, _KIND)
@@ -58,42 +58,43 @@ def read_checkpoint(fs: FileSystem, data_dir: str) -> Checkpoint:
 
 
 class RecoveryPoints:
-    """Methods raise `OSError`; not thread-safe, the manager serialises."""
+    """Maintains the checkpoint file. Not thread-safe: `LogManager` serializes calls. Methods raise `OSError`."""
 
     def __init__(self, fs: FileSystem, data_dir: str) -> None:
         self._fs = fs
         self._data_dir = data_dir
         self._unopened: dict[PartitionId, RecoveryPoint] = {}
-        """Of owned logs that are not open. Without its point damage would be a torn tail at the next start (S4)."""
+        """The points of owned logs that are not open. Without them, a restart could mistake corruption for a torn
+        write (S4)."""
         self._written: frozenset[PartitionId] = frozenset()
-        """What the file names."""
+        """The partitions listed in the file."""
 
     def load(self, owned: Manifest) -> str:
-        """Read the file; returns what an operator should know of it, mostly nothing."""
+        """Read the file, and return a message for the operator or an empty string."""
         found = read_checkpoint(self._fs, self._data_dir)
         self._unopened = {partition: point for partition, point in found.points.items() if partition in owned}
         self._written = frozenset(found.points)
         return found.note
 
     def of(self, partition: PartitionId) -> RecoveryPoint:
-        """Where the recovery of a log that is not open begins."""
+        """Return the recovery point of a log that is not open."""
         return self._unopened.get(partition, RecoveryPoint())
 
     def forget(self, partition: PartitionId) -> None:
-        """The log is open now and speaks for itself, or it is no longer owned."""
+        """Drop the saved point of a log that is now open, and so tracks its own, or is no longer owned."""
         self._unopened.pop(partition, None)
 
     def keep(self, partition: PartitionId, log: Log) -> None:
-        """The log is about to be closed, and still owned."""
+        """Save the point of a log that is about to be closed but is still owned."""
         self._unopened[partition] = log.recovery_point
 
     def write(self, logs: Mapping[PartitionId, Log]) -> None:
-        """Points of these logs, and of those that are not open."""
+        """Write the points of `logs` and of the owned logs that are not open."""
         points = {**self._unopened, **{partition: log.recovery_point for partition, log in logs.items()}}
         write_checkpoint(self._fs, self._data_dir, points)
         self._written = frozenset(points)
 
     def start_fresh(self, partitions: Iterable[PartitionId], logs: Mapping[PartitionId, Log]) -> None:
-        """Before logs are created: what the file says of an earlier copy must never be asked of a new one."""
+        """Remove old entries for `partitions` before they are created, so that a new log never inherits a point."""
         if not self._written.isdisjoint(partitions):
             self.write(logs)

@@ -23,7 +23,7 @@ from flyq.storage.segment.torn_tail import CUT_SUFFIX
 DIRECTORY_META = "flyq.meta"
 SET_ASIDE = "set-aside"
 FORMAT_VERSION = 1
-"""Of everything under the data folder. A newer one is refused before anything is touched."""
+"""The format of the whole data directory. An unsupported newer format is refused before any data is changed."""
 GROWN_FORMAT_VERSION = 2
 """Set by `cluster grow`, so that releases that ignore the `voters` file refuse the directory (RF21)."""
 
@@ -32,7 +32,7 @@ _NOT_WRITABLE = frozenset((errno.EROFS, errno.EACCES, errno.EPERM))
 
 
 class DirectoryMeta(msgspec.Struct, frozen=True):
-    """Whose data folder it is. Fields may be added; `format_version` rises when an older FlyQ must not read on."""
+    """The owner of a data directory. Fields may be added; raise `format_version` if older releases must refuse it."""
 
     format_version: int
     cluster_id: str
@@ -40,8 +40,10 @@ class DirectoryMeta(msgspec.Struct, frozen=True):
 
 
 def read_directory_meta(fs: FileSystem, data_dir: str) -> DirectoryMeta | None:
-    """`flyq.meta`; None for a folder that FlyQ has not used. Raises `CorruptState` when it is damaged or of a newer
-    FlyQ, `StorageFailed` when the disk fails."""
+    """Read `flyq.meta`, or return None if the directory has none.
+
+    Raises `CorruptState` if the file is damaged or has a newer format, and `StorageFailed` on a disk error.
+    """
     path = f"{data_dir}/{DIRECTORY_META}"
     try:
         content = read_checked(fs, path, _KIND)
@@ -64,8 +66,11 @@ def read_directory_meta(fs: FileSystem, data_dir: str) -> DirectoryMeta | None:
 
 
 def check_directory_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> bool:
-    """Is the folder in use already (True) or new (False)? Raises `ForeignFolder` when it belongs to another cluster
-    or broker, `CorruptState` when partitions lie in it without a `flyq.meta`."""
+    """Return True if the directory is already initialized for this broker, and False if it is new.
+
+    Raises `ForeignFolder` if it belongs to another cluster or broker, and `CorruptState` if it has partitions but no
+    `flyq.meta`.
+    """
     meta = read_directory_meta(fs, data_dir)
     if meta is None:
         for name in partition_directories(fs, data_dir):
@@ -86,14 +91,16 @@ def check_directory_meta(fs: FileSystem, data_dir: str, cluster_id: str, broker_
 def write_directory_meta(
     fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int, version: int = FORMAT_VERSION
 ) -> None:
-    """Durably; the last step of setting up a new folder."""
+    """Write `flyq.meta` durably. This must be the last step in initializing a directory."""
     meta = DirectoryMeta(version, cluster_id, broker_id)
     write_checked(fs, f"{data_dir}/{DIRECTORY_META}", _KIND, msgspec.to_builtins(meta))
 
 
 def lock_data_directory(fs: FileSystem, data_dir: str) -> DirectoryLock:
-    """Create it if need be and lock it. Raises `DataFolderLocked`, `ReadOnlyFolder`, `StorageFull`,
-    `StorageFailed`."""
+    """Create the directory if needed and lock it.
+
+    Raises `DataFolderLocked`, `ReadOnlyFolder`, `StorageFull`, `StorageFailed`.
+    """
     with translated(f"opening data directory {data_dir}", data_dir):
         fs.make_dirs(data_dir)
         return fs.lock_directory(data_dir)
@@ -101,7 +108,7 @@ def lock_data_directory(fs: FileSystem, data_dir: str) -> DirectoryLock:
 
 @contextmanager
 def translated(what: str, data_dir: str) -> Iterator[None]:
-    """Turn `OSError` into the engine's errors (S3)."""
+    """Convert `OSError` to `ReadOnlyFolder`, `StorageFull` or `StorageFailed` (S3). `what` names the operation."""
     try:
         yield
     except OSError as error:
@@ -116,19 +123,21 @@ def translated(what: str, data_dir: str) -> Iterator[None]:
 
 
 def partition_directories(fs: FileSystem, data_dir: str) -> list[str]:
-    """Names of folders that look like partitions."""
+    """Return the subdirectory names that have the form of a partition directory's name."""
     names = [name for name in fs.list_dir(data_dir) if PARTITION_NAME.match(name)]
     return [name for name in names if fs.is_dir(f"{data_dir}/{name}")]
 
 
 def discard_directories(fs: FileSystem, data_dir: str, folders: Iterable[tuple[str, int]]) -> None:
-    """Delete partition folders, named with their topic's id. Once the renames that come first are durable, nobody finds
-    them again; `purge_removed` finishes what a crash leaves. One that is not there is fine. Raises `OSError`."""
+    """Delete partition directories, given as (name, topic id), ignoring missing ones. Raises `OSError`.
+
+    They are durably renamed first, so a partly deleted one is never opened. `purge_removed` cleans up after a crash.
+    """
     doomed = []
     for name, topic_id in folders:
         target = f"{data_dir}/{removed_name(name, topic_id)}"
         fs.remove_tree(target)
-        with contextlib.suppress(FileNotFoundError):  # somebody has removed it: what was asked for
+        with contextlib.suppress(FileNotFoundError):  # already deleted
             fs.rename(f"{data_dir}/{name}", target)
             doomed.append(target)
     if doomed:
@@ -159,14 +168,16 @@ def purge_removed(fs: FileSystem, data_dir: str) -> int:
 
 
 def holds_records(fs: FileSystem, folder: str) -> bool:
-    """Does a partition folder hold any byte of a log?"""
+    """Return whether a partition directory has a non-empty log file or saved tail."""
     names = [name for name in fs.list_dir(folder) if name.endswith(".log") or CUT_SUFFIX in name]
     return any(fs.file_size(f"{folder}/{name}") for name in names)
 
 
 def set_directory_aside(fs: FileSystem, data_dir: str, name: str) -> str:
-    """Move a folder to `set-aside/` under a free name, durably; returns the new path. Its bytes are kept for an
-    operator; nothing there is ever opened. Raises `OSError`."""
+    """Durably move a directory to an unused name in `set-aside/`, and return the new path. Raises `OSError`.
+
+    The data is kept for the operator; the broker never opens it.
+    """
     shelf = f"{data_dir}/{SET_ASIDE}"
     fs.make_dirs(shelf)
     number = 1

@@ -1,8 +1,8 @@
 """Reserves disk space for metadata commands, retention, deletion and restart (S7).
 
-Records are refused (L2) while as much as the reserve is still free. In case another program takes that space too, a
-ballast file of the same size is kept, and deleted when one of these operations finds no room. Once space is available,
-the ballast is recreated and appends resume.
+Appends are refused (L2) if they would leave less than the reserve free. In case another program takes that space too,
+a reserve file (`ballast`) of the same size is kept, and deleted when one of these operations finds the disk full. Once
+space is available, the file is recreated and appends resume.
 """
 
 from __future__ import annotations
@@ -18,19 +18,22 @@ _log = logging.getLogger("flyq.storage")
 BALLAST_FILE = "ballast"
 _LEAST = 2 * MIB
 _SHARE = 50
-"""The ballast takes at most a fiftieth of the disk, but never less than it needs to be of use."""
+"""The reserve is capped at 1/50 of the disk or at `_LEAST`, whichever is larger."""
 LOW_SHARE = 0.15
 """Below this fraction of free space, deleted records are removed without delay."""
 
 
 class DiskReserve:
-    """`full` may be read by anyone and set by whoever met ENOSPC; the methods block and may be called from any
-    worker."""
+    """Tracks free space and manages the reserve file.
+
+    Any thread may read `full`, or set it after ENOSPC. `look` and `make_room` block, so call them from a worker.
+    """
 
     def __init__(self, fs: FileSystem, data_dir: str, reserve: int) -> None:
         self.full = self.low = False
         self.borrowers = 0
-        """Running jobs that use the ballast's space, which `look` must leave free. Changed only on the event loop."""
+        """The number of running jobs that use the reserve file's space. While there are any, `look` does not recreate
+        the file. Changed only on the event loop."""
         self._credit = 0
         """Bytes that may be appended before the free space is read again."""
         self._fs = fs
@@ -40,14 +43,14 @@ class DiskReserve:
         self._lock = threading.Lock()
 
     def message(self) -> str:
-        """For those whose append is refused."""
+        """Return the error message for a refused append."""
         return (
             f"the disk of {self._data_dir} is full: writes are rejected until space is available; delete topics or "
             "records, lower retention, or free space"
         )
 
     def admit(self, size: int) -> bool:
-        """Return whether `size` bytes of records may be appended. Runs on the event loop, and rarely asks the disk."""
+        """Return whether `size` bytes may be appended. Runs on the event loop, so it rarely queries the disk."""
         self._credit -= size
         if self._credit < 0 and self._reserve and not self.full:
             try:
@@ -64,12 +67,15 @@ class DiskReserve:
         return not self.full
 
     def look(self) -> DiskUsage:
-        """The disk as it is now. Makes the ballast when there is space for it; without one the disk counts as full,
-        with one it is full until twice the reserve is free. Raises `OSError` when the disk cannot be asked."""
+        """Return the disk usage, update `full` and `low`, and create the reserve file if there is room.
+
+        The disk counts as full without that file or with less than the reserve free, and stays so until twice the
+        reserve is free. Raises `OSError` if the usage cannot be read.
+        """
         with self._lock:
             usage = self._fs.disk_usage(self._data_dir)
             size, there = self._size(usage), self._held()
-            held = there >= size  # less: none yet, or a crash came while it was made
+            held = there >= size  # a smaller file is missing, or a crash interrupted its creation
             if not held and not self.borrowers and usage.free >= size - there + MIB:
                 held = self._make(size)
                 usage = self._fs.disk_usage(self._data_dir)
@@ -88,7 +94,7 @@ class DiskReserve:
             )
 
     def make_room(self) -> bool:
-        """Give the ballast free, because something that frees space has none; False if there was none."""
+        """Mark the disk as full and delete the reserve file to free space. Return False if there was no file."""
         with self._lock:
             self._set_full(True)
             if not self._fs.exists(self._path):
@@ -105,7 +111,7 @@ class DiskReserve:
         return min(self._reserve, max(_LEAST, usage.total // _SHARE)) if self._reserve else 0
 
     def _held(self) -> int:
-        """Bytes of the ballast that there is."""
+        """Return the size of the reserve file, or 0 if it does not exist."""
         return self._fs.file_size(self._path) if self._fs.exists(self._path) else 0
 
     def _make(self, size: int) -> bool:

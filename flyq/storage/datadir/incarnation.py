@@ -24,13 +24,15 @@ _KIND = b"FQLF"
 
 
 MAX_TRIED = 1000
-"""Lives remembered that no Register was seen applied of; the oldest are forgotten beyond it, and the register that
-forgets one judges the data folder too strictly, never too mildly."""
+"""The most incarnations kept in `tried`. Dropping the oldest can make registration distrust a valid data directory,
+but never trust an outdated one."""
 
 
 class Incarnation(msgspec.Struct, frozen=True):
-    """A life's number and nonce, and the boot and mount in which it ran. `tried`: (incarnation, nonce) of every life
-    since the last Register seen applied, this one included (B1)."""
+    """An incarnation's number and nonce, and the identity of the boot and mount in which it ran.
+
+    `tried` has the (number, nonce) of the last incarnation known to be registered and of all later ones (B1).
+    """
 
     incarnation: int = 0
     boot: str = ""
@@ -39,7 +41,7 @@ class Incarnation(msgspec.Struct, frozen=True):
 
 
 class IncarnationTracker:
-    """The running life. Methods raise `OSError`; not thread-safe, the manager serialises."""
+    """The current incarnation. Not thread-safe: `LogManager` serializes calls. Methods raise `OSError`."""
 
     def __init__(
         self,
@@ -48,7 +50,7 @@ class IncarnationTracker:
         owned: Collection[PartitionId],
         random_bytes: Callable[[int], bytes] = secrets.token_bytes,
     ) -> None:
-        """Judge the life before (B3) and begin the next one."""
+        """Determine whether the previous incarnation may have lost data (B3), and start a new one."""
         self._fs = fs
         self._random_bytes = random_bytes
         self._data_dir = data_dir
@@ -72,21 +74,21 @@ class IncarnationTracker:
 
     @property
     def incarnation(self) -> int:
-        """The number of this life."""
+        """The current incarnation number."""
         return self._life.incarnation
 
     @property
     def nonce(self) -> bytes:
-        """Tells this life from another of the same number (a restored backup)."""
+        """Distinguishes this incarnation from another with the same number, as after a restore from backup."""
         return self._life.nonce
 
     @property
     def tried(self) -> tuple[tuple[int, bytes], ...]:
-        """What Register names (B1)."""
+        """The incarnations to list in the registration (B1)."""
         return self._life.tried
 
     def raise_incarnation(self, above: int) -> int:
-        """Make a number durable that is larger than `above` and than all before, with a new nonce (B1); returns it."""
+        """Store and return an incarnation number greater than `above` and all earlier ones, with a new nonce (B1)."""
         number = max(self._life.incarnation, above) + 1
         nonce = self._random_bytes(16)
         tried = (*self._life.tried, (number, nonce))[-MAX_TRIED:]
@@ -94,11 +96,11 @@ class IncarnationTracker:
         return number
 
     def registered(self) -> None:
-        """The Register of this life was seen applied: those before it cannot be any more."""
+        """Record that this incarnation's registration was applied, so that earlier ones no longer can be."""
         self._replace(msgspec.structs.replace(self._life, tried=((self.incarnation, self.nonce),)))
 
     def end_cleanly(self) -> None:
-        """B4: everything is flushed and closed; the last write of this life."""
+        """Record a clean shutdown. This must be the last write, after every log is flushed and closed (B4)."""
         self._write(CLEAN_FILE, self._life)
 
     def _replace(self, life: Incarnation) -> None:
@@ -113,7 +115,7 @@ class IncarnationTracker:
         write_checked(self._fs, f"{self._data_dir}/{name}", _KIND, msgspec.to_builtins(life, builtin_types=(bytes,)))
 
     def _read(self, name: str) -> Incarnation:
-        """A damaged file counts as absent: the life before then ended uncleanly in another boot."""
+        """Read an incarnation file. A damaged one counts as missing, which implies an unclean shutdown."""
         path = f"{self._data_dir}/{name}"
         try:
             return msgspec.convert(read_checked(self._fs, path, _KIND), Incarnation, builtin_types=(bytes,))

@@ -20,7 +20,7 @@ from flyq.storage.files.identity import PartitionIdentity, read_identity
 
 
 class ForeignReport(NamedTuple):
-    """A folder that was not adopted: why, and where it lies now."""
+    """A directory that was set aside, with the reason and its new path."""
 
     folder: str
     reason: str
@@ -28,7 +28,7 @@ class ForeignReport(NamedTuple):
 
 
 class Inventory(NamedTuple):
-    """Path and identity of every partition folder of this cluster, and what was set aside."""
+    """The path and identity of each of this cluster's partition directories, and those that were set aside."""
 
     folders: dict[PartitionId, str]
     identities: list[PartitionIdentity]
@@ -36,8 +36,10 @@ class Inventory(NamedTuple):
 
 
 def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
-    """Look at every partition folder. One of another cluster, with a copied or without a readable identity is moved
-    to `set-aside/`, never adopted (B1). Raises `OSError`, and `CorruptState` if two have the same id."""
+    """Identify every partition directory. Raises `OSError`, or `CorruptState` if two have the same id.
+
+    A directory is moved to `set-aside/` if its identity is unreadable, copied or of another cluster (B1).
+    """
     found = Inventory({}, [], [])
     for name in partition_directories(fs, data_dir):
         folder = f"{data_dir}/{name}"
@@ -58,7 +60,7 @@ def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
 
 
 def own_identities(fs: FileSystem, data_dir: str, cluster_id: str) -> list[PartitionIdentity]:
-    """Identities of this cluster's partition folders; changes nothing. Raises `OSError`."""
+    """Return the identities of this cluster's partition directories. Read-only. Raises `OSError`."""
     found = []
     for name in partition_directories(fs, data_dir):
         try:
@@ -81,8 +83,10 @@ def _checked(identity: PartitionIdentity, name: str, cluster_id: str) -> Partiti
 def open_manifest(
     fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int, note: Callable[[str], None]
 ) -> Manifest:
-    """What the folder owns: empty in a new one, made from the folders where an operator has asked for that. Raises
-    `ForeignFolder`, `CorruptState`, `OSError`."""
+    """Load the manifest, create an empty one in a new data directory, or rebuild it at an operator's request.
+
+    Raises `ForeignFolder`, `CorruptState`, `OSError`.
+    """
     if not check_directory_meta(fs, data_dir, cluster_id, broker_id):
         manifest = Manifest.create(fs, data_dir, {})
         write_directory_meta(fs, data_dir, cluster_id, broker_id)

@@ -17,12 +17,12 @@ from flyq.storage.files.identity import PartitionIdentity
 
 MANIFEST_FILE = "manifest"
 REBUILD_FILE = "manifest.rebuild"
-"""An operator creates it to have a damaged manifest made anew from the folders that are found."""
+"""Created by an operator to have the manifest rebuilt from the existing partition directories."""
 _KIND = b"FQMF"
 
 
 class Manifest:
-    """The file and its copy in memory. Not thread-safe: the manager serialises. Methods raise `OSError`."""
+    """The manifest, cached in memory. Not thread-safe: `LogManager` serializes calls. Methods raise `OSError`."""
 
     def __init__(self, fs: FileSystem, data_dir: str, owned: Mapping[PartitionId, str]) -> None:
         self._fs = fs
@@ -31,14 +31,14 @@ class Manifest:
 
     @classmethod
     def create(cls, fs: FileSystem, data_dir: str, owned: Mapping[PartitionId, str]) -> Manifest:
-        """A new file."""
+        """Write a new manifest that lists `owned`."""
         manifest = cls(fs, data_dir, owned)
         manifest._write(manifest._owned)
         return manifest
 
     @classmethod
     def load(cls, fs: FileSystem, data_dir: str) -> Manifest:
-        """Raises `CorruptState` when it is missing or damaged, saying what to do."""
+        """Read the manifest. Raises `CorruptState`, with repair instructions, if it is missing or damaged."""
         path = f"{data_dir}/{MANIFEST_FILE}"
         try:
             owned = _parse(read_checked(fs, path, _KIND), path)
@@ -62,7 +62,7 @@ class Manifest:
         return self._owned[partition]
 
     def check_new(self, identity: PartitionIdentity) -> None:
-        """Before a log is created. Raises `PartitionOffline` when there is one."""
+        """Raise `PartitionOffline` if the partition is already listed. Call this before creating its log."""
         if identity.partition_id in self._owned:
             raise PartitionOffline(
                 f"partition {identity.topic_partition} already exists on this broker; its log is open, damaged or "
@@ -70,11 +70,11 @@ class Manifest:
             )
 
     def enter(self, partitions: Mapping[PartitionId, str]) -> None:
-        """Add partitions (id to topic name), durably. Their folders are durable already."""
+        """Durably add partitions, given as id to topic name. Their directories must already be durable."""
         self._write(self._owned | dict(partitions))
 
     def strike(self, partitions: Iterable[PartitionId]) -> None:
-        """Take partitions out, durably. Their folders still exist."""
+        """Durably remove partitions. Call this before removing their directories."""
         gone = set(partitions)
         if gone & self._owned.keys():
             self._write({partition: topic for partition, topic in self._owned.items() if partition not in gone})

@@ -20,11 +20,10 @@ _KIND = b"FQMK"
 
 
 class Marker:
-    """One set and its file; a missing file is the empty set. Not thread-safe. Methods raise `OSError`."""
+    """A set of partitions stored in a file; a missing file means empty. Not thread-safe. Methods raise `OSError`."""
 
     def __init__(self, fs: FileSystem, data_dir: str, name: str, owned: Iterable[PartitionId]) -> None:
-        """Load. A damaged file could have named any partition, so it then stands for all `owned` ones (`damaged` is
-        set): more caution than needed, never less."""
+        """Load the set. A damaged file could have listed any partition, so it counts as listing all `owned` ones."""
         self._fs = fs
         self._data_dir = data_dir
         self.path = f"{data_dir}/{name}"
@@ -39,15 +38,15 @@ class Marker:
             self.partitions = frozenset(owned)
 
     def add(self, partitions: Iterable[PartitionId]) -> None:
-        """Durable when it returns; costs nothing when all are in already."""
+        """Durably add partitions. Skips the write if nothing changes."""
         self.replace(self.partitions.union(partitions))
 
     def discard(self, partitions: Iterable[PartitionId]) -> None:
-        """Take partitions out, durably."""
+        """Durably remove partitions."""
         self.replace(self.partitions.difference(partitions))
 
     def replace(self, partitions: frozenset[PartitionId]) -> None:
-        """Make it exactly `partitions`, durably."""
+        """Durably replace the set."""
         if partitions == self.partitions and not self.damaged:
             return
         if partitions:

@@ -19,18 +19,18 @@ _FIELDS = 4
 
 
 class SealedSegment(NamedTuple):
-    """Which one: of a partition's copy on this broker."""
+    """Identifies a sealed segment on this broker."""
 
     partition_id: PartitionId
     base_offset: int
 
 
 ScrubTimes: TypeAlias = Mapping[SealedSegment, int]
-"""Wall clock in ms."""
+"""The wall-clock time (ms) at which each segment was last verified."""
 
 
 def due(times: ScrubTimes, now_ms: int, interval_ms: int) -> list[SealedSegment]:
-    """Those that were not verified for `interval_ms`, the longest first."""
+    """Return the segments that have not been verified for `interval_ms`, most overdue first."""
     waiting = [(at, segment) for segment, at in times.items() if at + interval_ms <= now_ms]
     return [segment for _, segment in sorted(waiting)]
 
@@ -42,7 +42,7 @@ def write_scrub_times(fs: FileSystem, data_dir: str, times: ScrubTimes) -> None:
 
 
 def read_scrub_times(fs: FileSystem, data_dir: str) -> dict[SealedSegment, int]:
-    """Empty when there is no file. Raises `CorruptState`, `OSError`."""
+    """Return the stored times, which are empty if there is no file. Raises `CorruptState`, `OSError`."""
     path = f"{data_dir}/{SCRUB_FILE}"
     try:
         content = read_checked(fs, path, _KIND)

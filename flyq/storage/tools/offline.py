@@ -38,11 +38,11 @@ from flyq.storage.segment.segment import LOG_SUFFIX, Segment, stem_of
 
 _MOST_INDEX_BYTES = 1 << 30
 NO_PARTITION = -1
-"""Offline, nobody knows what the topic has for single partitions."""
+"""Passed to `index_choice` so that no per-partition setting applies, because those are unknown offline."""
 
 
 class SegmentFile(msgspec.Struct, frozen=True):
-    """A log file on disk; `last` = the newest of its folder (an active one, if the log is in use)."""
+    """A log file. `last` marks the newest in its directory, which is the active segment."""
 
     path: str
     base_offset: int
@@ -51,7 +51,7 @@ class SegmentFile(msgspec.Struct, frozen=True):
 
 
 class FoundBatch(msgspec.Struct, frozen=True):
-    """A batch and where it stands. `data` are its bytes."""
+    """A batch with its file, position and bytes."""
 
     path: str
     position: int
@@ -60,8 +60,11 @@ class FoundBatch(msgspec.Struct, frozen=True):
 
 
 class IndexStat(msgspec.Struct, frozen=True):
-    """The index of a segment: `state` is `sealed`, `active`, `missing` or `damaged`. `size` counts both files. An
-    active one does not say its strategy: `tag` is "" where it is none of the defaults."""
+    """Statistics of a segment's index. `state` is `sealed`, `active`, `missing` or `damaged`.
+
+    `size` covers both index files. An active index does not store its strategy, so its `tag` is empty unless it matches
+    a registered strategy with default parameters.
+    """
 
     state: str
     tag: str
@@ -71,7 +74,7 @@ class IndexStat(msgspec.Struct, frozen=True):
 
 
 class SegmentStat(msgspec.Struct, frozen=True):
-    """A segment in numbers. Timestamps are ms, -1 = none."""
+    """Statistics of a segment. Timestamps are in ms, or -1 if there are none."""
 
     path: str
     base_offset: int
@@ -84,14 +87,14 @@ class SegmentStat(msgspec.Struct, frozen=True):
     min_timestamp: int
     max_timestamp: int
     codecs: dict[int, int]
-    """Codec number to batches."""
+    """The number of batches, by codec number."""
     first_epoch: int
     last_epoch: int
     index: IndexStat
 
 
 class DirectoryStat(msgspec.Struct, frozen=True):
-    """A partition's folder; `identity` and `state` are None where their file is missing or damaged."""
+    """Statistics of a partition directory. `identity` and `state` are None if their file is missing or damaged."""
 
     identity: PartitionIdentity | None
     state: LogState | None
@@ -100,8 +103,7 @@ class DirectoryStat(msgspec.Struct, frozen=True):
 
 
 def find_segments(fs: FileSystem, path: str) -> list[SegmentFile]:
-    """The log files of a folder, or the one file, oldest first. Raises `UnknownPartition` when there are none,
-    `OSError`."""
+    """Return the log files at `path`, oldest first. Raises `OSError`, or `UnknownPartition` if there are none."""
     path = path.rstrip("/") or "/"
     folder, _, wanted = path.rpartition("/") if path.endswith(LOG_SUFFIX) else (path, "", "")
     folder = folder or ("/" if path.startswith("/") else ".")
@@ -119,7 +121,7 @@ def find_segments(fs: FileSystem, path: str) -> list[SegmentFile]:
 
 
 def iter_batches(fs: FileSystem, segment: SegmentFile, *, verify: bool = True) -> Iterator[FoundBatch]:
-    """The batches of a log file up to the first that is not good. Raises `scan.Damage` there, `OSError`."""
+    """Yield the batches of a log file. Raises `scan.Damage` at the first invalid one, or `OSError`."""
     file = fs.open_read(segment.path)
     try:
         for position, fields, data in scan(file, 0, segment.size, segment.base_offset, verify=verify):
@@ -129,7 +131,7 @@ def iter_batches(fs: FileSystem, segment: SegmentFile, *, verify: bool = True) -
 
 
 def iter_records(batch: FoundBatch) -> list[StoredRecord]:
-    """The records of a batch. Raises `CorruptBatch`, `UnsupportedCodec`."""
+    """Decode the records of a batch. Raises `CorruptBatch`, `UnsupportedCodec`."""
     return decode_records(batch.data, batch.header)
 
 
@@ -137,7 +139,7 @@ def iter_records(batch: FoundBatch) -> list[StoredRecord]:
 
 
 def stat(fs: FileSystem, path: str) -> DirectoryStat:
-    """Numbers of a folder or log file, up to the first damage of each segment. Raises as `find_segments`."""
+    """Return statistics of `path`, up to each segment's first invalid batch. Raises as `find_segments` does."""
     segments = find_segments(fs, path)
     folder = segments[0].path.rpartition("/")[0]
     try:
@@ -152,7 +154,7 @@ def stat(fs: FileSystem, path: str) -> DirectoryStat:
 
 
 def stat_segment(fs: FileSystem, segment: SegmentFile) -> SegmentStat:
-    """Numbers of one log file up to the first damage. Raises `OSError`."""
+    """Return statistics of a log file, up to its first invalid batch. Raises `OSError`."""
     batches = records = holes = largest = 0
     low = high = first_epoch = last_epoch = -1
     next_offset = segment.base_offset
@@ -172,7 +174,7 @@ def stat_segment(fs: FileSystem, segment: SegmentFile) -> SegmentStat:
             last_epoch = header.leader_epoch
             next_offset = header.next_offset
     except Damage:
-        pass  # `offline_verify` is there to tell
+        pass  # `verify` reports corruption
     index = stat_index(fs, segment.path.removesuffix(LOG_SUFFIX), segment.base_offset, last=segment.last)
     return SegmentStat(
         segment.path, segment.base_offset, next_offset, segment.size, batches, records, holes, largest,
@@ -181,8 +183,10 @@ def stat_segment(fs: FileSystem, segment: SegmentFile) -> SegmentStat:
 
 
 def stat_index(fs: FileSystem, stem: str, base_offset: int, *, last: bool) -> IndexStat:
-    """What is known of the index files of a segment without its log; `last` = it may be an active one, whose index
-    is still being written. Raises `OSError`."""
+    """Return statistics of a segment's index files, without reading its log. Raises `OSError`.
+
+    `last` means that the segment may be active, so its index need not be sealed.
+    """
     paths = [stem + kind.suffix for kind in (OFFSETS, TIMES)]
     sizes = [fs.file_size(path) if fs.exists(path) else 0 for path in paths]
     found = read_index(fs, stem)
@@ -202,7 +206,7 @@ def stat_index(fs: FileSystem, stem: str, base_offset: int, *, last: bool) -> In
 
 
 def _count(fs: FileSystem, path: str, kind: IndexKind) -> int:
-    """Entries of a journal of an unknown strategy, which cannot be verified."""
+    """Count the entries of an index journal without verifying them, because its strategy is unknown."""
     data = fs.read_bytes(path, limit=_MOST_INDEX_BYTES) if fs.exists(path) else b""
     whole = memoryview(data)[: len(data) // kind.entry.size * kind.entry.size]
     return sum(first != kind.check for first, _ in kind.entry.iter_unpack(whole))
@@ -212,9 +216,11 @@ def _count(fs: FileSystem, path: str, kind: IndexKind) -> int:
 
 
 def reindex(fs: FileSystem, path: str, config: TopicConfig) -> Iterator[tuple[SegmentFile, int]]:
-    """Rebuild the indexes of all sealed segments of a folder (or of one log file) by the configuration's strategy,
-    one after the other; yields (segment, entries). The newest segment's index files are removed: the broker builds
-    them when it starts. Raises `CorruptLog` for a damaged log, `InvalidConfig`, `OSError`, as `find_segments`."""
+    """Rebuild the sealed indexes at `path` with the configured strategy, yielding (segment, entry count) for each.
+
+    The newest segment's index files are deleted instead, and the broker rebuilds them at startup.
+    Raises `CorruptLog`, `InvalidConfig`, `OSError`, `UnknownPartition`.
+    """
     choice = index_choice(config, NO_PARTITION)
     for segment in find_segments(fs, path):
         stem = segment.path.removesuffix(LOG_SUFFIX)
@@ -247,7 +253,7 @@ def _stem(name: str) -> str | None:
 
 
 def read_index(fs: FileSystem, stem: str) -> tuple[Footer, list[tuple[int, int]], list[tuple[int, int]]] | None:
-    """(footer, offset entries, time entries) of a sealed index, None unless both files are good."""
+    """Return the footer, offset entries and time entries of a sealed index, or None unless both files are valid."""
     found = []
     for kind in (OFFSETS, TIMES):
         try:
@@ -262,7 +268,7 @@ def read_index(fs: FileSystem, stem: str) -> tuple[Footer, list[tuple[int, int]]
 
 
 def load_epochs(fs: FileSystem, folder: str) -> LeaderEpochCache | None:
-    """The epoch file, None if it is damaged."""
+    """Load the leader epoch file, or return None if it is damaged."""
     try:
         return LeaderEpochCache.load(fs, folder)
     except CorruptState:
@@ -270,7 +276,7 @@ def load_epochs(fs: FileSystem, folder: str) -> LeaderEpochCache | None:
 
 
 def load_state(fs: FileSystem, folder: str) -> LogState | None:
-    """The state file, None if it is missing or damaged."""
+    """Load the log state, or return None if its file is missing or damaged."""
     try:
         return read_state(fs, folder)
     except (FileNotFoundError, CorruptState):
@@ -278,5 +284,5 @@ def load_state(fs: FileSystem, folder: str) -> LogState | None:
 
 
 def _usual_tags() -> list[str]:
-    """Tags to try on an active segment's journal, which does not name its own."""
+    """Return the tags to try on an active segment's index journal, which does not store its tag."""
     return [index_choice(TopicConfig(index_strategy=name), NO_PARTITION)[0] for name in INDEX_STRATEGIES.names()]

@@ -28,9 +28,11 @@ from flyq.storage.tools.offline import (
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """Something wrong. `position` is in the file `path`, -1 where none applies; `kind` is one of: `damage` (bytes
-    that are no good batch), `tail` (the same behind what was flushed: recovery cuts it), `gap`, `epoch`,
-    `index`, `body`, `state`, `secondary` (a file of a secondary index)."""
+    """A problem found by verification. `position` is a byte position in the file `path`, or -1.
+
+    `kind` is `damage` (an invalid batch), `tail` (an invalid batch after the recovery point, which recovery truncates),
+    `gap`, `epoch`, `index`, `body`, `state` or `secondary` (a secondary index file).
+    """
 
     kind: str
     path: str
@@ -40,8 +42,11 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 def verify(fs: FileSystem, path: str, *, deep: bool = False) -> Iterator[Problem]:
-    """Every problem of a folder or log file: checksums, density inside and between segments, leader epochs against
-    the epoch file, indexes against the log; `deep` also decodes every body. Raises as `find_segments`."""
+    """Yield the problems in a partition directory or log file. Raises as `find_segments` does.
+
+    Checks checksums, offset contiguity within and between segments, leader epochs against the epoch file, and indexes
+    against the log. With `deep`, also decodes every batch body.
+    """
     segments = find_segments(fs, path)
     folder = segments[0].path.rpartition("/")[0]
     whole = not path.endswith(LOG_SUFFIX)
@@ -61,7 +66,7 @@ def verify(fs: FileSystem, path: str, *, deep: bool = False) -> Iterator[Problem
 def _verify_segment(
     fs: FileSystem, segment: SegmentFile, epochs: LeaderEpochCache | None, deep: bool
 ) -> Generator[Problem, None, int]:
-    """Yields problems; returns (to `yield from`) the offset behind the last good batch, or -1 after damage."""
+    """Yield a segment's problems, then return its next offset, or -1 if it has an invalid batch."""
     places: dict[int, int] = {}
     timeline: list[tuple[int, int]] = []  # (base offset, largest timestamp before it)
     newest, expected, epoch = -1, segment.base_offset, UNKNOWN_EPOCH
@@ -89,7 +94,7 @@ def _verify_segment(
 
 
 def _flushed_to(fs: FileSystem, segment: SegmentFile) -> int:
-    """As the broker will judge it at its start (S4)."""
+    """Return the recovery point that the broker would use at startup (S4)."""
     folder = segment.path.rpartition("/")[0]
     state = load_state(fs, folder)
     if state is None:
