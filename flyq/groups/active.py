@@ -18,14 +18,16 @@ from flyq.model.limits import MAX_ASSIGNED_PARTITIONS
 from flyq.model.messages.group import ASSIGNED, ASSIGNING, AWAITING_RELEASE
 
 GATHER_SECONDS = 0.05
-"""Changes of members are gathered for so long before the target is computed anew."""
+"""Delay before the target is recomputed, so that several membership changes share one rebalance."""
 EAGER_MS = 300
-"""Heartbeat interval of a member that a change is waiting for."""
+"""Heartbeat interval for a member with a pending assignment change."""
 
 
 class ActiveGroup:
-    """See the module. `state` is the newest in metadata. A group with something to do puts itself into `restless`:
-    the others cost nothing."""
+    """A group with members. `state` is its latest state in the metadata.
+
+    A group with pending work adds its id to the shared `restless` set, so that ticks skip idle groups.
+    """
 
     def __init__(self, group_id: bytes, state: GroupState, restless: set[bytes]) -> None:
         self.group_id = group_id
@@ -34,29 +36,32 @@ class ActiveGroup:
         self.target: Assignment | None = None
         self.dirty_at: float | None = None
         self.unsettled: set[bytes] = set()
-        """Members that may have to be set."""
+        """Members that may need a `SetMember` command."""
         self._restless = restless
 
     def disturb(self, now: float) -> None:
-        """The target is to be computed anew."""
+        """Schedule a recomputation of the target assignment."""
         if self.dirty_at is None:
             self.dirty_at = now + GATHER_SECONDS
             self._restless.add(self.group_id)
 
     def unsettle(self, members: Iterable[bytes]) -> None:
-        """They may have to be set."""
+        """Mark members that may need a `SetMember` command."""
         self.unsettled.update(members)
         self._restless.add(self.group_id)
 
     @property
     def is_calm(self) -> bool:
-        """Is there nothing to do before something happens?"""
+        """Whether the group has no pending work."""
         return self.dirty_at is None and not self.unsettled
 
     # -- target ---------------------------------------------------------------------------------------------
 
     def retarget(self, image: MetadataImage) -> bool:
-        """Compute the target; members that are going get nothing. True when anybody is to have something else."""
+        """Recompute the target, and return whether any member's target changed.
+
+        Departing members get nothing, except static members that are away.
+        """
         self.dirty_at = None
         before = {member.member_id: self.wanted(member) for member in self.state.members.values()}
         subscribers = []
@@ -69,17 +74,17 @@ class ActiveGroup:
         return any(self.wanted(member) != before[member.member_id] for member in self.state.members.values())
 
     def wanted(self, member: MemberState) -> Set[PartitionKey]:
-        """What it is to have; before there is a target, what it has."""
+        """Return the member's target, or its current assignment if no target has been computed."""
         if self.target is None:
             return frozenset(member.assigned)
         return self.target.get(member.member_id, frozenset())
 
     def told(self, member: MemberState, live: ActiveMember) -> frozenset[PartitionKey]:
-        """What it may go on with: assigned, wanted, and not given up already."""
+        """Return the partitions for a heartbeat response: assigned, in the target, and not already released."""
         return frozenset(member.assigned.keys() & self.wanted(member)) - live.released(member)
 
     def pending(self, member: MemberState, live: ActiveMember) -> bool:
-        """Will it be told something else soon?"""
+        """Return whether the member's assignment may be about to change."""
         wanted = self.wanted(member)
         return self.dirty_at is not None or len(wanted) != len(member.assigned) or bool(wanted - member.assigned.keys())
 

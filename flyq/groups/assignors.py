@@ -16,7 +16,7 @@ PartitionKey: TypeAlias = tuple[int, int]
 
 
 class Candidate(NamedTuple):
-    """A member as assignors see it. `name` orders members: the static instance, or the member's id."""
+    """A member as assignors see it. Members are ordered by `name`: the static instance id, or else the member id."""
 
     member: bytes
     name: bytes
@@ -32,8 +32,10 @@ ASSIGNORS: Registry[Assignor] = Registry("assignor")
 
 
 def assign_range(candidates: Sequence[Candidate], topics: Mapping[int, int]) -> Assignment:
-    """Runs of neighbouring partitions of each topic: partition i of topics with equal numbers goes to the same member,
-    if the same members subscribe to them."""
+    """Give each member a range of adjacent partitions of each topic.
+
+    For topics with the same partition count and subscribers, partition i of each goes to the same member.
+    """
     found: Assignment = {candidate.member: set() for candidate in candidates}
     ordered = sorted(candidates, key=_order)
     for topic_id, count in topics.items():
@@ -50,7 +52,7 @@ def assign_range(candidates: Sequence[Candidate], topics: Mapping[int, int]) -> 
 
 
 def assign_uniform(candidates: Sequence[Candidate], topics: Mapping[int, int]) -> Assignment:
-    """Each partition in turn to whoever has the fewest; says nothing of what members have now."""
+    """Give each partition in turn to the subscriber with the fewest, ignoring the current assignment."""
     dealing = _Balancer(candidates)
     for topic_id in sorted(topics):
         dealing.deal(topic_id, range(topics[topic_id]))
@@ -58,7 +60,7 @@ def assign_uniform(candidates: Sequence[Candidate], topics: Mapping[int, int]) -
 
 
 def assign_sticky(candidates: Sequence[Candidate], topics: Mapping[int, int]) -> Assignment:
-    """As even as `uniform`, and everybody keeps as much of what they have as that allows."""
+    """Balance as evenly as `uniform`, while keeping as much of the current assignment as possible."""
     dealing = _Balancer(candidates)
     taken: set[PartitionKey] = set()
     for candidate in dealing.ordered:
@@ -82,7 +84,7 @@ def _order(candidate: Candidate) -> tuple[bytes, bytes]:
 
 
 class _Balancer:
-    """Partitions go to whoever has the fewest, then from those with the most to those with two fewer or less."""
+    """Assigns partitions to the least loaded subscribers, then evens out loads that differ by two or more."""
 
     def __init__(self, candidates: Sequence[Candidate]) -> None:
         self.ordered = sorted(candidates, key=_order)
@@ -91,7 +93,7 @@ class _Balancer:
         self._place = {candidate.member: place for place, candidate in enumerate(self.ordered)}
 
     def deal(self, topic_id: int, numbers: Collection[int]) -> None:
-        """Give these partitions, which nobody has, to subscribers."""
+        """Assign these unowned partitions to the topic's least loaded subscribers."""
         heap = self._heap(topic_id)
         if not heap:
             return
@@ -101,14 +103,14 @@ class _Balancer:
             heapreplace(heap, (load + 1, place, member))
 
     def balanced(self, topics: Mapping[int, int]) -> Assignment:
-        """Move single partitions until no move makes it more even."""
+        """Move single partitions until no move improves the balance, and return the assignment."""
         lowest = {topic_id: self._heap(topic_id) for topic_id in sorted(topics)}
         moved = True
         while moved:
             moved = False
             givers = [(-len(self.found[member]), place, member) for member, place in self._place.items()]
             heapify(givers)
-            while givers:  # always from whoever has the most: so no more moves than are needed
+            while givers:  # taking from the most loaded member first minimizes the moves
                 load, place, member = givers[0]
                 if load != -len(self.found[member]) or not self._move_one(member, lowest):
                     heappop(givers)
@@ -118,7 +120,7 @@ class _Balancer:
         return self.found
 
     def _heap(self, topic_id: int) -> list[tuple[int, int, bytes]]:
-        """Subscribers by what they have."""
+        """Return a heap of the topic's subscribers, ordered by partition count."""
         heap = [
             (len(self.found[candidate.member]), place, candidate.member)
             for place, candidate in enumerate(self.ordered)
@@ -128,7 +130,7 @@ class _Balancer:
         return heap
 
     def _move_one(self, giver: bytes, lowest: dict[int, list[tuple[int, int, bytes]]]) -> bool:
-        """One partition from `giver` to the subscriber of its topic that has the fewest, if that has two fewer."""
+        """Move one of `giver`'s partitions to the least loaded subscriber, if that one has at least two fewer."""
         load = len(self.found[giver])
         least: tuple[int, int, bytes, int] | None = None
         for topic_id in sorted({topic_id for topic_id, _ in self.found[giver]}):
@@ -149,7 +151,7 @@ class _Balancer:
         return True
 
     def _top(self, heap: list[tuple[int, int, bytes]]) -> tuple[int, int, bytes]:
-        """The least entry that is true; `giver` itself stands in it, so there is one."""
+        """Drop stale heap entries and return the smallest valid one. One exists, because the giver is in the heap."""
         while heap[0][0] != len(self.found[heap[0][2]]):
             heappop(heap)
         return heap[0]

@@ -18,35 +18,35 @@ from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, OutcomeUnkn
 from flyq.model.limits import MAX_COMMAND_BYTES, MAX_PARTITIONS_PER_TOPIC
 
 LINGER_SECONDS = 0.002
-"""A first commit waits so long for others when no command is under way: those of one moment come together."""
+"""How long a commit waits for others to batch with, when no command is in flight."""
 BUSY_SECONDS = 0.018
-"""And so long, at most, when one is (O1 allows 20 ms): what waits for that one shares the next."""
+"""The maximum wait while a command is in flight (O1). The waiting commits share the next command."""
 MOST_ENTRIES = 500
-"""Offsets of one command, unless a single commit has more."""
+"""Maximum offsets per command, unless a single commit has more."""
 MOST_BYTES = MAX_COMMAND_BYTES // 4
 MOST_WAITING_BYTES = 8 * MAX_COMMAND_BYTES
-"""Commits that wait or are under way; beyond it a broker takes no more."""
+"""Limit on commits that are queued or in flight. Further ones fail with `BrokerBusy`."""
 ENTRY_BYTES = 64
 
 AnyCommit: TypeAlias = Commit | KafkaCommit
 
 
 class Batch(NamedTuple):
-    """A command on its way; `number` names it to `done` and `failed`."""
+    """A command to propose. Pass `number` to `done` or `failed` with its outcome."""
 
     number: int
     command: CommitOffsets | CommitKafkaOffsets
 
 
 class PartitionOutcome(NamedTuple):
-    """Of one partition of a commit: None or why not, and the index of the entry that is there now (0 = none)."""
+    """The result for one partition of a commit: its error, if any, and the index of the stored entry (0 if none)."""
 
     error: FlyqError | None
     entry_index: int
 
 
 class Done(NamedTuple):
-    """The answer to one commit, partition by partition, or the error of all of it."""
+    """The result of one commit: an outcome per partition, or an error for the whole commit."""
 
     token: Token
     outcomes: tuple[PartitionOutcome, ...]
@@ -70,13 +70,13 @@ class CommitQueue:
 
     @property
     def next_due(self) -> float | None:
-        """When `take` has a command, if nothing more comes; earlier after `done` and `failed`."""
+        """When `take` will have a command, or None if nothing is queued. `add`, `done` and `failed` can advance it."""
         if self._since is None or self._entries >= MOST_ENTRIES or self._bytes >= MOST_BYTES:
             return self._since
         return self._since + (BUSY_SECONDS if self._in_flight else LINGER_SECONDS)
 
     def add(self, token: Token, commit: AnyCommit, now: float) -> None:
-        """Gather it. Raises `BrokerBusy`, or `InvalidRequest` when it fits no command, by its size or its values."""
+        """Queue a commit. Raises `BrokerBusy`, or `InvalidRequest` if it is too large or has a value out of range."""
         _check(commit)
         size = _size(commit)
         if size > MAX_COMMAND_BYTES - 1024:
@@ -91,7 +91,7 @@ class CommitQueue:
             self._since = now
 
     def take(self, now: float) -> list[Batch]:
-        """Commands that are due."""
+        """Return the commands that are due."""
         due = self.next_due
         if due is None or now < due:
             return []
@@ -115,7 +115,7 @@ class CommitQueue:
         return Batch(self._number, self._command([commit for _, commit in part]))
 
     def done(self, number: int, results: Sequence[Sequence[Sequence[int]]]) -> list[Done]:
-        """The command was applied with these `results` (its reply's)."""
+        """Complete the commits of an applied command, using the `results` from its reply."""
         part, size = self._in_flight.pop(number)
         self._held -= size
         return [
@@ -124,13 +124,13 @@ class CommitQueue:
         ]
 
     def failed(self, number: int, error: FlyqError) -> list[Done]:
-        """The command was refused, or nobody knows (`OutcomeUnknown`): its commits may be retried as they are (O1)."""
+        """Fail the commits of a command that was rejected or has an unknown outcome. They are safe to retry (O1)."""
         part, size = self._in_flight.pop(number)
         self._held -= size
         return [Done(token, (), error) for token, _ in part]
 
     def give_up(self) -> list[Done]:
-        """The broker stops: all that has no answer gets one."""
+        """Fail all pending commits because the broker is stopping."""
         error = OutcomeUnknown("the broker is stopping; retry the commit on another broker with the same epoch and seq")
         unanswered = [token for part, _ in self._in_flight.values() for token, _ in part]
         unanswered += [token for token, _ in self._waiting]
@@ -141,7 +141,7 @@ class CommitQueue:
 
 
 def _check(commit: AnyCommit) -> None:
-    """A command is refused whole for one value out of range: others that share it must not pay for that."""
+    """Reject out-of-range values early: one would invalidate the whole command, including other clients' commits."""
     try:
         msgspec.convert(msgspec.to_builtins(commit, builtin_types=(bytes,)), type(commit))
     except msgspec.ValidationError as error:
@@ -152,7 +152,7 @@ def _check(commit: AnyCommit) -> None:
 
 
 def _size(commit: AnyCommit) -> int:
-    """Upper bound of its bytes in a command."""
+    """Return an upper bound for the commit's encoded size."""
     names = len(commit.group) + len(commit.member) + ENTRY_BYTES
     if isinstance(commit, KafkaCommit):
         names += len(commit.instance or b"")

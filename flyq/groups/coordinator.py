@@ -60,9 +60,9 @@ from flyq.model.names import check_topic_name
 from flyq.model.token_bucket import TokenBucket
 
 MOST_JOINING = 10_000
-"""Members of all groups that metadata does not show yet."""
+"""Limit on members, across all groups, whose join is not in the metadata yet."""
 JOINING_SECONDS = 10.0
-"""Joins of which metadata shows nothing for so long are forgotten; who joins asks again before."""
+"""A join is dropped if the metadata does not show it after this long. Clients retry sooner."""
 
 Id = tuple[bytes, bytes]
 """(group, member)"""
@@ -103,12 +103,12 @@ class GroupCoordinator:
         self._join_limiter = JoinRateLimiter()
         self._out: list[Output] = []
         self.rebalances: Counter[bytes] = Counter()
-        """How often partitions of a group were shared out anew here."""
+        """Per group, the number of target changes on this coordinator."""
         if image.groups is not None:
             self._look_at((p.number for p in image.groups.partitions), moment)
 
     def take(self) -> list[Output]:
-        """What is to be done."""
+        """Return the responses and proposals since the last call."""
         out, self._out = self._out, []
         return out
 
@@ -128,7 +128,7 @@ class GroupCoordinator:
     # -- metadata -------------------------------------------------------------------------------------------
 
     def metadata(self, image: MetadataImage, delta: GroupsDelta, topics: Iterable[str] | None, moment: Moment) -> None:
-        """`image` is applied. `topics`: names of those that got or lost partitions; None: any."""
+        """Follow a metadata change. `topics` names the topics that gained or lost partitions; None means any."""
         self._image = image
         if image.groups is None:
             return
@@ -151,7 +151,7 @@ class GroupCoordinator:
                     group.disturb(moment.now)
 
     def _look_at(self, partitions: Iterable[int], moment: Moment) -> None:
-        """Begin or end to coordinate them."""
+        """Start or stop coordinating these offsets partitions, as the metadata requires."""
         groups = self._image.groups
         assert groups is not None
         for number in partitions:
@@ -168,7 +168,7 @@ class GroupCoordinator:
                         self._begin(group_id, state, moment)
 
     def _begin(self, group_id: bytes, state: GroupState, moment: Moment) -> None:
-        """A group of an earlier coordinator: it may have answered a moment ago."""
+        """Take over a group. Sessions are extended, because the previous coordinator may just have responded."""
         group = self._groups[group_id] = ActiveGroup(group_id, state, self._restless)
         for member in state.members.values():
             self._met(group, member, moment.now + member.session_ms / 1000 + NEW_COORDINATOR_SECONDS)
@@ -182,13 +182,16 @@ class GroupCoordinator:
         return live
 
     def _plan(self, group_id: bytes, member_id: bytes, live: ActiveMember, due: float) -> None:
-        """Look at the member at `due`, unless it is looked at before. One deadline a member is true."""
+        """Schedule a check of the member at `due`, unless an earlier one is scheduled.
+
+        Only the heap entry that matches `live.planned` is valid; the others are skipped.
+        """
         if due < live.planned:
             live.planned = due
             heappush(self._deadlines, (due, group_id, member_id))
 
     def _end(self, number: int) -> None:
-        """Another one coordinates now: whoever waits is sent there."""
+        """Stop coordinating an offsets partition, and fail its waiting requests with `NotCoordinator`."""
         assert self._image.groups is not None
         error = NotCoordinator(f"the coordinator of __consumer_offsets partition {number} has changed")
         for group_id in [g for g in self._groups if self._image.groups.partition_of(g).number == number]:
@@ -202,7 +205,7 @@ class GroupCoordinator:
                 self._refuse(joining.token, joining.request, error)
 
     def _changed(self, group_id: bytes, moment: Moment) -> None:
-        """Metadata shows another state of the group."""
+        """Update a group after its state in the metadata has changed."""
         groups = self._image.groups
         assert groups is not None
         known = groups.group(group_id)
@@ -240,7 +243,7 @@ class GroupCoordinator:
 
     def _joined(self, group: ActiveGroup, member: MemberState, moment: Moment) -> None:
         live = self._met(group, member, moment.now + member.session_ms / 1000)
-        if group.target is not None:  # of a static member that came back: what it has, until more is known
+        if group.target is not None:  # a returning static member keeps its partitions until the next target
             group.target[member.member_id] = set(member.assigned)
         group.disturb(moment.now)
         joining = self._joining.pop((group.group_id, member.member_id), None)
@@ -268,7 +271,7 @@ class GroupCoordinator:
             self._reply(token, request, GroupHeartbeatResponse(epoch=request.epoch))
 
     def refused(self, key: tuple[str, bytes, bytes], error: FlyqError, moment: Moment) -> None:
-        """A proposal changed nothing, for this reason."""
+        """Handle a rejected proposal, which has changed nothing."""
         kind, group_id, member_id = key
         if kind == "join":
             joining = self._joining.pop((group_id, member_id), None)
@@ -278,7 +281,7 @@ class GroupCoordinator:
         group = self._groups.get(group_id)
         live = group.live.get(member_id) if group is not None else None
         if kind == "set" and live is not None:
-            live.proposed_at = moment.now - 0.9 * AGAIN_SECONDS  # soon, by what metadata shows then
+            live.proposed_at = moment.now - 0.9 * AGAIN_SECONDS  # retry soon, based on the metadata at that time
 
     # -- commands -------------------------------------------------------------------------------------------
 
@@ -289,7 +292,7 @@ class GroupCoordinator:
             self._out.append(Propose(("set", group.group_id, command.member), command))
 
     def _remove(self, group: ActiveGroup, member_id: bytes, live: ActiveMember, moment: Moment, *, away: bool) -> None:
-        """Propose it, again if metadata does not show it; from here on the member gets no good answer."""
+        """Propose the member's removal, repeatedly until it is applied. Its heartbeats must fail from now on."""
         state = group.state.members.get(member_id)
         if state is None or moment.now - live.removed_at < AGAIN_SECONDS:
             return
@@ -302,7 +305,7 @@ class GroupCoordinator:
         command = RemoveMember(epoch, group.group_id, member_id, moment.wall_ms, away, joined)
         self._out.append(Propose(("remove", group.group_id, member_id), command))
 
-    # -- answers --------------------------------------------------------------------------------------------
+    # -- responses ------------------------------------------------------------------------------------------
 
     def _answer(
         self,
@@ -313,7 +316,10 @@ class GroupCoordinator:
         live: ActiveMember,
         moment: Moment,
     ) -> None:
-        """All is well: one more session, counted from now; the member counts from when it sent (O3)."""
+        """Respond to a heartbeat and extend the session, unless the member is leaving or the lease has expired.
+
+        The session counts from now. The member counts from its send time, so it sees the session expire first (O3).
+        """
         if live.going:
             self._refuse(token, request, FencedMember(f"member {request.member.hex()} is being removed"))
             return
@@ -358,7 +364,7 @@ class GroupCoordinator:
     def heartbeat(
         self, token: Token, request: GroupHeartbeatRequest, moment: Moment, *, client_id: str = "", host: str = ""
     ) -> None:
-        """One request; its answer comes with this `take` or a later one."""
+        """Handle a heartbeat. The response comes from the next `take` or a later one."""
         try:
             self._check(request, moment)
             group = self._groups.get(request.group)
@@ -406,7 +412,7 @@ class GroupCoordinator:
             raise FencedInstance("another member has taken over this instance id")
 
     def _unknown(self, token: Token, request: GroupHeartbeatRequest, moment: Moment, client_id: str, host: str) -> None:
-        """The member is not in metadata."""
+        """Handle a heartbeat from a member that is not in the metadata."""
         known = (request.group, request.member)
         joining = self._joining.get(known)
         if request.epoch != JOIN:
@@ -476,7 +482,7 @@ class GroupCoordinator:
     def _leave(
         self, token: Token, request: GroupHeartbeatRequest, group: ActiveGroup, live: ActiveMember, moment: Moment
     ) -> None:
-        """It is answered when metadata shows it."""
+        """Handle a leave request. The response waits until the metadata shows the removal."""
         if live.away and isinstance(request, KafkaHeartbeat) and request.epoch == LEAVE:
             self._evict(request.group, request.member, moment)
         elif live.away:
@@ -539,7 +545,7 @@ class GroupCoordinator:
     # -- time -----------------------------------------------------------------------------------------------
 
     def tick(self, moment: Moment) -> None:
-        """Call it every 0.1 s or so, and after what came in together."""
+        """Apply timeouts and advance rebalances. Call it about every 0.1 s, and after each batch of inputs."""
         self._expire(moment)
         self._forget_joining(moment.now)
         for group_id in sorted(self._restless):
@@ -553,7 +559,7 @@ class GroupCoordinator:
                 self._steps(group, group.unsettled, moment)
 
     def _expire(self, moment: Moment) -> None:
-        """Sessions that are over, releases that took too long, removals that metadata does not show."""
+        """Handle expired sessions, overdue releases, and removals that must be proposed again."""
         while self._deadlines and self._deadlines[0][0] <= moment.now:
             due, group_id, member_id = heappop(self._deadlines)
             group = self._groups.get(group_id)
@@ -588,8 +594,10 @@ class GroupCoordinator:
         self._plan(group_id, member_id, live, moment.now)
 
     def fence(self, group_id: bytes, member_id: bytes, moment: Moment) -> bool:
-        """An operator removes the member: it hears so, and is gone one session after it last heard otherwise. False:
-        there is no such member here."""
+        """Fence a member for an operator. Return False if this coordinator has no such member.
+
+        Its heartbeats fail from now on. It is removed when it leaves, or one session after its last successful one.
+        """
         group = self._groups.get(group_id)
         live = group.live.get(member_id) if group is not None else None
         if group is None or live is None:

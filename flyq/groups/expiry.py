@@ -10,11 +10,11 @@ from flyq.metadata.image.group_image import GroupState, OffsetsPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 
 TOMBSTONE_MS = 24 * 3_600_000
-"""So long a reader of the log may be behind and still learn that an offset is gone."""
+"""Tombstone retention: how far a reader of the log may lag and still see that an offset was deleted."""
 UNUSED_GROUP_MS = 600_000
 """How long an unused group without a configuration is kept. Kafka removes such groups at this interval."""
 MAX_GROUPS_PER_COMMAND = 2_000
-"""So many of the longest ids fit in a command."""
+"""This many group ids of the maximum length fit in one command."""
 
 
 def expired(
@@ -24,8 +24,10 @@ def expired(
     retention_ms: int = NUMBERS[RETENTION_MS][0],
     tombstone_ms: int = TOMBSTONE_MS,
 ) -> Iterator[ExpireOffsets]:
-    """Commands for the coordinator of `partition`; for its next round of housekeeping. A group's own retention stands
-    above `retention_ms`. Looks at every group without members: call it every minute or so."""
+    """Yield the expiry commands for the coordinator of `partition` to propose.
+
+    A group's own retention overrides `retention_ms`. This scans every group, so call it only about once a minute.
+    """
     by_retention: dict[int, list[tuple[bytes, int, int]]] = {}
     for group_id, group in partition.groups.items():
         if not len(group.members) or len(group.deleted_topics):

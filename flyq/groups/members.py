@@ -12,19 +12,22 @@ from flyq.model.messages.core import Message
 from flyq.model.messages.group import JOIN, GroupHeartbeatRequest, Subscription
 
 NEW_COORDINATOR_SECONDS = 1.5
-"""A new coordinator waits so much longer than a session: the one before may have answered until it was fenced."""
+"""A new coordinator extends sessions by this much, because its predecessor may have responded until it was fenced."""
 AGAIN_SECONDS = 1.0
-"""A proposal that metadata does not show is repeated after that."""
+"""A proposal is repeated if the metadata does not show it after this long."""
 
 NEVER = float("inf")
 
 Token: TypeAlias = Hashable
-"""Whatever the caller knows a request by."""
+"""The caller's opaque identifier for a request."""
 
 
 class Moment(NamedTuple):
-    """`now`: seconds of the boot clock; `wall_ms`: what goes into commands; `lease`: is this broker's lease (L9) held?
-    Nothing is promised to a member without it."""
+    """The time and lease state that accompany each input.
+
+    `now` is in seconds on the boot clock, and `wall_ms` is the time stored in commands. `lease` is whether this broker
+    holds its lease (L9); without it, no session is extended.
+    """
 
     now: float
     wall_ms: int
@@ -39,14 +42,14 @@ class MemberResponse(NamedTuple):
 
 
 class Propose(NamedTuple):
-    """Give this to consensus, and a refusal back to `Coordinator.refused` with `key`."""
+    """A command to propose. Report a rejection to the coordinator's `refused` method; `key` identifies the command."""
 
     key: tuple[str, bytes, bytes]
     command: JoinGroup | SetMember | RemoveMember | SetClassicGroup
 
     @property
     def purpose(self) -> Hashable:
-        """The same for proposals that repeat each other: while one is under way the others add nothing."""
+        """A value shared by retries of one proposal. While one is in flight, the others are redundant."""
         previous = self.command.previous if isinstance(self.command, SetMember | SetClassicGroup) else None
         return self.key, self.command.leader_epoch, previous
 
@@ -71,12 +74,15 @@ class PendingMember:
         self.request = request
         self.proposed_at = now
         self.abandoned = False
-        """It left before it was there: to be removed when it is."""
+        """The member left before its join was applied, and must be removed once it appears."""
 
 
 class ActiveMember:
-    """A member that metadata shows. `until`: its session ends. `owned`: what it has in its current epoch, as far as it
-    has said so; only ever less."""
+    """A member that is in the metadata.
+
+    `until` is the end of its session. `owned` is the set of partitions that it has reported in its current epoch, or
+    None before the first report. The set only shrinks within an epoch.
+    """
 
     __slots__ = (
         "away",
@@ -113,11 +119,11 @@ class ActiveMember:
 
     @property
     def going(self) -> bool:
-        """It gets nothing any more, and no answer that would keep it alive."""
+        """Whether the member is fenced or leaving, so that it gets no new partitions or session extensions."""
         return self.fenced or self.leaving
 
     def heard(self, state: MemberState, request: GroupHeartbeatRequest) -> bool:
-        """What it owns in its current epoch; True when it has released something since it was last heard."""
+        """Record the owned partitions from a heartbeat. Return True for an epoch's first report or a release."""
         if request.epoch != state.epoch or request.seq <= self.seq:
             return False
         self.seq = request.seq
@@ -129,15 +135,15 @@ class ActiveMember:
         """Note the assignment in a response. A native member's next heartbeat reflects it, so nothing is kept."""
 
     def released(self, state: MemberState) -> frozenset[PartitionKey]:
-        """Assigned and not owned: whether wanted or not, it has given that up (O4)."""
+        """Return the assigned partitions that the member no longer owns, whether or not they were revoked (O4)."""
         return frozenset() if self.owned is None else frozenset(state.assigned.keys() - self.owned)
 
     def holds(self, state: MemberState) -> Set[PartitionKey]:
-        """What it must be thought to have."""
+        """Return the partitions that the member must be assumed to own."""
         return state.assigned.keys() if self.owned is None else self.owned
 
     def next_due(self) -> float:
-        """When it is to be looked at again."""
+        """Return the member's next deadline."""
         due = self.until
         if self.release_by is not None and not self.going:
             due = min(due, self.release_by)
@@ -146,7 +152,7 @@ class ActiveMember:
         return due
 
     def next_epoch(self) -> None:
-        """It has another epoch: what it owns there is not known."""
+        """Reset the per-epoch state after the member's epoch has changed."""
         self.owned = None
         self.seq = -1
         self.proposed_at = float("-inf")

@@ -22,7 +22,7 @@ FORMAT = 1
 
 
 class OffsetRecord(msgspec.Struct, frozen=True):
-    """A record as it is read; `entry` None is a tombstone. Its own log offset is not in it."""
+    """A decoded record. `entry` is None for a tombstone. The encoded bytes do not include the record's log offset."""
 
     group: bytes
     topic_id: int
@@ -30,7 +30,7 @@ class OffsetRecord(msgspec.Struct, frozen=True):
     entry: OffsetEntry | None
 
     def as_dict(self, topic: str | None = None) -> dict[str, Any]:
-        """For people: texts where bytes are text. `topic`: the name of the topic id, if it is known."""
+        """Return the record for display, with bytes as text. `topic` is the topic's name, if known."""
         shown: dict[str, Any] = {
             "group": _text(self.group),
             "topic": topic,
@@ -55,12 +55,12 @@ def _text(data: bytes) -> str:
 
 
 def encode_key(group: bytes, topic_id: int, partition: int) -> bytes:
-    """See the module."""
+    """Encode a record key."""
     return cbor.encode([FORMAT, group, topic_id, partition])
 
 
 def encode_value(entry: OffsetEntry | None) -> bytes | None:
-    """See the module."""
+    """Encode a record value, or return None for a tombstone."""
     if entry is None:
         return None
     e = entry
@@ -68,7 +68,7 @@ def encode_value(entry: OffsetEntry | None) -> bytes | None:
 
 
 def encode_written(written: WrittenOffset) -> tuple[bytes, bytes | None]:
-    """Key and value."""
+    """Return the encoded key and value."""
     return encode_key(written.group, written.topic_id, written.partition), encode_value(written.entry)
 
 
@@ -91,7 +91,7 @@ class _Value(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 
 def decode_offset_record(key: bytes | None, value: bytes | None, log_offset: int = -1) -> OffsetRecord:
-    """The record of these bytes. Raises `CorruptBatch`."""
+    """Decode a record's key and value. Raises `CorruptBatch`."""
     try:
         k = msgspec.convert(cbor.decode(key or b""), _Key)
         v = None if value is None else msgspec.convert(cbor.decode(value), _Value)

@@ -16,11 +16,11 @@ from flyq.metadata.image.records import GroupsChanged
 from flyq.records.builder import encode_batch, hole_batch
 
 MOST_RECORDS = 1_000
-"""Of a batch in a rebuilt log."""
+"""Maximum records per batch of a rebuilt log."""
 MOST_BYTES = 1024 * 1024
-"""Of the keys and values of one."""
+"""Maximum key and value bytes per batch of a rebuilt log."""
 LONGEST = 2**30
-"""Offsets that one batch of a rebuilt log covers: segments have relative offsets of 32 bits."""
+"""Maximum offset span per batch of a rebuilt log, because segments use 32-bit relative offsets."""
 
 
 class Step(Enum):
@@ -32,8 +32,10 @@ class Step(Enum):
 
 
 def next_step(record: GroupsChanged, log_end: int) -> Step:
-    """O5: append if it begins at the end, skip if it is there already, rebuild when something before it is missing, or
-    when the log ends within it."""
+    """Decide how to apply a command's batch to a log that ends at `log_end` (O5).
+
+    The log must be rebuilt if it ends before the batch begins, or inside the batch.
+    """
     if record.base_offset == log_end:
         return Step.APPEND
     if record.base_offset + len(record.written) <= log_end:
@@ -42,7 +44,7 @@ def next_step(record: GroupsChanged, log_end: int) -> Step:
 
 
 def batch_of(record: GroupsChanged) -> bytearray:
-    """The batch of one command, offset and leader epoch stamped."""
+    """Encode one command's batch, with its base offset and leader epoch."""
     pairs = [encode_written(written) for written in record.written]
     return encode_batch(
         [written.time_ms for written in record.written],
@@ -58,8 +60,10 @@ Row = tuple[int, int, bytes, bytes | None]
 
 
 def rebuilt(partition: OffsetsPartition) -> Iterator[bytearray]:
-    """The whole log from offset 0 to `next_offset`, dense: what lives and the tombstones at their offsets, in the
-    leader epochs that wrote them, nothing between."""
+    """Yield the contiguous batches of the whole log, from offset 0 to `next_offset`.
+
+    Live entries and tombstones keep their offsets and leader epochs. Hole batches fill the gaps.
+    """
     rows = _rows(partition)
     at = 0
     for (epoch, start), (_, end) in pairwise((*partition.epochs, (0, partition.next_offset))):
@@ -87,7 +91,7 @@ def _log_offset(row: Row) -> int:
 
 
 def _run(rows: list[Row], epoch: int, start: int, end: int) -> Iterator[bytearray]:
-    """One leader epoch's offsets, from `start` to `end`."""
+    """Yield the batches of one leader epoch, covering offsets `start` to `end`."""
     at = 0
     while at < len(rows):
         yield from _holes(start, min(rows[at][0], end), epoch)
@@ -110,7 +114,7 @@ def _size(row: Row) -> int:
 
 
 def _sparse(rows: list[Row], epoch: int) -> bytearray:
-    """A batch of records at their offsets, as compaction leaves them."""
+    """Encode records at their original offsets, in a batch like those that compaction leaves."""
     first, last = rows[0][0], rows[-1][0]
     dense = last - first + 1 == len(rows)
     return encode_batch(

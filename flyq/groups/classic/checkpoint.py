@@ -14,7 +14,7 @@ from flyq.model.limits import KIB, MAX_COMMAND_BYTES
 from flyq.model.messages.group import Generation
 
 PART_BYTES = MAX_COMMAND_BYTES - 80 * KIB
-"""Members in one command. The rest is room for the ids of removed members."""
+"""Limit on member data per command. The rest of the command is reserved for the ids of removed members."""
 
 
 class Baseline(NamedTuple):
