@@ -11,7 +11,7 @@ COUNTER, GAUGE, HISTOGRAM = "counter", "gauge", "histogram"
 
 
 class Metric(NamedTuple):
-    """`watch`: what is worth looking at, for people."""
+    """A metric's definition. `meaning` is its help text, and `watch` tells operators which values signal trouble."""
 
     name: str
     kind: str
@@ -21,13 +21,13 @@ class Metric(NamedTuple):
 
     @property
     def unit(self) -> str:
-        """By the name's ending; empty = a number of things."""
+        """The unit implied by the name's suffix, or an empty string for a plain count."""
         base = self.name.removesuffix("_total")
         return next((unit for unit in ("seconds", "bytes", "ratio") if base.endswith("_" + unit)), "")
 
     @property
     def is_level(self) -> bool:
-        """Does the largest of several partitions tell something of them together? Otherwise their sum does."""
+        """Whether the values of several partitions are aggregated by their maximum instead of their sum."""
         return self.unit in ("seconds", "ratio") or self.name.endswith("_density")
 
 
@@ -213,10 +213,10 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
 }  # fmt: skip
 
 METRICS: dict[str, Metric] = {metric.name: metric for metrics in SECTIONS.values() for metric in metrics}
-"""By name."""
+"""All metrics by name."""
 
 
 def described(name: str) -> tuple[str, str, tuple[str, ...]]:
-    """Name, meaning and labels: what makes a family of `telemetry.metrics`."""
+    """Return the name, help text and labels with which a metric is registered in `Metrics`."""
     known = METRICS[name]
     return name, known.meaning, known.labels

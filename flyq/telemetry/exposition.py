@@ -10,14 +10,17 @@ from typing import Any, NamedTuple
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 PIECE = 200
-"""Samples of one piece: a fraction of a millisecond."""
+"""Samples per chunk, which take a fraction of a millisecond to render."""
 
 _UNSAFE = re.compile(r'[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff"\\]')
 _ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n"}
 
 
 class Snapshot(NamedTuple):
-    """A family at one moment. `samples`: (label values, number, or (bounds, counts, sum) for a histogram)."""
+    """A metric family at one moment.
+
+    Each sample is (label values, value). A histogram's value is (bounds, counts, sum).
+    """
 
     name: str
     help: str
@@ -27,7 +30,7 @@ class Snapshot(NamedTuple):
 
 
 def pieces(snapshots: Iterable[Snapshot]) -> Iterator[str]:
-    """The text in pieces of whole lines. Families of one name are told together, whoever they come from."""
+    """Yield the text in chunks of whole lines. Snapshots with the same name form one family, whatever their source."""
     families: dict[str, list[Snapshot]] = {}
     for snapshot in snapshots:
         families.setdefault(snapshot.name, []).append(snapshot)
@@ -47,7 +50,7 @@ def pieces(snapshots: Iterable[Snapshot]) -> Iterator[str]:
 
 
 def render(snapshots: Iterable[Snapshot]) -> tuple[bytes, str]:
-    """The whole text and its content type."""
+    """Return the whole text and its content type."""
     return "".join(pieces(snapshots)).encode(), CONTENT_TYPE
 
 
@@ -62,7 +65,7 @@ def _plain(part: Snapshot, samples: Iterable[tuple[tuple[str, ...], Any]], known
 
 
 def _histogram(part: Snapshot, values: tuple[str, ...], cell: tuple[Sequence[float], Sequence[int], float]) -> str:
-    """Prometheus counts everything up to a bound."""
+    """Render one histogram cell, with the cumulative bucket counts that Prometheus expects."""
     (bounds, counts, total), pairs = cell, label_pairs(part.labels, values)
     lines, seen = [], 0
     for bound, count in zip((*bounds, math.inf), counts, strict=True):
@@ -74,12 +77,12 @@ def _histogram(part: Snapshot, values: tuple[str, ...], cell: tuple[Sequence[flo
 
 
 def label_pairs(labels: Sequence[str], values: Sequence[str]) -> list[str]:
-    """`name="value"`, by the order of names; an empty value is no label."""
+    """Return `name="value"` pairs sorted by name, omitting labels with empty values."""
     return [f'{label}="{safe(value)}"' for label, value in sorted(zip(labels, values, strict=True)) if value]
 
 
 def safe(value: str) -> str:
-    """Text for between quotes. Control characters, which could command a terminal, are told as `\\xNN`."""
+    """Escape a label value. Control characters, which a terminal could interpret, become `\\xNN`."""
     return _UNSAFE.sub(_escape, value)
 
 
@@ -96,7 +99,7 @@ def _braced(pairs: Sequence[str]) -> str:
 
 
 def _number(number: float) -> str:
-    """As prometheus-client writes them."""
+    """Format a number as prometheus-client does."""
     if type(number) is int:
         return f"{number}.0"
     if math.isfinite(number):

@@ -12,14 +12,14 @@ import sys
 from typing import Any, TextIO
 
 MAX_LINE = 8_000
-"""Characters of one event's message; a traceback may be as long again."""
+"""The length limit of a message, in characters. In JSON, a traceback has the same limit separately."""
 
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 _ROOT = "flyq"
 
 
 def escape(text: str) -> str:
-    """`text` on one line, without control characters, at most `MAX_LINE` long."""
+    """Truncate `text` to `MAX_LINE` characters and escape its control characters, so that it stays on one line."""
     if len(text) > MAX_LINE:
         text = text[:MAX_LINE] + f"... ({len(text) - MAX_LINE} more characters)"
     return _CONTROL.sub(lambda found: f"\\x{ord(found[0]):02x}", text)
@@ -60,8 +60,10 @@ def _fields(record: logging.LogRecord) -> dict[str, Any]:
 
 
 def setup_logging(level: str = "info", form: str = "text", stream: TextIO | None = None) -> logging.Handler:
-    """Send FlyQ's events to `stream` (stderr). Calling it again replaces what was set up before. Raises `ValueError`
-    for an unknown level or form."""
+    """Send FlyQ's log events to `stream` (stderr by default), replacing any earlier setup.
+
+    Raises `ValueError` for an unknown level or format.
+    """
     number = logging.getLevelNamesMapping().get(level.upper())
     if number is None:
         raise ValueError(f"unknown log level {level!r}; choose from debug, info, warning, error")

@@ -20,16 +20,16 @@ __all__ = ["Metrics", "Snapshot", "gauge_snapshot", "one", "reading", "render"]
 LATENCY_BOUNDS = (
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 )  # fmt: skip
-"""Upper bounds in seconds; from a request answered out of memory to one that waited for a broken disk."""
+"""Bucket upper bounds in seconds, covering requests served from memory up to those that wait for a failing disk."""
 
 MAX_CHILDREN = 20_000
-"""Label sets of one family; further ones share a single cell, so that names made up by a client cannot fill memory."""
+"""Label sets per family. Further ones share one cell, so that client-chosen labels cannot exhaust memory."""
 
 PREPARE_SECONDS = 2.0
-"""A reading waits so long for numbers that have to be looked up."""
+"""The longest that a scrape waits for preparations (`Metrics.preparation`)."""
 
 SLICE_SECONDS = 0.001
-"""A reading holds the event loop for about that long at a time."""
+"""A scrape yields to the event loop after about this long."""
 
 
 class Cell:
@@ -42,7 +42,7 @@ class Cell:
 
 
 class HistogramCell:
-    """Counts per bucket (not cumulative), their sum."""
+    """The non-cumulative bucket counts and the sum of the observed values."""
 
     __slots__ = ("bounds", "counts", "total")
 
@@ -64,7 +64,7 @@ class Family:
         self._cells: dict[tuple[str, ...], Cell] = {}
 
     def cell(self, *values: str) -> Cell:
-        """The cell of these label values; keep it, the look-up is what costs."""
+        """Return the cell for these label values. Keep it, because the lookup costs more than an update."""
         cell = self._cells.get(values)
         if cell is None:
             if len(self._cells) >= MAX_CHILDREN:
@@ -73,7 +73,7 @@ class Family:
         return cell
 
     def drop(self, *values: str) -> None:
-        """Forget a label set whose subject is gone."""
+        """Remove a label set, for example that of a deleted topic."""
         self._cells.pop(values, None)
 
     def snapshot(self) -> Snapshot:
@@ -90,7 +90,7 @@ class Histogram:
         self._cells: dict[tuple[str, ...], HistogramCell] = {}
 
     def cell(self, *values: str) -> HistogramCell:
-        """The cell of these label values; keep it."""
+        """Return the cell for these label values. Keep it, because the lookup costs more than an update."""
         cell = self._cells.get(values)
         if cell is None:
             if len(self._cells) >= MAX_CHILDREN:
@@ -104,12 +104,15 @@ class Histogram:
 
 
 Source: TypeAlias = Callable[[], Iterable[Snapshot | None]]
-"""None says that others may go on now: nothing that was read before is relied on behind it."""
+"""Yields snapshots, or None to let other tasks run. State read before a yield may be stale after it."""
 
 
 class Metrics:
-    """All metrics of a broker. `source` adds a function that is asked when somebody reads the metrics: numbers that
-    exist anyway (offsets, sizes, states) are not counted a second time."""
+    """A broker's metric registry.
+
+    Values that the broker keeps anyway (offsets, sizes, states) are not duplicated in cells. A `source` reports them
+    at each scrape.
+    """
 
     def __init__(self) -> None:
         self._families: dict[str, Family | Histogram] = {}
@@ -118,7 +121,7 @@ class Metrics:
         self._reading: asyncio.Task[bytes] | None = None
 
     def counter(self, name: str, text: str, labels: Sequence[str] = ()) -> Family:
-        """A number that only grows; its name ends in `_total`."""
+        """Register a counter, whose name should end in `_total`."""
         return self._add(Family(name, text, COUNTER, labels))
 
     def gauge(self, name: str, text: str, labels: Sequence[str] = ()) -> Family:
@@ -133,30 +136,29 @@ class Metrics:
         return histogram
 
     def source(self, source: Source) -> None:
-        """Ask `source` at every reading, on the event loop; it must never raise."""
+        """Call `source` on the event loop at every scrape. It must never raise."""
         self._sources.append(source)
 
     def preparation(self, prepare: Callable[[], Awaitable[None]]) -> None:
-        """Await `prepare` before a reading, for numbers that have to be looked up."""
+        """Await `prepare` before every scrape, for values that must be fetched asynchronously."""
         self._preparations.append(prepare)
 
     async def prepare(self) -> None:
-        """What is to be done before `snapshot`; takes `PREPARE_SECONDS` at most, then older numbers are told."""
+        """Run the preparations before a `snapshot`. After `PREPARE_SECONDS` it gives up, leaving the older values."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(PREPARE_SECONDS):
                 for prepare in self._preparations:
                     await prepare()
 
     def snapshot(self) -> list[Snapshot]:
-        """All numbers now; call it where they are changed (the event loop)."""
+        """Return all current values. Call it on the event loop, where they are updated."""
         found = [family.snapshot() for family in self._families.values()]
         for source in self._sources:
             found.extend(snapshot for snapshot in source() if snapshot is not None)
         return found
 
     async def text(self) -> bytes:
-        """All numbers as Prometheus' text. Who comes while it is being made gets the same one: many readers cost no
-        more than one."""
+        """Return all metrics in the Prometheus text format. Concurrent callers share one scrape."""
         if self._reading is None or self._reading.done():
             self._reading = asyncio.get_running_loop().create_task(self._read())
         return await asyncio.shield(self._reading)
@@ -184,7 +186,7 @@ class Metrics:
         return [family.snapshot() for family in self._families.values()]
 
     def read(self, name: str) -> Snapshot | None:
-        """The numbers of one family that is counted, without asking any source; None when there is no such family."""
+        """Return the snapshot of one registered family, or None if there is none. Sources are not consulted."""
         family = self._families.get(name)
         return None if family is None else family.snapshot()
 
@@ -201,16 +203,16 @@ class Metrics:
 def gauge_snapshot(
     name: str, text: str, samples: Iterable[tuple[tuple[str, ...], float]], labels: Sequence[str] = ()
 ) -> Snapshot:
-    """A gauge from numbers that exist anyway."""
+    """Build a gauge snapshot from existing values, for a source."""
     return Snapshot(name, text, GAUGE, tuple(labels), list(samples))
 
 
 def reading(name: str, samples: Iterable[tuple[tuple[str, ...], float]]) -> Snapshot:
-    """Numbers that exist anyway, of a metric of the catalogue."""
+    """Build a snapshot of a catalogue metric from existing values, for a source."""
     known = METRICS[name]
     return Snapshot(name, known.meaning, known.kind, known.labels, list(samples))
 
 
 def one(name: str, number: float) -> Snapshot:
-    """The same for a metric without labels."""
+    """Like `reading`, for a metric without labels."""
     return reading(name, [((), number)])

@@ -33,8 +33,10 @@ VERSION = 1
 PAUSE_SECONDS = 0.1
 MAX_TIMEOUT_MS = 600_000
 AT_ONCE = 16
-"""Waits that look at every change of the partitions: topics are taken up in the order of their creation, so that others
-need not look yet."""
+"""The limit on concurrent local waits, each of which is rechecked at every partition change.
+
+Topics are opened in creation order, so later waits lose nothing by queueing.
+"""
 
 _LATER = (BrokerUnreachable, NotReady, OutcomeUnknown, RequestTimedOut, ConnectionLost, BrokerShuttingDown, BrokerBusy)
 
