@@ -33,8 +33,10 @@ _JOURNAL_LIMIT = 512 * 1024 * 1024
 
 
 class ScanStart(NamedTuple):
-    """Start of a forward scan: the batch at `position` begins at relative offset `relative`; `next_position` is
-    where the next indexed batch starts (None: not known, the segment's end)."""
+    """The batch at which a forward scan starts: its relative base offset and its file position.
+
+    `next_position` is the position of the next indexed batch. If it is None, use the end of the segment.
+    """
 
     relative: int
     position: int
@@ -45,7 +47,7 @@ START = ScanStart(0, 0, None)
 
 
 class ActiveIndex:
-    """Entries of one segment, chosen by `wants` as batches come."""
+    """A segment's index in memory. The predicate `wants` selects the batches that get an entry."""
 
     __slots__ = ("_last_position", "_last_relative", "_positions", "_relatives", "_timed", "_times", "_wants", "tag")
 
@@ -59,7 +61,7 @@ class ActiveIndex:
         self._last_position = self._last_relative = 0
 
     def note(self, position: int, relative: int, max_before: int) -> None:
-        """A batch is at `position`; `max_before` is the largest timestamp of the segment before it."""
+        """Index a batch if the strategy selects it. `max_before` is the segment's largest timestamp before it."""
         newest = self._times[-1] if self._times else NO_TIMESTAMP
         # `tuple.__new__` avoids the Python frame of a named tuple's constructor.
         at = tuple.__new__(
@@ -109,29 +111,29 @@ class ActiveIndex:
         return len(self._relatives) * OFFSET_ENTRY.size + len(self._times) * TIME_ENTRY.size
 
     def raw(self) -> tuple[bytes, bytes]:
-        """All offset and time entries as files hold them."""
+        """Return all offset and time entries in their file encoding."""
         return self.offset_bytes(0), self.time_bytes(0)
 
     def sealed(self, footer: Footer) -> tuple[bytes, bytes]:
-        """Whole files of the offset and the time index."""
+        """Return the contents of the sealed offset and time index files."""
         return (
             encode_sealed(OFFSETS, self.offset_bytes(0), footer),
             encode_sealed(TIMES, self.time_bytes(0), footer),
         )
 
     def offset_bytes(self, start: int) -> bytes:
-        """Offset entries from number `start` on."""
+        """Encode the offset entries from index `start` on."""
         count = len(self._relatives)
         return _interleave("<%dI", self._relatives[start:count], self._positions[start:count])
 
     def time_bytes(self, start: int) -> bytes:
-        """Time entries from number `start` on."""
+        """Encode the time entries from index `start` on."""
         count = len(self._times)
         pairs = zip(self._times[start:count], self._timed[start:count], strict=True)
         return b"".join([TIME_ENTRY.pack(*pair) for pair in pairs])
 
     def drop_from(self, position: int) -> None:
-        """Forget entries of batches at or behind `position` of the file: it was cut there. One thread only."""
+        """Drop the entries at or after a file position, for a truncation. Not safe during concurrent searches."""
         while self._positions and self._positions[-1] >= position:
             self._positions.pop()
             relative = self._relatives.pop()
@@ -142,8 +144,10 @@ class ActiveIndex:
         self._last_relative = self._relatives[-1] if self._relatives else 0
 
     def load(self, offsets: bytes, times: bytes, below: int) -> bool:
-        """Take over the entries of files whose checksums were verified, as far as they lie at or below relative
-        offset `below`. False (and nothing taken) unless both columns rise."""
+        """Load entries up to and including the relative offset `below`. The caller has verified their checksums.
+
+        Returns False and loads nothing unless both columns strictly increase.
+        """
         pairs = list(OFFSET_ENTRY.iter_unpack(offsets))
         timed = list(TIME_ENTRY.iter_unpack(times))
         if not _rises(pairs) or not _rises(timed):
@@ -163,9 +167,11 @@ class ActiveIndex:
 
 
 class IndexJournal:
-    """The two files of an active segment's index, appended to now and then. They are never fsynced: what is missing
-    or torn after a crash does not verify and is scanned again. The time entries are written first; the offset
-    entries count only with them."""
+    """The two append-only files that persist an active segment's index.
+
+    They are never fsynced: recovery rebuilds missing or torn entries from the log. Time entries are written first, and
+    offset entries are valid only together with them.
+    """
 
     def __init__(self, fs: FileSystem, stem: str, base_offset: int, tag: str) -> None:
         self._fs = fs
@@ -175,7 +181,7 @@ class IndexJournal:
         self._fresh = True
 
     def read(self) -> tuple[bytes, bytes]:
-        """Entries of both files that verify; the files continue there if they end there."""
+        """Return the valid offset and time entries. The next write appends only if both files are entirely valid."""
         time_data, offset_data = self._bytes(TIMES), self._bytes(OFFSETS)
         times = decode_journal(TIMES, time_data, self._times.seed)
         offsets = decode_journal(OFFSETS, offset_data, self._offsets.seed, times.crcs)
@@ -192,19 +198,19 @@ class IndexJournal:
             return b""
 
     def matches(self, index: ActiveIndex, offsets: bytes, times: bytes) -> bool:
-        """Is what `read` returned the beginning of the index as it is now?"""
+        """Return whether the entries from `read` are a prefix of `index`."""
         return index.offset_bytes(0).startswith(offsets) and index.time_bytes(0).startswith(times)
 
     def reset(self) -> None:
-        """The files do not belong to the index: the next write begins new ones."""
+        """Make the next write start new files, because the existing ones no longer match the index."""
         self._fresh = True
 
     def pending(self, index: ActiveIndex) -> int:
-        """Offset entries that are not in the file."""
+        """Count the offset entries not yet written."""
         return index.entries if self._fresh else index.entries - self._offsets.written
 
     def write(self, index: ActiveIndex) -> None:
-        """Append what is new. Raises `OSError`; then the next write begins new files."""
+        """Append the new entries. After an `OSError`, the next write starts new files."""
         fresh, self._fresh = self._fresh, True
         for part, encode in ((self._times, index.time_bytes), (self._offsets, index.offset_bytes)):
             if fresh:
@@ -236,7 +242,7 @@ class IndexJournal:
 
 
 class _Part:
-    """One file: entries in it, and its running checksum."""
+    """The entry count and running checksum of one journal file."""
 
     __slots__ = ("crc", "kind", "seed", "written")
 

@@ -16,8 +16,10 @@ from flyq.storage.segment.segment import Segment
 def backwards(
     segment: Segment, end_offset: int, start_offset: int, chunk: int, epochs: LeaderEpochCache
 ) -> Iterator[tuple[memoryview, Fields]]:
-    """Batches that begin below `end_offset`, newest first, down to the one that holds `start_offset`. Raises
-    `Damage`, `CorruptLog`, `OSError`."""
+    """Yield the batches that start below `end_offset`, newest first, down to the one that contains `start_offset`.
+
+    Raises `Damage`, `CorruptLog`, `OSError`.
+    """
     file = segment.file()
     stop = segment.size
     if end_offset < segment.next_offset:
@@ -41,7 +43,7 @@ def backwards(
 def _marks(
     segment: Segment, position: int, offset: int, stop: int, end_offset: int, chunk: int
 ) -> list[tuple[int, int, int]]:
-    """(position, base offset, end position) of pieces of about `chunk` bytes that cover `[position, stop)`."""
+    """Split `[position, stop)` into pieces of about `chunk` bytes, as (position, base offset, end position)."""
     if stop - position <= 2 * chunk:
         return [(position, offset, stop)]
     marks: list[tuple[int, int, int]] = []

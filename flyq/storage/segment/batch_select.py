@@ -16,9 +16,11 @@ _unpack = HEADER.unpack_from
 
 
 class Selection(NamedTuple):
-    """`data[start:stop]` are whole batches of the offsets [start_offset, next_offset). Nothing was selected if they
-    are equal; then `need` > 0 says that `need` bytes from `start` on are wanted (where `start_offset` begins), and
-    `need` = 0 that the limit stands before the batch."""
+    """`data[start:stop]` holds the complete batches of the offsets [start_offset, next_offset).
+
+    If that range is empty, a positive `need` asks for another read of at least that many bytes from `start`, where the
+    batch at `start_offset` begins. `need` is 0 if that batch extends beyond the offset limit.
+    """
 
     start: int
     stop: int
@@ -30,10 +32,12 @@ class Selection(NamedTuple):
 def select(
     data: memoryview, position: int, expected: int, offset: int, max_bytes: int, limit: int, epochs: LeaderEpochCache
 ) -> Selection:
-    """Select from `data`, read at `position`, whose first batch must have base offset `expected` (at or below
-    `offset`): the batch that holds `offset` and those behind it, up to `max_bytes` (but at least one) and only
-    those that end at or below offset `limit`. Every selected batch is verified. Raises `Damage` if the first is not
-    good."""
+    """Select and verify up to `max_bytes` of batches, but at least one, starting with the one that contains `offset`.
+
+    `data` was read at the file position `position`, and its first batch must have the base offset `expected`, which is
+    at most `offset`. Only batches entirely below the offset `limit` are selected. Raises `Damage` if the first is
+    invalid.
+    """
     have, at, start, first = len(data), 0, -1, expected
     epoch, epoch_end = UNKNOWN_EPOCH, -1
     bad = ""
@@ -49,7 +53,7 @@ def select(
             expected = following
             continue
         if following > limit:
-            if start < 0:  # believe that nothing is to be returned only of a whole batch: a lying delta is damage
+            if start < 0:  # verify before returning nothing: a corrupt offset delta could also exceed the limit
                 if at + size > have:
                     return Selection(at, at, expected, expected, size)
                 bad = _misfit(data, at, size, fields, UNKNOWN_EPOCH)
@@ -75,14 +79,14 @@ def select(
             )
             at += size
     if at > start >= 0:
-        return Selection(start, at, first, expected, 0)  # damage behind good batches is met by the next read
+        return Selection(start, at, first, expected, 0)  # the next read reports any damage after these batches
     if bad:
         raise Damage(position + at, expected, bad)
     return Selection(at, at, expected, expected, HEADER_SIZE if have - at < HEADER_SIZE else 0)
 
 
 def _misfit(data: memoryview, at: int, size: int, fields: Fields, epoch: int) -> str:
-    """What is wrong with a batch that is sent (S5), or ""."""
+    """Return why a batch must not be served (S5), or "" if it is valid."""
     if crc32c(data[at + CRC_FROM : at + size]) != fields[CRC]:
         return "checksum mismatch"
     if fields[F_MAGIC] != MAGIC and fields[F_MAGIC] != MAGIC_KAFKA:

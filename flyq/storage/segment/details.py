@@ -14,12 +14,15 @@ from flyq.storage.segment.segment import Segment
 
 _FIRST_TIMESTAMP = 7
 _HEADERS_AT_ONCE = 64
-"""Between two looks at the clock."""
+"""Number of batch headers read between deadline checks."""
 
 
 class SegmentDetails(NamedTuple):
-    """-1 = not known. Times in ms: of the first record by offset, and of the log file. `is_open`: the log file, for
-    appending or for readers; `is_mapped`: the index of a sealed one (that of the active one is in memory)."""
+    """A segment's details, with -1 for unknown values and times in milliseconds.
+
+    `first_timestamp` is that of the record with the lowest offset. The other times and `is_open` describe the log file.
+    `is_mapped` means that the index is memory-mapped or, as for the active segment, held in memory.
+    """
 
     records: int = -1
     first_timestamp: int = -1
@@ -30,8 +33,11 @@ class SegmentDetails(NamedTuple):
 
 
 def details_of(fs: FileSystem, segment: Segment, compacted_to: int, go_on: Callable[[], bool]) -> SegmentDetails:
-    """Worker. Where compaction has been, the headers of all batches are read to count the records, as long as `go_on`
-    says so; elsewhere every offset is a record. A segment that goes away meanwhile is not known."""
+    """Read a segment's details. Runs in a worker.
+
+    In a compacted segment, records are counted from the batch headers while `go_on` returns True; elsewhere every
+    offset is a record. If the segment is deleted concurrently, the values that need its file are unknown.
+    """
     is_open, index = segment.file_if_open() is not None, segment.index
     is_mapped = index.is_mapped() if isinstance(index, SealedIndex) else True
     records, first, size = segment.next_offset - segment.base_offset, -1, segment.size
@@ -46,7 +52,7 @@ def details_of(fs: FileSystem, segment: Segment, compacted_to: int, go_on: Calla
 
 
 def _walk(file: File, size: int, *, everything: bool, go_on: Callable[[], bool]) -> tuple[int, int]:
-    """(records, time of the first one); up to the first record, unless `everything` is wanted."""
+    """Return the record count and first timestamp. Stops at the first non-empty batch unless `everything` is set."""
     records, first, at, seen = 0, -1, 0, 0
     while at + HEADER_SIZE <= size:
         if seen % _HEADERS_AT_ONCE == 0 and not go_on():
@@ -61,7 +67,7 @@ def _walk(file: File, size: int, *, everything: bool, go_on: Callable[[], bool])
             if not everything:
                 break
         if fields[LENGTH] <= 0:
-            return -1, first  # damage; whoever reads it tells
+            return -1, first  # corrupt; a read of the batch will report it
         at += fields[LENGTH] + PREFIX_SIZE
         seen += 1
     return records, first

@@ -32,16 +32,17 @@ class EpochEntry(NamedTuple):
 
 
 class LeaderEpochCache:
-    """The epochs of one log, in memory and on disk. Methods that write raise `OSError`; only where they say so has
-    anything changed then."""
+    """The leader epochs of one log, in memory and on disk.
+
+    Methods that write raise `OSError`, and then leave the entries unchanged unless stated otherwise.
+    """
 
     def __init__(self, fs: FileSystem, folder: str, entries: tuple[EpochEntry, ...] = ()) -> None:
         self._fs = fs
         self._path = f"{folder}/{EPOCH_FILE}"
         self._state = _freeze(entries)
         self.in_doubt = False
-        """A write failed: the file may hold an epoch that memory does not, so nothing may be appended until `begin` has
-        succeeded."""
+        """Set after a failed write, when the file may differ from memory. Appends wait for a successful rewrite."""
 
     @classmethod
     def load(cls, fs: FileSystem, folder: str) -> LeaderEpochCache:
@@ -68,14 +69,14 @@ class LeaderEpochCache:
 
     @property
     def latest(self) -> int:
-        """The newest epoch, -1 when there is none; -2 in doubt."""
+        """The newest epoch, -1 if there is none, or -2 while `in_doubt` is set."""
         entries = self._state[2]
         if self.in_doubt:
             return IN_DOUBT
         return entries[-1].epoch if entries else UNKNOWN_EPOCH
 
     def span(self, offset: int) -> tuple[int, int]:
-        """(epoch, end): `epoch` is right for the offsets from `offset` to `end` (exclusive); -1 = not known."""
+        """Return the epoch of `offset`, or -1 if unknown, and the exclusive end offset of that epoch."""
         starts, epochs, _ = self._state
         i = bisect_right(starts, offset)
         end = starts[i] if i < len(starts) else NO_END
@@ -88,13 +89,16 @@ class LeaderEpochCache:
         return epochs[i - 1] if i else UNKNOWN_EPOCH
 
     def run_start(self, offset: int) -> int:
-        """First offset of the run of epochs that `offset` is in (F3); 0 below the first entry."""
+        """Return the start offset of the epoch that contains `offset` (F3), or 0 below the first entry."""
         starts = self._state[0]
         i = bisect_right(starts, offset)
         return starts[i - 1] if i else 0
 
     def end_of(self, epoch: int, log_end: int) -> tuple[int, int]:
-        """(largest known epoch at or below `epoch`, the offset behind its last record); (-1, log start) if none."""
+        """Return the largest known epoch at or below `epoch`, and its exclusive end offset.
+
+        If there is none, return -1 and the start of the first entry, or `log_end` if the cache is empty.
+        """
         entries = self._state[2]
         i = bisect_right(self._state[1], epoch)
         if not i:
@@ -102,8 +106,10 @@ class LeaderEpochCache:
         return entries[i - 1].epoch, entries[i].start if i < len(entries) else log_end
 
     def begin(self, epoch: int, start: int) -> None:
-        """`epoch` writes from `start` on: durable when this returns. Entries at or beyond `start` are void. Raises
-        `FencedLeaderEpoch` for an epoch older than the newest (I10)."""
+        """Durably record that `epoch` starts at `start`, replacing any entries at or beyond that offset.
+
+        Raises `FencedLeaderEpoch` for an epoch older than the latest (I10).
+        """
         entries = self._state[2]
         latest = entries[-1].epoch if entries else UNKNOWN_EPOCH
         if epoch < latest:
@@ -121,21 +127,22 @@ class LeaderEpochCache:
         return self._keep(tuple(entry for entry in self.entries if entry.start < log_end))
 
     def forget_beyond(self, log_end: int) -> None:
-        """Drop epochs that were begun at or beyond `log_end` and wrote nothing that is left, durably, also when memory
-        does not know what the file holds. When writing fails, memory has dropped them, and the file is in doubt."""
+        """Durably drop the epochs that start at or beyond `log_end`, and rewrite the file if `in_doubt` is set.
+
+        If the write fails, the entries are still dropped in memory, and `in_doubt` is set.
+        """
         entries = tuple(entry for entry in self.entries if entry.start < log_end)
         if self.in_doubt or len(entries) < len(self.entries):
             self.replace(entries)
 
     def cut_start(self, log_start: int) -> bool:
-        """Drop entries that end below `log_start - 1`, whose epoch stays known (L10); True if there were any."""
+        """Drop the entries before the one that covers `log_start - 1` (L10), and return whether there were any."""
         entries = self.entries
         i = bisect_right(self._state[0], log_start - 1)
         return self._keep(entries[max(i - 1, 0) :])
 
     def replace(self, entries: tuple[EpochEntry, ...]) -> None:
-        """Set all entries, durably (a rebuild from the log, a reset). When writing fails, memory has them, and the file
-        is in doubt."""
+        """Durably replace all entries. If the write fails, memory still has the new ones, and `in_doubt` is set."""
         self.in_doubt, self._state = True, _freeze(entries)
         self._write(entries)
         self.in_doubt = False
@@ -159,7 +166,7 @@ def _freeze(entries: tuple[EpochEntry, ...]) -> _State:
 
 
 def epoch_check(epochs: LeaderEpochCache) -> Callable[[Fields], str]:
-    """Every batch must have the epoch that the epoch file names for its offset (S1)."""
+    """Return a check of each batch's epoch against `epochs` (S1), for use in offset order. It gives a reason or ""."""
     known, end = UNKNOWN_EPOCH, -1
 
     def check(fields: Fields) -> str:

@@ -34,7 +34,7 @@ _SEED = struct.Struct("<8sq")
 
 
 class IndexKind(NamedTuple):
-    """One of the two kinds of index."""
+    """The file format of either the offset index or the time index."""
 
     magic: bytes
     suffix: str
@@ -51,8 +51,11 @@ TIMES = IndexKind(b"FlyQtix1", ".timeindex", TIME_ENTRY, _CHECK_TIMESTAMP)
 
 
 class Footer(NamedTuple):
-    """What a sealed index says of its segment: offsets [base_offset, next_offset), bytes of the log file, largest
-    timestamp, entries and their checksum, and the strategy's tag."""
+    """The footer of a sealed index.
+
+    It holds the segment's offsets [base_offset, next_offset), log file size and largest timestamp, the number and
+    checksum of the entries, and the tag of the index strategy.
+    """
 
     base_offset: int
     next_offset: int
@@ -64,7 +67,7 @@ class Footer(NamedTuple):
 
 
 def encode_sealed(kind: IndexKind, entries: bytes, footer: Footer) -> bytes:
-    """A whole sealed file; count and checksum of the entries are computed here."""
+    """Encode a sealed index file. The entry count and checksum are computed here, not taken from `footer`."""
     head = (
         kind.magic, footer.base_offset, footer.next_offset, footer.log_size, footer.max_timestamp,
         len(entries) // kind.entry.size, crc32c(entries), footer.tag.encode("ascii", "replace"),
@@ -74,7 +77,7 @@ def encode_sealed(kind: IndexKind, entries: bytes, footer: Footer) -> bytes:
 
 
 def decode_footer(kind: IndexKind, tail: Buffer, file_size: int) -> Footer | None:
-    """The footer from the last 128 bytes of a file of `file_size` bytes; None if it is not one of that file."""
+    """Decode the last 128 bytes of a file. Return None if they are invalid or do not match `file_size`."""
     if len(tail) != FOOTER_SIZE:
         return None
     magic, base, next_offset, log_size, max_timestamp, count, entries_crc, tag, _, crc = _FOOTER.unpack(tail)
@@ -86,7 +89,7 @@ def decode_footer(kind: IndexKind, tail: Buffer, file_size: int) -> Footer | Non
 
 
 def decode_sealed(kind: IndexKind, data: Buffer) -> tuple[Footer, memoryview] | None:
-    """(footer, entries) of a whole sealed file, checksums verified; None if anything is wrong."""
+    """Return the footer and entries of a sealed index file, or None if it fails verification."""
     view = memoryview(data)
     footer = decode_footer(kind, view[-FOOTER_SIZE:], len(view)) if len(view) >= FOOTER_SIZE else None
     if footer is None:
@@ -96,13 +99,20 @@ def decode_sealed(kind: IndexKind, data: Buffer) -> tuple[Footer, memoryview] | 
 
 
 def journal_seed(kind: IndexKind, base_offset: int, tag: str) -> int:
-    """Checksum that a journal starts from: a journal of another segment, kind or strategy does not verify."""
+    """Return a journal's initial checksum, which ties it to one segment, index kind and strategy."""
     return crc32c(_SEED.pack(kind.magic, base_offset) + tag.encode("ascii", "replace"))
 
 
 class Journal(NamedTuple):
-    """What of a journal verifies: entries, good bytes, running checksum before the first block and behind each one,
-    number of entries at the same places, and the link (see `decode_journal`) of the last block."""
+    """The valid prefix of a journal file.
+
+    Attributes:
+        entries: The index entries, without check entries.
+        good: The length of the prefix in bytes.
+        crcs: The running checksum before the first block and after each block.
+        counts: The number of entries at the same points.
+        link: The last block's index into the `links` of `decode_journal`.
+    """
 
     entries: bytes
     good: int
@@ -112,14 +122,17 @@ class Journal(NamedTuple):
 
 
 def encode_block(kind: IndexKind, entries: bytes, crc: int, link: int = 0) -> tuple[bytes, int]:
-    """(block to append, new running checksum). `link`: running checksum of the other journal."""
+    """Return the block to append and the new running checksum. `link` is the other journal's running checksum."""
     crc = crc32c(link.to_bytes(4, "little"), crc32c(entries, crc))
     return entries + kind.checked(crc), crc
 
 
 def decode_journal(kind: IndexKind, data: Buffer, seed: int, links: Sequence[int] = (0,)) -> Journal:
-    """A journal up to its last good check entry. Each block must have been written at one of the `links`, in their
-    order; the number of the last one used is returned."""
+    """Decode a journal up to its last valid check entry.
+
+    `links` are the other journal's successive checksums. Each block must have been encoded with one of them, and not
+    with an earlier one than the previous block.
+    """
     width, first = kind.entry.size, _first_field(kind)
     view = memoryview(data)
     entries = bytearray()

@@ -19,8 +19,7 @@ Wants: TypeAlias = Callable[["Candidate"], bool]
 """Returns whether a batch gets an index entry. Must be deterministic, so that a rebuild selects the same entries."""
 
 MOST_SCANNED = 1024 * 1024
-"""Bytes. Strategies that count something else make an entry so far behind the last one all the same: nothing bounds
-how large that many records, or so much time, may be, and a read scans from the entry before it."""
+"""Record- and time-based strategies also add an entry after this many bytes, to bound the scan of a read."""
 
 
 class Candidate(NamedTuple):
@@ -72,7 +71,7 @@ class IndexStrategy(Protocol):
 
 
 class SparseBytes:
-    """An entry at the first batch that starts `index.interval.bytes` or more behind the last entry."""
+    """Indexes the first batch that starts at least `index.interval.bytes` after the last entry."""
 
     def tag(self, config: TopicConfig) -> str:
         return f"sparse-bytes:{config.index_interval_bytes}"
@@ -83,7 +82,7 @@ class SparseBytes:
 
 
 class SparseRecords:
-    """An entry at the first batch that starts `index.interval.records` or more offsets behind the last entry."""
+    """Indexes the first batch that starts at least `index.interval.records` offsets after the last entry."""
 
     def tag(self, config: TopicConfig) -> str:
         return f"sparse-records:{config.index_interval_records}"
@@ -98,8 +97,10 @@ class SparseRecords:
 
 
 class SparseTime:
-    """An entry at the first batch before which the log's time has gone on by `index.interval.ms` or more since the last
-    entry: a look-up by time scans no more than that. Timestamps that do not rise are no progress."""
+    """Indexes a batch once the largest timestamp before it has grown by `index.interval.ms` since the last entry.
+
+    A lookup by time therefore scans about that interval. Timestamps that do not increase are not counted.
+    """
 
     def tag(self, config: TopicConfig) -> str:
         return f"sparse-time:{config.index_interval_ms}"
@@ -135,8 +136,10 @@ MAX_TAG = 64
 
 
 def index_choice(config: TopicConfig, partition: int) -> tuple[str, Wants]:
-    """(tag, choice) of the strategy that the topic's configuration has for a partition. Raises `InvalidConfig` for an
-    unknown name, and for a plug-in that fails."""
+    """Return the tag and predicate of the partition's configured index strategy.
+
+    Raises `InvalidConfig` for an unknown name or a failing plugin.
+    """
     name = config.index_strategy_of(partition)
     strategy = INDEX_STRATEGIES.get(name)
     try:
@@ -147,7 +150,7 @@ def index_choice(config: TopicConfig, partition: int) -> tuple[str, Wants]:
 
 
 def choice_of_log(config: TopicConfig, partition: int) -> tuple[str, Wants]:
-    """The same for a log, which has to work: as sparse-bytes where the strategy cannot be had."""
+    """Like `index_choice`, but fall back to sparse-bytes, so that a broken plugin cannot take a log offline."""
     try:
         return index_choice(config, partition)
     except InvalidConfig as error:
@@ -156,7 +159,7 @@ def choice_of_log(config: TopicConfig, partition: int) -> tuple[str, Wants]:
 
 
 def _guarded(name: str, wants: Wants) -> Wants:
-    """A choice that fails must not fail the append: from then on this segment's entries are those of sparse-bytes."""
+    """Wrap a predicate so that it cannot fail an append. When it raises, sparse-bytes decides for that batch."""
     told = False
 
     def choose(at: Candidate) -> bool:

@@ -15,7 +15,7 @@ from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.storage.files.log_types import SegmentInfo
 
 MAX_SEGMENTS_PER_STEP = 64
-"""Deleted in one step: each takes a rename, and the owner keeps appends parked meanwhile."""
+"""Limits the segments deleted in one step, because appends are paused while their files are renamed."""
 EXPIRED_ROLL_MS = 5 * 60 * 1000
 """How long a segment of records that arrived already expired stays active. A backfill would otherwise be deleted before
 a running consumer has read it. This is the interval at which Kafka checks retention."""
@@ -44,8 +44,10 @@ class RetentionStrategy(Protocol):
 
 
 class TimeAndSize:
-    """A segment goes when its newest record is older than retention.ms, or while the rest of the log still holds
-    retention.bytes. The oldest segment that must stay keeps all behind it: offsets are never missing in between."""
+    """Deletes a segment if its newest record is older than retention.ms or the rest of the log holds retention.bytes.
+
+    Deletion stops at the first segment that must stay, so that the log has no gaps.
+    """
 
     def choose(self, segments: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int) -> int:
         remaining = sum(segment.size for segment in segments)
@@ -61,7 +63,7 @@ class TimeAndSize:
 
 
 class KeepAll:
-    """Nothing goes."""
+    """Never deletes a segment."""
 
     def choose(self, segments: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int) -> int:
         return 0
@@ -96,7 +98,7 @@ def roll_for_retention(active: SegmentInfo, since_ms: int, config: TopicConfig, 
 
 
 def deletable(segments: Sequence[SegmentInfo], high_watermark: int) -> list[SegmentInfo]:
-    """The oldest segments that any strategy may name: sealed, and wholly below the high watermark."""
+    """Return the oldest segments that a strategy may select: sealed and entirely below the high watermark."""
     found = []
     for segment in segments:
         if not segment.sealed or segment.next_offset > high_watermark:
@@ -106,7 +108,7 @@ def deletable(segments: Sequence[SegmentInfo], high_watermark: int) -> list[Segm
 
 
 class RetainedLog(Protocol):
-    """What the choice needs of a log."""
+    """The part of `Log` that retention uses."""
 
     @property
     def config(self) -> TopicConfig: ...
@@ -119,7 +121,7 @@ class RetainedLog(Protocol):
 
 
 class ExpiredSegments(NamedTuple):
-    """The oldest `segments` go: the log shall start at `next_offset`. `more`: there are further ones."""
+    """Delete the oldest `segments`, so that the log starts at `next_offset`. `more` means another step is needed."""
 
     segments: int
     next_offset: int
@@ -127,8 +129,10 @@ class ExpiredSegments(NamedTuple):
 
 
 class RetentionLimits(NamedTuple):
-    """In the segment at `base_offset`, bytes before `position` and records before `timestamp` may be deleted. A
-    rewrite moves the positions, so this holds only while the segment has `size` bytes."""
+    """In the segment at `base_offset`, bytes before `position` and records before `timestamp` may be deleted.
+
+    A rewrite changes positions, so the limits are valid only while the segment has `size` bytes.
+    """
 
     base_offset: int
     size: int
@@ -153,8 +157,10 @@ def limits_within_segment(log: RetainedLog, now_ms: int, *, disk_low: bool) -> R
 
 
 def segments_to_delete(log: RetainedLog, now_ms: int) -> ExpiredSegments:
-    """What one step of retention is to do, no I/O. A strategy that asks for too much gets what may go, no more. Raises
-    `InvalidConfig` (no such strategy)."""
+    """Select the segments for one retention step, limiting the strategy's choice to deletable ones.
+
+    Raises `InvalidConfig` for an unknown strategy.
+    """
     if not log.config.deletes:
         return ExpiredSegments(0, 0, False)
     segments = tuple(log.segments)

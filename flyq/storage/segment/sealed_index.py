@@ -28,7 +28,7 @@ class IndexDamaged(Exception):
 
 
 class _Mapped:
-    """A verified map; the last reference unmaps it."""
+    """A verified memory map, which is unmapped when the last reference is dropped."""
 
     __slots__ = ("_map", "entries")
 
@@ -38,7 +38,7 @@ class _Mapped:
 
 
 class SealedIndex:
-    """Searches by bisection on the maps. `footer` says what the files must be; anything else is `IndexDamaged`."""
+    """Binary search over the mapped index files. Files that do not match `footer` raise `IndexDamaged`."""
 
     __slots__ = ("_cache", "_fs", "_offset_token", "_stem", "_time_token", "footer")
 
@@ -62,19 +62,19 @@ class SealedIndex:
 
     @property
     def size(self) -> int:
-        """Bytes of the offset index file; the time index has at most 12 bytes an entry more."""
+        """The size of the offset index file. It excludes the time index, which has up to 12 bytes per entry."""
         return self.footer.entries * OFFSET_ENTRY.size + FOOTER_SIZE
 
     def is_mapped(self) -> bool:
-        """Can `locate` answer without the disk (page faults aside)?"""
+        """Return whether `locate` can run without disk I/O, apart from page faults."""
         return self._cache.peek(self._offset_token) is not None
 
     def move(self, stem: str) -> None:
-        """The files were renamed."""
+        """Use a new path after the files were renamed."""
         self._stem = stem
 
     def forget(self) -> None:
-        """The files are replaced or gone."""
+        """Drop the cached maps after the files were replaced or removed."""
         self._cache.forget(self._offset_token, self._time_token)
 
     def locate(self, relative: int) -> ScanStart:
@@ -108,7 +108,7 @@ class SealedIndex:
         return int(unpack(view, (i - 1) * width)[1]) if i else 0
 
     def note(self, position: int, relative: int, max_before: int) -> None:
-        """A sealed segment does not grow."""
+        """Raise `RuntimeError`, because a sealed segment cannot grow."""
         raise RuntimeError(f"{self._stem} is sealed")
 
     def raw(self) -> tuple[bytes, bytes]:
@@ -140,7 +140,7 @@ def _same_segment(a: Footer, b: Footer) -> bool:
 
 
 def read_footer(fs: FileSystem, stem: str, kind: IndexKind) -> Footer | None:
-    """The footer of a sealed index file, None if there is no good one. Reads 128 bytes. Raises `OSError`."""
+    """Read only the footer of a sealed index, returning None if it is missing or invalid. Raises `OSError`."""
     try:
         file = fs.open_read(stem + kind.suffix)
     except FileNotFoundError:
@@ -154,7 +154,7 @@ def read_footer(fs: FileSystem, stem: str, kind: IndexKind) -> Footer | None:
 
 
 def write_sealed(fs: FileSystem, folder: str, stem: str, files: tuple[bytes, bytes]) -> None:
-    """Put both files in place durably: new files, fsync, rename, fsync of the folder. Raises `OSError`."""
+    """Durably replace the offset and time index files, each by rename. Raises `OSError`."""
     temporary = [f"{stem}{kind.suffix}.tmp" for kind in (OFFSETS, TIMES)]
     try:
         for path, data in zip(temporary, files, strict=True):

@@ -10,8 +10,10 @@ from flyq.storage.segment.segment import Segment
 
 
 def first_at_or_after(segment: Segment, timestamp_ms: int, start: int, end: int) -> tuple[int, int] | None:
-    """(offset, timestamp) of the first record of the segment in [start, end) whose timestamp is at or above
-    `timestamp_ms`. Usually one batch is decoded. Raises `Damage`, `CorruptLog`, `OSError`."""
+    """Return the (offset, timestamp) of the first record in offsets [start, end) at or after `timestamp_ms`.
+
+    Usually decodes only one batch. Raises `Damage`, `CorruptLog`, `OSError`.
+    """
     for _, fields, batch in segment.scan(segment.locate_time(timestamp_ms)):
         if fields[BASE] >= end:
             return None
@@ -34,6 +36,6 @@ def _first_in_batch(
             records = offsets_and_timestamps(slices)
             return next(((at, time) for at, time in records if time >= timestamp_ms and start <= at < end), None)
     except (CorruptBatch, UnsupportedCodec):
-        # a body that only its producer can explain: the header is all there is to go by
+        # The records cannot be decoded, so approximate the result from the batch header.
         offset = max(header.base_offset, start)
         return (offset, header.max_timestamp) if offset < min(header.next_offset, end) else None

@@ -16,7 +16,7 @@ CUT_SUFFIX = ".cut-at-"
 
 
 def good_behind(segment: Segment, size: int) -> bool:
-    """Does a whole batch stand behind the bad one at the segment's new end? Its file has `size` bytes."""
+    """Return whether an intact batch follows the invalid one at `segment.size`, in a file of `size` bytes."""
     file, at = segment.file(), segment.size
     head = file.pread(HEADER_SIZE, at)
     if len(head) < HEADER_SIZE:
@@ -32,8 +32,11 @@ def good_behind(segment: Segment, size: int) -> bool:
 
 
 def keep_tail(fs: FileSystem, folder: str, segment: Segment, size: int) -> str:
-    """Copy what is about to be cut beside the segment, durably; returns its path. Raises `OSError`; without room for
-    all of it nothing is left of the copy, and nothing may be cut: the next start tries again."""
+    """Durably copy the tail that is about to be truncated to a file next to the segment, and return its path.
+
+    On `OSError`, including a full disk, the partial copy is removed. The caller must then not truncate, so that the
+    next startup can retry.
+    """
     path = f"{segment.stem}{CUT_SUFFIX}{segment.next_offset}"
     fs.unlink(path)
     try:

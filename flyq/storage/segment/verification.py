@@ -13,12 +13,14 @@ from flyq.storage.segment.sealed_index import IndexDamaged
 from flyq.storage.segment.segment import Segment, corrupt
 
 PIECE = 64 * KIB
-"""`pace` is called for about that much: small batches take the interpreter some milliseconds for each MiB."""
+"""Bytes between calls of `pace`. Small, because a MiB of tiny batches takes the interpreter several milliseconds."""
 
 
 def verify(segment: Segment, epochs: LeaderEpochCache, pace: Callable[[int], None]) -> None:
-    """Checksums, dense offsets up to the segment's end, leader epochs. `pace` is told how many bytes were read. Raises
-    `Damage`, `OSError`, and what `pace` raises."""
+    """Verify a segment's checksums, offset contiguity, end offset and leader epochs.
+
+    `pace` receives the number of bytes read since its last call, and may raise. Also raises `Damage` and `OSError`.
+    """
     expected, epoch, epoch_end, unpaced = segment.base_offset, UNKNOWN_EPOCH, -1, 0
     for position, fields, data in scan(segment.file(), 0, segment.size, expected):
         if fields[BASE] >= epoch_end:
@@ -38,9 +40,11 @@ def verify(segment: Segment, epochs: LeaderEpochCache, pace: Callable[[int], Non
 
 
 def index_fault(segment: Segment) -> str:
-    """What is wrong with the index of a segment, "" = nothing: its files do not verify, an offset entry names no batch,
-    or a time entry promises too much. Reads the whole segment; one that grows is checked as far as its index went when
-    this began. Raises `CorruptLog` when the log itself is damaged, `OSError`."""
+    """Return what is wrong with a segment's index, or "" if it is correct.
+
+    Detects invalid files, entries that point to no batch, and time entries with too low a timestamp. Reads the whole
+    segment, and ignores entries added during the check. Raises `OSError`, or `CorruptLog` if the log file is damaged.
+    """
     try:
         offsets, times = segment.index.raw()
     except IndexDamaged as damaged:
