@@ -9,7 +9,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.feature_levels import DISK_STATE_LEVEL
 
 SUSPECT_SECONDS = 0.5
-"""A write that takes this long starts the probes. It proves nothing, because it may be large."""
+"""A write that takes this long starts the probes. It does not prove a stall, because the write may be large."""
 SLOW_PROBE_SECONDS = 0.7
 """Creating a partition takes about ten flushes in a row, which must fit into the 10 s of I20."""
 SLOW_PROBES = 2
@@ -23,7 +23,7 @@ HANDOVER_SECONDS = 3.0
 
 
 class StallDetector:
-    """Follows the duration of writes, and of small probes that run only while the disk is suspect."""
+    """Detects a stall from the duration of writes, and of small probes that run only while the disk is suspect."""
 
     def __init__(self) -> None:
         self.stalled = False

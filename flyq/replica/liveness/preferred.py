@@ -7,14 +7,14 @@ from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.ids import PartitionId
 
 SETTLED_SECONDS = 300.0
-"""A first replica leads again when it could have for that long: a broker that comes and goes does not take it along."""
+"""How long a preferred replica must have been eligible, so that a flapping broker does not attract leadership."""
 LOOK_SECONDS = 10.0
 MAX_AT_ONCE = 100
-"""Elections of one command: leadership moves in portions."""
+"""The most elections in one command, so that leadership moves gradually."""
 
 
 class Preferred:
-    """Which partitions are led by another than their first replica, and since when they need not be."""
+    """Tracks how long each partition has been able to return to its preferred leader, the first replica."""
 
     def __init__(self, *, settled_seconds: float = SETTLED_SECONDS) -> None:
         self._settled = settled_seconds
@@ -22,7 +22,7 @@ class Preferred:
         self._next = float("-inf")
 
     def tick(self, image: MetadataImage, now: float) -> ElectPreferred | None:
-        """The elections that are due."""
+        """Return a command with the elections that are due, if any."""
         if now < self._next:
             return None
         self._next = now + min(LOOK_SECONDS, self._settled)
@@ -40,7 +40,7 @@ class Preferred:
 
 
 def may_move(image: MetadataImage, state: PartitionState) -> bool:
-    """Could the first replica lead, and does another one?"""
+    """Return whether the preferred replica could take over from a different current leader."""
     first = state.replicas[0]
     if first in image.fenced or first in image.impaired:
         return False

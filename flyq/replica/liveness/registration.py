@@ -16,19 +16,19 @@ AGAIN_SECONDS = 1.0
 
 
 class Stage(Enum):
-    """Where the registration stands."""
+    """What the caller must do next."""
 
     PROPOSE = "propose"
     """Send `command()`."""
     RAISE = "raise"
-    """The incarnation is too low: make one above `above` durable, call `raised`."""
+    """The incarnation is too low. Durably store one greater than `above`, then call `raised`."""
     DONE = "done"
-    """The Register of this life is applied here."""
+    """This broker has applied the registration of its current incarnation."""
     WAIT = "wait"
 
 
 class Registration:
-    """One start of one broker."""
+    """The registration attempts of one broker startup."""
 
     def __init__(
         self,
@@ -53,12 +53,12 @@ class Registration:
         self.above = 0
 
     def raised(self, incarnation: int, nonce: bytes, tried: Sequence[tuple[int, bytes]]) -> None:
-        """This incarnation and nonce are durable, and `tried` with them."""
+        """Use a new incarnation and nonce. The caller must have stored them and `tried` durably."""
         self._incarnation, self._nonce, self._tried = incarnation, nonce, tried
         self._proposed_at = float("-inf")
 
     def stage(self, image: MetadataImage, now: float) -> Stage:
-        """What is to be done, given the metadata that is applied here."""
+        """Return the next action, given the local metadata."""
         known = image.brokers.get(self._broker_id)
         if known is not None and (known.incarnation, known.nonce) == (self._incarnation, self._nonce):
             return Stage.DONE
@@ -71,7 +71,7 @@ class Registration:
         return Stage.PROPOSE
 
     def command(self) -> RegisterBroker:
-        """M1's command."""
+        """Return the registration command (M1)."""
         return RegisterBroker(
             self._broker_id,
             self._incarnation,

@@ -12,16 +12,16 @@ from flyq.replica.core.lease import BrokerHeartbeat
 
 SESSION_SECONDS = 1.5
 REFUSED_SECONDS = 0.3
-"""A reset connection and refused reconnects for that long show that no process is there."""
+"""A broker whose reconnections have been refused for this long is considered dead."""
 STALE_SECONDS = 4.0
 """A broker that is behind and applies nothing for that long counts as silent: it acts on outdated metadata."""
 TICK_SECONDS = 0.1
 AGAIN_SECONDS = 0.5
-"""A proposal that metadata does not show yet is repeated after that."""
+"""The retry interval for a proposal whose effect is not yet in the metadata."""
 
 
 class _Session:
-    """What is known of one broker. `until`: its session ends then."""
+    """One broker's session, which expires at `until`."""
 
     __slots__ = ("applied_index", "behind_since", "incarnation", "proposed_at", "refused_at", "registered", "until")
 
@@ -29,17 +29,19 @@ class _Session:
         self.until = until
         self.incarnation = 0
         self.registered: int | None = None
-        """The incarnation that metadata showed when it was judged last."""
+        """The broker's incarnation in the metadata at the last tick."""
         self.applied_index = 0
         self.behind_since: float | None = None
-        """Since when it has been behind the controller without applying anything."""
+        """Since when the broker has been behind the controller without applying anything."""
         self.refused_at: float | None = None
         self.proposed_at = float("-inf")
 
 
 class Sessions:
-    """The judge; one for each time that this node leads Raft. It waits one session before it fences anybody, but for
-    those whose process is shown to be gone. Times are seconds."""
+    """The brokers' sessions during one period of Raft leadership. Times are in seconds.
+
+    A new leader waits one session before fencing a broker, unless that broker refuses connections.
+    """
 
     def __init__(self, me: int, now: float) -> None:
         self._me = me
@@ -62,7 +64,7 @@ class Sessions:
         return True
 
     def refused(self, broker: int, now: float) -> None:
-        """Its connection was reset and it takes no new one."""
+        """Record that a disconnected broker has refused a new connection."""
         session = self._session(broker)
         if session.refused_at is None:
             session.refused_at = now
@@ -74,7 +76,7 @@ class Sessions:
         return session
 
     def tick(self, image: MetadataImage, now: float) -> list[Command]:
-        """Judge; call it every `TICK_SECONDS`."""
+        """Check the sessions and return the commands to propose. Call this every `TICK_SECONDS`."""
         late = max(0.0, now - self._next)
         self._next = now + TICK_SECONDS
         commands: list[Command] = []
@@ -84,7 +86,7 @@ class Sessions:
             if session.refused_at is not None:
                 session.refused_at += late
             if session.registered not in (None, broker.incarnation):
-                # a new life has just registered, through Raft: it is there, and its first heartbeat is on its way
+                # A new incarnation has just registered, so it is alive even if no heartbeat has arrived yet.
                 session.until, session.refused_at = max(session.until, now + SESSION_SECONDS), None
             session.registered = broker.incarnation
             if session.applied_index >= image.index:

@@ -19,33 +19,33 @@ Response: TypeAlias = tuple[bytes, memoryview]
 
 
 class Method(IntEnum):
-    """Numbers on the wire; they never change their meaning."""
+    """Inter-broker methods. The numbers are part of the wire format and must not change meaning."""
 
     BEAT = 1
-    """To Raft's leader: this broker lives (B5)."""
+    """Send a broker heartbeat to the Raft leader (B5)."""
     PROPOSE = 2
-    """To Raft's leader: a command."""
+    """Propose a metadata command to the Raft leader."""
     BARRIER = 3
-    """To Raft's leader: how far is everything that was committed?"""
+    """Ask the Raft leader for an index that covers everything committed so far."""
     FORWARD = 4
-    """A client's request for partitions that the other one leads."""
+    """Forward a client's request to the leader of its partitions."""
     WAIT_SERVING = 5
-    """Answer when these partitions can be written, as far as you lead them."""
+    """Wait until those of the given partitions that the receiver leads accept writes."""
     COMPARE_METADATA = 6
-    """To a voter: the checksum of its metadata at an index (M13)."""
+    """Ask a voter for the checksum of its metadata at an index (M13)."""
     DESCRIBE_QUORUM = 7
-    """To Raft's leader: the progress of each voter and observer."""
+    """Ask the Raft leader for the progress of each voter and observer."""
 
 
 class Quota:
-    """How much is under way with one peer."""
+    """Limits the number and total size of the calls in flight with one peer, in one direction."""
 
     def __init__(self) -> None:
         self.count = 0
         self.size = 0
 
     def take(self, size: int) -> bool:
-        """Room for a call of that many bytes? A single one may have any size."""
+        """Reserve room for a call, and return whether it fits. A call of any size fits if it is the only one."""
         if self.count >= MAX_PEER_CALLS or (self.count and self.size + size > MAX_PEER_CALL_BYTES):
             return False
         self.count += 1
@@ -53,7 +53,7 @@ class Quota:
         return True
 
     def give(self, size: int) -> None:
-        """A call has ended."""
+        """Release the room of a finished call."""
         self.count -= 1
         self.size -= size
 
@@ -65,7 +65,7 @@ class _Call(NamedTuple):
 
 
 class InFlightCalls:
-    """Calls that this broker has made. Correlations are never given twice in one life, as far as 32 bits reach."""
+    """This broker's outgoing calls. Correlation ids are reused only after wrapping at 32 bits."""
 
     def __init__(self, make_future: Callable[[], asyncio.Future[Response]]) -> None:
         self._make_future = make_future
@@ -77,7 +77,7 @@ class InFlightCalls:
         return len(self._calls)
 
     def begin(self, peer: int, size: int) -> tuple[int, asyncio.Future[Response]]:
-        """A call of `size` bytes is about to be sent. Raises `BrokerBusy`. `end` must follow."""
+        """Register a call of `size` bytes, or raise `BrokerBusy`. After success, the caller must call `end`."""
         if not self._quotas.setdefault(peer, Quota()).take(size):
             raise BrokerBusy(f"too many requests to broker {peer} are in flight; retry with backoff")
         self._last = self._last % 0xFFFFFFFF + 1
@@ -88,15 +88,15 @@ class InFlightCalls:
         return self._last, future
 
     def end(self, correlation: int) -> None:
-        """Nobody waits for it any more; an answer that comes later is dropped."""
+        """Forget a call. A later response to it is dropped."""
         call = self._calls.pop(correlation)
         self._quotas[call.peer].give(call.size)
         if call.answer.done() and not call.answer.cancelled():
-            call.answer.exception()  # seen, though its caller was gone
+            call.answer.exception()  # if the caller was cancelled, asyncio would log it as never retrieved
         call.answer.cancel()
 
     def answered(self, peer: int, correlation: int, outcome: Response | FlyqError) -> None:
-        """The peer has answered. An answer to nothing that is under way with it changes nothing."""
+        """Complete a call. A response that matches no call in flight to `peer` is ignored."""
         call = self._calls.get(correlation)
         if call is None or call.peer != peer or call.answer.done():
             return
@@ -106,7 +106,7 @@ class InFlightCalls:
             call.answer.set_result(outcome)
 
     def lost(self, peer: int) -> None:
-        """The link broke: whether its calls were carried out is not known."""
+        """Fail the calls to a disconnected peer with `OutcomeUnknown`."""
         for call in self._calls.values():
             if call.peer == peer and not call.answer.done():
                 call.answer.set_exception(

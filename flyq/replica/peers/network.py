@@ -39,7 +39,7 @@ from flyq.security.tls.peer_tls import PeerTls
 _log = logging.getLogger("flyq.replica.peers")
 
 PEER_PROTOCOL = 1001
-"""Version 1 of these messages; Raft's port speaks others, and a link between the two is refused at its hello."""
+"""Version 1 of these messages. Raft uses other numbers, so the hello rejects a connection to the wrong port."""
 PEER = LinkSettings(
     name="peer",
     protocol=PEER_PROTOCOL,
@@ -51,35 +51,39 @@ PEER = LinkSettings(
     views=True,
 )
 STOP_SECONDS = 0.5
-"""For the last answers, when the network stops."""
+"""How long `stop` waits for cancelled calls to respond."""
 
 
 class PeerReceiver(Protocol):
-    """The broker behind the network. Its methods run on the loop and must not block. But for `peer_call`, a
-    `FlyqError` out of them says that the peer sent what it may not: its link is closed."""
+    """The broker's callbacks for network events. They run on the event loop and must not block.
+
+    A `FlyqError` from any method but `peer_call` means that the peer violated the protocol, and closes its connection.
+    """
 
     def peer_connected(self, peer: int) -> None:
-        """A link stands. It and `peer_lost` take turns."""
+        """Handle a new connection. For each peer, this alternates with `peer_lost`."""
 
     def peer_lost(self, peer: int) -> None:
-        """The link broke."""
+        """Handle a broken connection."""
 
     def peer_refused(self, peer: int) -> None:
-        """There is no link, and the host of `peer` says that nobody listens there (B5); told again every time."""
+        """Handle a refused attempt to connect to a disconnected peer (B5). Called for every attempt."""
 
     def peer_frame(self, peer: int, frame: PeerFrame) -> None:
-        """A replication frame; `frame.sender` is `peer`."""
+        """Handle a replication frame. `frame.sender` is known to equal `peer`."""
 
     def peer_call(
         self, peer: int, method: int, body: bytes, payload: memoryview
     ) -> Awaitable[tuple[bytes, Sequence[Buffer]]]:
-        """A call: the answer's body and payload. Calls begin in the order in which they were made. Raises `FlyqError`,
-        also before anything is awaited: the caller gets it."""
+        """Serve a call and return the response's body and payload. Calls start in the order in which they were sent.
+
+        A `FlyqError`, raised synchronously or by the awaitable, is sent to the calling broker.
+        """
         ...
 
 
 class PeerTransport(Protocol):
-    """What carries messages: `TlsTransport`, or a fake of tests."""
+    """The message transport: `TlsTransport`, or a fake in tests."""
 
     @property
     def port(self) -> int: ...
@@ -100,8 +104,11 @@ class PeerTransport(Protocol):
 
 
 class PeerNetwork:
-    """See the module. `peers` are the other brokers and their peer ports; `listen` port 0 takes a free one. Buffers
-    that were given to it must not change any more."""
+    """Exchanges replication frames and calls with the other brokers.
+
+    `peers` maps their ids to their peer addresses. Port 0 in `listen` picks a free port. Buffers must not be modified
+    after they are passed in for sending.
+    """
 
     def __init__(
         self,
@@ -138,7 +145,7 @@ class PeerNetwork:
         self._receiver: PeerReceiver | None = None
         self._calls = InFlightCalls(lambda: asyncio.get_running_loop().create_future())
         self._served: dict[int, Quota] = {}
-        self._links: dict[int, int] = {}  # counts the links to each peer
+        self._links: dict[int, int] = {}  # per peer, a number that changes on every connect and disconnect
         self._tasks: set[asyncio.Future[Any]] = set()
         self._stopped = False
 
@@ -149,16 +156,16 @@ class PeerNetwork:
 
     @property
     def refused(self) -> Counter[Refusal]:
-        """How many connections were refused for which reason."""
+        """The number of refused connections, by reason."""
         return self._tls_transport.refused if self._tls_transport is not None else Counter()
 
     @property
     def calls_in_flight(self) -> int:
-        """Calls of this broker that wait for their answers."""
+        """The number of outgoing calls that await a response."""
         return len(self._calls)
 
     async def bind(self) -> None:
-        """Take the port before `start`. Raises `ConfigError`."""
+        """Bind the port ahead of `start`. Raises `ConfigError`."""
         await self._transport.bind()
 
     async def start(self, receiver: PeerReceiver) -> None:
@@ -167,8 +174,10 @@ class PeerNetwork:
         await self._transport.start(self)
 
     async def stop(self) -> None:
-        """Calls being served are cancelled and answered `BrokerShuttingDown`; those under way end as unknown outcomes.
-        Then every link ends. Idempotent."""
+        """Close all connections. Idempotent.
+
+        Incoming calls are cancelled and fail with `BrokerShuttingDown`. Outgoing calls fail with `OutcomeUnknown`.
+        """
         self._stopped = True
         if self._tasks:
             for task in self._tasks:
@@ -187,27 +196,29 @@ class PeerNetwork:
             self._tls_transport.remove_peer(peer)
 
     def connected(self, peer: int) -> bool:
-        """Is there a link to it?"""
         return self._transport.connected(peer)
 
     def unsent(self, peer: int) -> int:
-        """Bytes that wait to be sent to it."""
+        """Return the number of bytes queued for `peer`."""
         return self._transport.unsent(peer)
 
     def send_frame(self, peer: int, frame: PeerFrame) -> bool:
-        """Queue a frame; False: dropped, since there is no link or too much waits. Raises `FrameTooLarge`."""
+        """Queue a frame, or return False if the peer is disconnected or its queue is full. Raises `FrameTooLarge`."""
         head, payload = encode_frame(frame)
-        # A frame already holds everything from its loop iteration.
+        # Flush at once: the frame already batches everything from this loop iteration.
         return self._transport.send_parts(peer, encode_message(PeerKind.FRAME, 0, 0, head, payload), flush=True)
 
     async def call(
         self, peer: int, method: int, body: bytes, payload: Sequence[Buffer] = (), *, timeout: float
     ) -> Response:
-        """Ask `peer`; the answer's body and payload. `timeout` is in seconds.
+        """Call a method on `peer` and return the response's body and payload. `timeout` is in seconds.
 
-        Raises the peer's own `FlyqError`; `BrokerUnreachable`, `BrokerBusy` or `FrameTooLarge` when nothing was sent;
-        `OutcomeUnknown` when the link broke before the answer, `RequestTimedOut` when none came in time: the peer may
-        have done it."""
+        Raises:
+            BrokerUnreachable, BrokerBusy, FrameTooLarge: The call was not sent.
+            OutcomeUnknown: The connection broke before the response. The call may have taken effect.
+            RequestTimedOut: No response came in time. The call may have taken effect.
+            FlyqError: The peer responded with this error.
+        """
         if self._stopped or not self._transport.connected(peer):
             raise BrokerUnreachable(f"broker {self.me} has no connection to broker {peer}; nothing was sent")
         size = len(body) + sum(map(len, payload))
@@ -226,7 +237,7 @@ class PeerNetwork:
         finally:
             self._calls.end(correlation)
 
-    # -- the transport's calls ----------------------------------------------------------------------------------
+    # -- transport callbacks ------------------------------------------------------------------------------------
 
     def own_hello(self) -> Hello:
         """See `transport.Receiver`."""
@@ -244,7 +255,7 @@ class PeerNetwork:
         self._receiving.peer_lost(peer)
 
     def peer_refused(self, peer: int) -> None:
-        """A dial was refused."""
+        """Report that `peer` refused a connection attempt."""
         if not self._stopped:
             self._receiving.peer_refused(peer)
 
@@ -268,7 +279,7 @@ class PeerNetwork:
         assert self._receiver is not None
         return self._receiver
 
-    # -- calls of others ----------------------------------------------------------------------------------------
+    # -- incoming calls -----------------------------------------------------------------------------------------
 
     def _serve(self, peer: int, message: PeerMessage) -> None:
         link, size = self._links[peer], len(message.head) + len(message.payload)
@@ -309,7 +320,7 @@ class PeerNetwork:
     def _answer(
         self, peer: int, link: int, message: PeerMessage, result: tuple[bytes, Sequence[Buffer]] | BaseException
     ) -> None:
-        """Never a part of an answer, and never none while the link stands."""
+        """Send a complete response or error on the call's own connection, or close it if neither can be queued."""
         correlation, method = message.correlation, message.method
         if self._links[peer] != link:
             return
@@ -329,7 +340,7 @@ class PeerNetwork:
             result = FlyqError(f"{type(result).__name__}: see the log of broker {self.me} for details")
         parts = encode_message(PeerKind.ERROR, correlation, method, encode_error(result))
         if not self._transport.send_parts(peer, parts):
-            self._transport.disconnect(peer)  # it takes nothing: its calls end as unknown outcomes
+            self._transport.disconnect(peer)  # the peer is not reading; its calls fail with `OutcomeUnknown`
 
 
 _NOTHING = memoryview(b"")

@@ -19,11 +19,11 @@ from flyq.model.limits import MAX_PEER_HEAD, MAX_PEER_PAYLOAD
 
 _FIXED = struct.Struct(">BIHI")
 MAX_PEER_MESSAGE: Final = _FIXED.size + MAX_PEER_HEAD + MAX_PEER_PAYLOAD
-"""Bytes of the largest message."""
+"""The size of the largest message, in bytes."""
 
 
 class PeerKind(IntEnum):
-    """What a message is."""
+    """The kind of an inter-broker message. `ANSWER` is a successful response to a call."""
 
     FRAME = 1
     CALL = 2
@@ -32,7 +32,7 @@ class PeerKind(IntEnum):
 
 
 class PeerMessage(NamedTuple):
-    """`correlation` and `method` belong to calls; 0 in frames."""
+    """A decoded message. `correlation` and `method` are 0 in replication frames."""
 
     kind: PeerKind
     correlation: int
@@ -47,7 +47,7 @@ _KINDS: Final = {int(kind): kind for kind in PeerKind}
 def encode_message(
     kind: PeerKind, correlation: int, method: int, head: Buffer, payload: Sequence[Buffer] = ()
 ) -> list[Buffer]:
-    """The parts of a message; the payload's are not copied. Raises `FrameTooLarge`."""
+    """Return the buffers of a message, without copying the payload. Raises `FrameTooLarge`."""
     size = sum(map(len, payload))
     if len(head) > MAX_PEER_HEAD or size > MAX_PEER_PAYLOAD:
         raise FrameTooLarge(
@@ -58,7 +58,7 @@ def encode_message(
 
 
 def decode_message(data: bytes | memoryview) -> PeerMessage:
-    """See the module."""
+    """Decode a message without copying its payload. Raises `MalformedFrame`."""
     if len(data) < _FIXED.size:
         raise MalformedFrame(f"an inter-broker message of {len(data)} bytes has an invalid size")
     number, correlation, method, size = _FIXED.unpack_from(data)
