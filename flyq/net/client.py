@@ -42,20 +42,20 @@ _JSON_TYPE = re.compile(rb"\r\ncontent-type: *application/json", re.IGNORECASE)
 _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})", re.IGNORECASE)
 _TLS_ALERT = b"\x15\x03"
 _HEARTBEAT_SECONDS = 15.0
-"""A connection on which nothing came for that long is asked, and closed when it is silent for as long again."""
+"""How often an idle connection sends a heartbeat. It is closed if nothing arrives before the next one is due."""
 
 M = TypeVar("M", bound=Message)
 Response = tuple[Message, memoryview]
 
 
 class ClientConnection(FrameConnection):
-    """One connection to one broker. Calls are pipelined; `hello` is what the broker said of itself."""
+    """A connection to one broker, with pipelined calls. `hello` is the broker's ApiVersions response."""
 
     hello: ApiVersionsResponse
 
     def __init__(self, host: str, port: int) -> None:
         loop = asyncio.get_running_loop()
-        # one's own requests bound what comes back, so the budget is only a guard against a broken broker
+        # The client's own requests bound the responses, so this budget only guards against a faulty broker.
         self._budget = ByteBudget(GIB)
         super().__init__(
             FrameAssembler(
@@ -78,9 +78,9 @@ class ClientConnection(FrameConnection):
         self._sent_unacknowledged = False
         self._echoes: dict[int, asyncio.Future[None]] = {}
         self.throttled_until = 0.0
-        """The broker wants no further requests before (the loop's clock): a quota is used up."""
+        """The event loop time until which the broker wants no requests, because a quota is exceeded."""
         self.on_refusal: Callable[[FlyqError], None] | None = None
-        """Told of errors of requests that have no answer (acks=0)."""
+        """Called with the errors of requests that expect no response (acks=0)."""
 
     @classmethod
     async def open(
@@ -93,8 +93,14 @@ class ClientConnection(FrameConnection):
         token: str = "",
         timeout: float = 10.0,
     ) -> ClientConnection:
-        """Connect, upgrade and greet within `timeout` seconds. Raises `BrokerUnreachable` (nobody there, or silent),
-        `NotUpgraded` (somebody else is there) or `AuthenticationFailed` (the token is not valid)."""
+        """Connect, upgrade and exchange ApiVersions within `timeout` seconds.
+
+        Raises:
+            BrokerUnreachable: The connection failed or timed out.
+            NotUpgraded: The server is not a FlyQ client port, or it refused the upgrade.
+            NotReady: The broker is starting or has too many clients.
+            AuthenticationFailed: The token is not valid.
+        """
 
         async def connect(address: HostAddress) -> ClientConnection:
             _transport, connection = await asyncio.get_running_loop().create_connection(
@@ -137,8 +143,10 @@ class ClientConnection(FrameConnection):
     def start_call(
         self, api: apis.Api, message: Message, payload: Sequence[Buffer] = (), *, expect_reply: bool = True
     ) -> asyncio.Future[Response]:
-        """Send a request; the future gives (response, payload) or raises what the broker answered, or
-        `ConnectionLost`. No task and no timer. With `expect_reply` False it is done at once."""
+        """Send a request and return a future of (response, payload), without creating a task or a timer.
+
+        The future fails with the broker's error or `ConnectionLost`. If `expect_reply` is False, it is already done.
+        """
         future: asyncio.Future[Response] = self._loop.create_future()
         if self._lost is not None or self.is_closed or self.is_closing:
             future.set_exception(self._lost or ConnectionLost(f"the connection to {self.address} is closed"))
@@ -153,8 +161,10 @@ class ClientConnection(FrameConnection):
         return future
 
     async def call(self, api: apis.Api, message: Message, response: type[M], *, timeout: float) -> M:
-        """Send a request without payload and wait for its answer. Raises `RequestTimedOut` after `timeout` seconds,
-        and as `start_call`."""
+        """Send a request without a payload and return its response.
+
+        Raises `RequestTimedOut` after `timeout` seconds, or the errors of `start_call`.
+        """
         try:
             async with asyncio.timeout(timeout):
                 answer, _ = await self.start_call(api, message)
@@ -164,7 +174,7 @@ class ClientConnection(FrameConnection):
         return answer
 
     async def drain(self) -> None:
-        """Wait while the socket does not take more. Raises `ConnectionLost`."""
+        """Wait until the write buffer has room. Raises `ConnectionLost`."""
         if self._writing_paused and not self.is_closed:
             if self._room is None:
                 self._room = self._loop.create_future()
@@ -187,7 +197,7 @@ class ClientConnection(FrameConnection):
 
     @property
     def is_closing(self) -> bool:
-        """Is it broken, or being closed? Nothing is sent any more."""
+        """Whether the connection is closed or closing, so that nothing more can be sent."""
         return self.is_closed or (self._transport is not None and self._transport.is_closing())
 
     @property
@@ -197,12 +207,12 @@ class ClientConnection(FrameConnection):
 
     @property
     def hears(self) -> bool:
-        """Has the other side sent anything?"""
+        """Whether the server has sent any bytes."""
         return self._handshake is None or len(self._handshake) > 0
 
     @property
     def certificate(self) -> bytes | None:
-        """What the broker has shown, in DER; None = the connection is plain text."""
+        """The broker's certificate in DER form, or None without TLS."""
         tls = self._transport.get_extra_info("ssl_object") if self._transport is not None else None
         return None if tls is None else tls.getpeercert(binary_form=True)
 
@@ -213,7 +223,7 @@ class ClientConnection(FrameConnection):
         self.close()
         await self.closed
 
-    # -- bytes in -----------------------------------------------------------------------------------------
+    # -- receiving ----------------------------------------------------------------------------------------
 
     def buffer_updated(self, nbytes: int) -> None:
         self.last_received = self._loop.time()
@@ -222,7 +232,7 @@ class ClientConnection(FrameConnection):
                 self._shake(self._handshake, nbytes)
                 return
             for frame in self._assembler.received(nbytes):
-                self._budget.give(frame.cost)  # from here on it is the caller's memory
+                self._budget.give(frame.cost)  # the caller now owns this memory
                 self._answer(frame)
         except FlyqError as error:
             self._give_up(error)
@@ -236,10 +246,10 @@ class ClientConnection(FrameConnection):
         call = self._calls.pop(header.correlation_id, None)
         if call is None:
             if header.kind == Kind.ERROR and header.correlation_id == 0:
-                self._give_up(decode_error(frame.metadata))  # the broker closes: this is why
+                self._give_up(decode_error(frame.metadata))  # the broker's reason for closing the connection
             elif header.kind == Kind.ERROR and self.on_refusal is not None:
                 self.on_refusal(decode_error(frame.metadata))
-            return  # its caller has given up
+            return  # no caller is waiting for this frame
         api, future = call
         if future.done():
             return
@@ -254,7 +264,7 @@ class ClientConnection(FrameConnection):
                 raise MalformedFrame(f"{self.address} sent an unexpected frame of kind {header.kind}")
             if throttle_ms:
                 self.throttled_until = max(self.throttled_until, self._loop.time() + throttle_ms / 1000)
-        except FlyqError as failure:  # the answer cannot be read: nobody knows what it said
+        except FlyqError as failure:  # the response is unreadable, so the request may have succeeded
             future.set_exception(type(failure)(failure.message, failure.details | {"outcome": "unknown"}))
 
     def _give_up(self, error: FlyqError) -> None:
@@ -264,7 +274,7 @@ class ClientConnection(FrameConnection):
     # -- upgrade ------------------------------------------------------------------------------------------
 
     async def _upgrade(self, token: str) -> None:
-        """Ask for the frame protocol. Nothing may be sent before the 101: the gateway would lose it."""
+        """Upgrade to the frame protocol. No frame may be sent before the 101 response: the gateway would drop it."""
         shown = f"Authorization: Bearer {token}\r\n" if token else ""
         request = (
             f"GET {UPGRADE_PATH} HTTP/1.1\r\nHost: {self.address}\r\n{shown}"
@@ -312,10 +322,10 @@ class ClientConnection(FrameConnection):
             )
         self.abort()
 
-    # -- the end ------------------------------------------------------------------------------------------
+    # -- heartbeats and closing ---------------------------------------------------------------------------
 
     def _beat(self) -> None:
-        """Notice a dead peer: TCP alone would take many minutes."""
+        """Detect a dead broker with heartbeats. TCP alone would take many minutes."""
         silent = self._loop.time() - self.last_received
         if self.last_received == self._received_before_heartbeat:
             self._give_up(ConnectionLost(f"nothing was received for {silent:.0f} s"))
@@ -336,7 +346,7 @@ class ClientConnection(FrameConnection):
             room.set_result(None)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Every call under way fails; whether the broker did what was asked is not known."""
+        """Fail all calls in flight. Their outcome is unknown."""
         if self._lost is None:
             reason = f": {exc}" if exc else " by the broker"
             self._lost = ConnectionLost(f"the connection to {self.address} was closed{reason}")

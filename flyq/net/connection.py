@@ -17,8 +17,10 @@ _shared: WeakKeyDictionary[asyncio.AbstractEventLoop, bytearray] = WeakKeyDictio
 
 
 def shared_receive_buffer(loop: asyncio.AbstractEventLoop) -> bytearray:
-    """The one buffer that all connections of a loop receive small frames into: a loop fills and empties it without
-    doing anything else in between."""
+    """Return the buffer into which all connections of a loop receive small frames.
+
+    Sharing is safe because the loop fills and drains the buffer without running anything else in between.
+    """
     buffer = _shared.get(loop)
     if buffer is None:
         buffer = _shared[loop] = bytearray(RECEIVE_BUFFER)
@@ -48,7 +50,7 @@ def _join_small(buffers: Sequence[Buffer]) -> Iterator[Buffer]:
 
 
 class FrameConnection(asyncio.BufferedProtocol):
-    """Owns the transport. Subclasses give `self._assembler` its frames' destination."""
+    """Owns the transport and sends frames. Subclasses consume the received frames from `self._assembler`."""
 
     def __init__(self, assembler: FrameAssembler) -> None:
         self._assembler = assembler
@@ -62,7 +64,7 @@ class FrameConnection(asyncio.BufferedProtocol):
         self.last_received = self._loop.time()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Called by the loop, or by whoever upgraded the connection."""
+        """Attach the transport. Called by the event loop, or by the code that upgraded an HTTP connection."""
         made = cast(asyncio.Transport, transport)
         self._paced = paced(made)
         self._transport = self._paced or made
@@ -106,7 +108,7 @@ class FrameConnection(asyncio.BufferedProtocol):
         else:
             for buffer in _join_small(buffers):
                 if transport.is_closing():
-                    return  # the socket has failed meanwhile: asyncio would log every further write
+                    return  # the socket has failed, and asyncio would log every further write
                 transport.write(buffer)
 
     @property
@@ -119,7 +121,7 @@ class FrameConnection(asyncio.BufferedProtocol):
             self._paced.pause()
 
     def resume_writing(self) -> None:
-        """The peer takes bytes again; what still waits may pause it anew."""
+        """Resume writing. Sending the queued data may pause it again at once."""
         self._writing_paused = False
         if self._paced is not None:
             self._paced.resume()
@@ -135,7 +137,7 @@ class FrameConnection(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_closed = True
-        # uvloop's TLS keeps the methods of its protocol for ever: a circle, with buffers that the collector cannot see
+        # uvloop's TLS never drops its protocol's methods. Break that cycle, which the garbage collector cannot see.
         self._transport = self._paced = None
         self._assembler.close()
         if not self.closed.done():

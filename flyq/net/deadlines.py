@@ -7,31 +7,34 @@ from flyq.model.errors import BrokerBusy, FlyqError, RequestTimedOut
 
 
 class Deadlines:
-    """What a peer is doing, and since when; the connection keeps the fields up to date. None = it is not doing that."""
+    """When a connection entered each state that can time out, or None if it is not in that state.
+
+    The connection keeps the fields up to date.
+    """
 
     __slots__ = ("ends_at", "failed_at", "frame_began", "greeted", "made", "paused_at", "waits_since")
 
     def __init__(self, now: float) -> None:
         self.made = now
         self.greeted = False
-        """Its first whole frame has come."""
+        """Whether the first complete frame has arrived."""
         self.frame_began: float | None = None
         self.waits_since: float | None = None
-        """A frame of it waits for memory."""
+        """When a frame began to wait for memory."""
         self.paused_at: float | None = None
-        """It takes none of its answers."""
+        """When writing was paused because the peer is not reading its responses."""
         self.ends_at: float | None = None
-        """It was told why it is closed."""
+        """When the connection began to close."""
         self.failed_at: float | None = None
-        """It will be closed when its writes in flight have finished."""
+        """When the connection failed. It closes once its writes in flight have finished."""
 
     def granted(self, now: float) -> float:
-        """The frame that waited for memory has it; for how long it waited."""
+        """End a frame's wait for memory, and return how long it waited."""
         since, self.waits_since = self.waits_since, None
         return now - since if since is not None else 0.0
 
     def is_stuck(self, now: float) -> bool:
-        """It takes nothing any more: not worth another word."""
+        """Return whether the connection has been blocked or closing for so long that it must be aborted."""
         if self.ends_at is not None:
             return now - self.ends_at > limits.STALL_TIMEOUT_MS / 1000
         since = self.paused_at if self.failed_at is None else self.failed_at
@@ -40,9 +43,12 @@ class Deadlines:
     def broken(
         self, now: float, last_received: float, is_read: bool, patience: float, unacknowledged: bool = False
     ) -> FlyqError | None:
-        """What to tell a peer before it is closed, or None. A frame may pause for `patience` while its socket is
-        read; while it waits for memory the broker is the slow one, but not for ever, unless the peer sends
-        `unacknowledged` writes, which closing would lose."""
+        """Return the timeout error to send before closing the connection, or None.
+
+        While the socket `is_read`, a partial frame may stall for `patience` seconds. Waiting for memory is the broker's
+        fault and has its own timeout, which is waived if the peer sends `unacknowledged` writes: closing would lose
+        them.
+        """
         if self.ends_at is not None or self.paused_at is not None:
             return None
         if not self.greeted and now - self.made > limits.HELLO_TIMEOUT_MS / 1000:

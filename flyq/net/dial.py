@@ -98,7 +98,7 @@ async def _race(
 
 
 def _rank(error: Exception) -> tuple[bool, bool]:
-    """Sort key: a response explains more than an unreachable address, and that more than a refusal."""
+    """Sort key for the most informative error: a server's response, then an unreachable address, then a refusal."""
     return not isinstance(error, FlyqError | SSLError), isinstance(error, ConnectionRefusedError)
 
 

@@ -15,12 +15,12 @@ T = TypeVar("T")
 
 
 class EagerFuture(asyncio.Future[T]):
-    """It may be awaited and listened to as any other; `settle`, `fail` and `cancel` are prompt."""
+    """An ordinary future, except that `settle`, `fail` and `cancel` call its listener synchronously."""
 
     _listener: Callable[[], Any] | None = None
 
     def tell(self, listener: Callable[[], Any]) -> None:
-        """Call it when this is done; there is one listener."""
+        """Set the only listener. If the future is already done, the listener runs in the next loop iteration."""
         assert self._listener is None, "an EagerFuture supports only one listener"
         if self.done():
             self.get_loop().call_soon(listener)
@@ -28,17 +28,17 @@ class EagerFuture(asyncio.Future[T]):
             self._listener = listener
 
     def settle(self, result: T) -> None:
-        """`set_result`, and the listener hears."""
+        """Set the result and call the listener."""
         self.set_result(result)
         self._told()
 
     def fail(self, error: BaseException) -> None:
-        """`set_exception`, and the listener hears."""
+        """Set the exception and call the listener."""
         self.set_exception(error)
         self._told()
 
     def cancel(self, msg: Any | None = None) -> bool:
-        """The listener hears that, too."""
+        """Cancel the future and call the listener."""
         cancelled = super().cancel(msg)
         if cancelled:
             self._told()
@@ -50,13 +50,13 @@ class EagerFuture(asyncio.Future[T]):
             return
         try:
             listener()
-        except Exception as error:  # a mistake of its own is not that of whoever settled this
+        except Exception as error:  # a bug in the listener must not fail the code that completed the future
             context = {"message": "a listener failed", "exception": error, "future": self}
             self.get_loop().call_exception_handler(context)
 
 
 def outcome(done: asyncio.Future[Any]) -> Any:
-    """What a finished handler gave, as a value."""
+    """Return a finished future's result or exception as a value. Cancellation becomes `BrokerShuttingDown`."""
     if done.cancelled():
         return BrokerShuttingDown()
     error = done.exception()

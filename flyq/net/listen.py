@@ -64,10 +64,10 @@ async def open_port(host: str, port: int, connection: Callable[[], asyncio.BaseP
 
 
 async def close_port(server: asyncio.Server) -> None:
-    """Take no more connections; whoever was accepted has its protocol connected when this returns. Idempotent.
+    """Stop accepting connections. On return, every accepted socket is connected to its protocol. Idempotent.
 
-    asyncio makes the transport of an accepted connection one pass of its loop later. It fails when the server has
-    closed meanwhile, and nobody closes the socket then.
+    asyncio creates the transport of an accepted socket one loop iteration later. If the server has closed by then, that
+    fails and leaks the socket.
     """
     loop = asyncio.get_running_loop()
     for listening in server.sockets:

@@ -20,7 +20,7 @@ from flyq.protocol.request import Peer
 from flyq.security.quotas import RATES, REQUESTS
 
 HELD_SECONDS = 10.0
-"""Well below the 30 s after which clients abandon a request."""
+"""The longest hold before a request is refused. Well below the 30 s after which clients abandon it."""
 BACKLOG_SECONDS = 2.0
 """A request that follows a delayed or refused one within this time was probably sent before the client knew."""
 BRIEF_SECONDS = 1.0
@@ -30,10 +30,10 @@ _POLL_SECONDS = 1.0
 
 
 class ClientQuota(Protocol):
-    """Whose quotas count; `flyq.security.quotas.ClientQuota` is the real one. Times are the loop's."""
+    """The quotas of one client, implemented by `flyq.security.quotas.ClientQuota`. Times are event loop seconds."""
 
     def wait(self, now: float, sending: int = 0, rates: Container[str] = RATES) -> float:
-        """Seconds until it is within `rates`, counting `sending` response bytes that are not charged yet."""
+        """Return the seconds until the client is within `rates`, counting `sending` uncharged response bytes."""
         ...
 
     def received(self, size: int, now: float, requests: int = 1) -> None:
@@ -41,19 +41,19 @@ class ClientQuota(Protocol):
         ...
 
     def sent(self, size: int, now: float) -> None:
-        """An answer of `size` bytes goes out."""
+        """Charge a response of `size` bytes."""
         ...
 
 
 class Meter(Protocol):
-    """All quotas; `flyq.security.quotas.Quotas` is the real one."""
+    """The quotas of all clients, implemented by `flyq.security.quotas.Quotas`."""
 
     def payer(self, peer: Peer) -> ClientQuota:
-        """For a connection, or one HTTP request."""
+        """Return the quota to charge for a connection or an HTTP request."""
         ...
 
     def check_connections(self, peer: Peer, peers: Callable[[], Iterable[Peer]], now: float) -> None:
-        """May it stay, beside the others? Raises `QuotaExceeded`."""
+        """Raise `QuotaExceeded` if `peer`, together with the other `peers`, exceeds its connection quota."""
         ...
 
 
