@@ -43,7 +43,7 @@ _ANY_ADDRESS = ("0.0.0.0", "::", "")
 
 
 class Broker:
-    """`start`, `stop`, or an `async with` block. Runs on the loop that starts it; uvloop makes it faster."""
+    """Use `start` and `stop`, or `async with`. The broker runs on the loop that starts it; uvloop is faster."""
 
     def __init__(self, config: BrokerConfig, *, fs: FileSystem | None = None, clock: Clock | None = None) -> None:
         config.check()
@@ -60,7 +60,7 @@ class Broker:
         self._tls: ClientPortTls | None = None
         self._watching: asyncio.Task[None] | None = None
 
-    # -- where it is --------------------------------------------------------------------------------------
+    # -- addresses ----------------------------------------------------------------------------------------
 
     @property
     def port(self) -> int:
@@ -79,14 +79,14 @@ class Broker:
 
     @property
     def core(self) -> BrokerCore:
-        """The running broker behind the port."""
+        """The running broker, without its listeners."""
         assert self._core is not None, "the broker is not started"
         return self._core
 
-    # -- life ---------------------------------------------------------------------------------------------
+    # -- lifecycle ----------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Returns when it serves. Raises `FlyqError` saying what is wrong and what to do; nothing is left open then."""
+        """Start the broker and return once it serves requests. On `FlyqError`, nothing is left open."""
         config = self._config
         setup = await asyncio.to_thread(peer_setup, config, self._fs, self._clock)
         if setup is not None and setup.tls is not None:
@@ -114,7 +114,7 @@ class Broker:
             raise
 
     async def stop(self, clean: bool = True) -> None:
-        """B4 when `clean`; else as fast as is safe. Idempotent."""
+        """Shut down cleanly (B4), or as fast as is safe if `clean` is false. Idempotent."""
         core, gateway, kafka = self._core, self._gateway, self._kafka
         self._core = self._gateway = self._kafka = None
         if self._watching is not None:
@@ -141,7 +141,7 @@ class Broker:
                     await kafka.close()
 
     async def wait_failed(self) -> FlyqError:
-        """Returns when the broker must end, with the reason (S3); the caller then stops it, not cleanly."""
+        """Wait for a fatal error and return it (S3). The caller must then call `stop(clean=False)`."""
         return await self.core.wait_failed()
 
     async def __aenter__(self) -> Broker:
@@ -247,7 +247,7 @@ def _certificates(peer: PeerCertificateCheck, tls: ClientPortTls | None) -> list
 
 
 def parse_advertised(text: str, port: int, key: str = "listen.advertise") -> tuple[str, int] | None:
-    """`host:port` or `host` (then the port that is listened on). Raises `ConfigError`."""
+    """Parse `host:port`, or `host` with `port` as the default. Return None for empty text. Raises `ConfigError`."""
     if not text:
         return None
     parsed = split_host(text)

@@ -110,7 +110,7 @@ class StorageSection(msgspec.Struct, frozen=True):
 
 
 class ValidationSection(msgspec.Struct, frozen=True):
-    """Validators that are not FlyQ's own: schemas, Python files, plug-ins."""
+    """Settings for user-supplied validators: schemas, Python files and plugins."""
 
     folder: str = ""
     timeout_ms: int = 1_000
@@ -118,7 +118,7 @@ class ValidationSection(msgspec.Struct, frozen=True):
 
 
 class TelemetrySection(msgspec.Struct, frozen=True):
-    """The broker's own log lines (on standard error), and its metrics."""
+    """Logging (to standard error) and metrics."""
 
     log_level: str = "info"
     log_format: str = "text"
@@ -139,7 +139,7 @@ class ClientSection(msgspec.Struct, frozen=True):
 
 
 class BrokerConfig(msgspec.Struct, frozen=True):
-    """All that a broker is told. `log` holds the cluster's defaults of topic configurations."""
+    """A broker's complete configuration. `log` holds the defaults for topic configurations."""
 
     broker: BrokerSection = BrokerSection()
     listen: ListenSection = ListenSection()
@@ -168,7 +168,7 @@ class BrokerConfig(msgspec.Struct, frozen=True):
         check_cluster(self.broker.id, self.broker.cluster_id, self.cluster, self.peer)
 
     def topic_defaults(self) -> dict[str, str]:
-        """The `log` section as canonical topic configuration, only what differs from the built-in defaults."""
+        """Return the `log` settings that differ from the built-in defaults, as canonical topic configuration."""
         built_in = TopicConfig()
         return {
             key: str(value)
@@ -300,11 +300,11 @@ _PATHS = frozenset(
      "listen.certificate", "listen.key", "listen.client_authority", "validation.folder",
      "client.authority", "client.certificate", "client.key"),
 )  # fmt: skip
-"""What a file names is relative to the file, so that a folder with both can be moved."""
+"""Path settings. In a file, they are relative to that file, so that its directory can be moved as a whole."""
 
 
 SECRETS = frozenset(("client.password", "client.token"))
-"""Never shown."""
+"""Settings whose values are never displayed."""
 
 
 class Settings(NamedTuple):
@@ -320,8 +320,11 @@ class Settings(NamedTuple):
 
 
 def load_settings(file: str | None, env: Mapping[str, str], flags: Mapping[str, object]) -> Settings:
-    """Merge the sources. `file` must exist when it is named; `flags` maps `section.key` to a value (None = not
-    given). Raises `ConfigError` naming the origin, the key, and the nearest key when it is unknown."""
+    """Merge the defaults, file, environment and flags.
+
+    `file` must exist if given. `flags` maps `section.key` to a value, or to None if the flag was not given. Raises
+    `ConfigError` naming the origin and the key, with a suggestion if the key is unknown.
+    """
     values: dict[str, Any] = {}
     for name, section in _SECTIONS.items():
         default = section()
@@ -342,7 +345,7 @@ def load_settings(file: str | None, env: Mapping[str, str], flags: Mapping[str, 
 
 
 def parse_value(origin: str, key: str, value: object) -> Any:
-    """The value of `section.key` in the program's form. Raises `ConfigError`."""
+    """Parse and validate the value of `section.key`. Raises `ConfigError`."""
     known = KEYS.get(key)
     if known is None:
         raise ConfigError(f"{origin}: unknown setting {key!r}{_nearest(key)}")
@@ -355,7 +358,7 @@ def parse_value(origin: str, key: str, value: object) -> Any:
 def load_config(
     file: str | None, env: Mapping[str, str], flags: Mapping[str, object]
 ) -> tuple[BrokerConfig, dict[str, str]]:
-    """The broker's configuration, checked, and the origin of every key. Raises `ConfigError`."""
+    """Return the validated broker configuration and the origin of every key. Raises `ConfigError`."""
     settings = load_settings(file, env, flags)
     config = BrokerConfig(**{name: settings.section(name) for name in _SECTIONS if name != "client"})
     config.check()
@@ -369,7 +372,7 @@ def _flag(key: str) -> str:
 
 
 def _nearest(key: str) -> str:
-    """Suggest one key; with more than sixty of them a list would help nobody."""
+    """Suggest the closest key, because there are too many to list."""
     section, _, name = key.partition(".")
     if section not in _SECTIONS:
         return f"; sections are {', '.join(_SECTIONS)}"
@@ -378,7 +381,7 @@ def _nearest(key: str) -> str:
 
 
 def read_toml(path: str) -> list[tuple[str, object]]:
-    """The settings of a file. Raises `ConfigError` when it cannot be read, is no TOML, or has no sections."""
+    """Read a file's settings. Raises `ConfigError` if it is unreadable, invalid TOML, or has keys outside sections."""
     try:
         data = OsFileSystem().read_bytes(path, limit=_MAX_FILE)
     except OSError as error:
@@ -387,7 +390,7 @@ def read_toml(path: str) -> list[tuple[str, object]]:
 
 
 def parse_toml(data: bytes, path: str) -> list[tuple[str, object]]:
-    """The settings in the bytes of the file `path`. Raises `ConfigError`."""
+    """Parse a file's content into (section.key, value) pairs. `path` is for error messages. Raises `ConfigError`."""
     try:
         content = decode_text(data, f"configuration file {path}")
         document = tomllib.loads(content)
@@ -432,8 +435,7 @@ def _flatten(path: str, document: dict[str, object]) -> Iterator[tuple[str, obje
 
 
 def read_environment(env: Mapping[str, str]) -> list[tuple[str, str, str]]:
-    """(variable, section.key, text) of every `FLYQ_SECTION__KEY` and short name; a later one counts before an
-    earlier one."""
+    """Return (variable, section.key, value) for every `FLYQ_SECTION__KEY` and alias. Later entries take precedence."""
     found = []
     for name in sorted(env):
         section, separator, key = name.removeprefix(_PREFIX).partition("__")

@@ -16,26 +16,26 @@ from flyq.security.tls.identity import Identity, parse_identity
 PEER_PORT = 7172
 RAFT_PORT = 7173
 SIZES = (1, 3, 5)
-"""Numbers of voters. An even number tolerates no more failures than the odd number below it."""
+"""Allowed voter counts. An even number tolerates no more failures than the odd number below it."""
 MAX_MEMBERS = 16
-"""Of a list that is read at all."""
+"""Longer broker lists are rejected without being parsed."""
 
 _MEMBER = re.compile(r"(0|[1-9][0-9]{0,9})@((?:\w+://)?(?:\[[0-9A-Fa-f:.%]+\]|[^:@\[\]\s]+)):([0-9]{1,5}):([0-9]{1,5})")
 
 
 class ClusterSection(msgspec.Struct, frozen=True):
-    """`brokers` are the voters, or empty for a standalone broker. `observer` is the own entry of a non-voter."""
+    """`brokers` lists the voters, and is empty for a standalone broker. `observer` is this broker, if a non-voter."""
 
     brokers: tuple[str, ...] = ()
     observer: str = ""
     grown: bool = False
 
     def entry(self, broker_id: int) -> Member:
-        """This broker's own addresses."""
+        """Return this broker's own addresses."""
         return parse_member(self.observer) if self.observer else self.members()[broker_id]
 
     def members(self) -> dict[int, Member]:
-        """By id. Raises `ConfigError`."""
+        """Return the voters by id. Raises `ConfigError`."""
         found: dict[int, Member] = {}
         for text in self.brokers:
             member = parse_member(text)
@@ -46,7 +46,7 @@ class ClusterSection(msgspec.Struct, frozen=True):
 
 
 class PeerSection(msgspec.Struct, frozen=True):
-    """Where the other brokers reach this one, what it shows them, and how much it sends them."""
+    """The inter-broker listeners, their TLS files and the catch-up rate limit."""
 
     host: str = "127.0.0.1"
     port: int = PEER_PORT
@@ -60,7 +60,7 @@ class PeerSection(msgspec.Struct, frozen=True):
 
 
 class Member(NamedTuple):
-    """One broker of the cluster as the others dial it."""
+    """A broker's id and the addresses at which other brokers connect to it."""
 
     broker_id: int
     host: str
@@ -73,7 +73,7 @@ class Member(NamedTuple):
 
 
 def parse_member(text: str) -> Member:
-    """`id@host:peer_port:raft_port`; an IPv6 address stands in brackets. Raises `ConfigError`."""
+    """Parse `id@host:peer_port:raft_port`, with an IPv6 address in brackets. Raises `ConfigError`."""
     found = _MEMBER.fullmatch(text.strip())
     if found is None:
         raise ConfigError(
@@ -94,7 +94,7 @@ def parse_member(text: str) -> Member:
 
 
 def members(value: object) -> tuple[str, ...]:
-    """A list of brokers, or text with commas between them. Each in its one form. Raises `ConfigError`."""
+    """Parse brokers from a list or comma-separated text, and return them in canonical form. Raises `ConfigError`."""
     if isinstance(value, str):
         value = [part for part in (part.strip() for part in value.split(",")) if part]
     if not isinstance(value, list | tuple) or not all(isinstance(entry, str) for entry in value):
@@ -105,7 +105,7 @@ def members(value: object) -> tuple[str, ...]:
 
 
 def check_cluster(broker_id: int, cluster_id: str, cluster: ClusterSection, peer: PeerSection) -> None:
-    """Raise `ConfigError` for a cluster that must not be started; a broker alone needs nothing of this."""
+    """Raise `ConfigError` if the cluster or peer settings are invalid. A standalone broker is not checked."""
     if not cluster.brokers and not cluster.observer:
         return
     check_membership(broker_id, cluster_id, cluster.members(), cluster.entry(broker_id) if cluster.observer else None)
@@ -129,7 +129,7 @@ def check_cluster(broker_id: int, cluster_id: str, cluster: ClusterSection, peer
 
 
 def check_membership(broker_id: int, cluster_id: str, known: dict[int, Member], observer: Member | None = None) -> None:
-    """Raise `ConfigError` when these brokers cannot be a cluster that `broker_id` belongs to."""
+    """Raise `ConfigError` unless these brokers form a valid cluster that includes `broker_id`."""
     if len(known) not in SIZES:
         raise ConfigError(
             f"a cluster must have {_sizes()} brokers, but cluster.brokers names {len(known)}; add further "

@@ -24,14 +24,14 @@ _HOST_NAME = re.compile(r"(\*\.)?[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
 
 
 class Key(NamedTuple):
-    """How a key is read and what it means."""
+    """A configuration key's parser and description."""
 
     parse: Parser
     meaning: str
 
 
 def _text_of(value: object, wanted: str) -> str:
-    """`value` as text. A boolean or a table is never what a number or a name was meant to be."""
+    """Convert a string or integer to text. Reject other types, such as booleans and tables, as mistakes."""
     if isinstance(value, bool) or not isinstance(value, str | int):
         raise ConfigError(f"must be {wanted}, not {value!r}")
     return str(value)
@@ -51,12 +51,12 @@ def integer(low: int, high: int) -> Parser:
 
 
 def size(low: int, high: int) -> Parser:
-    """Bytes: `4096`, `512KiB`, `1GiB`."""
+    """Return a parser for a size in bytes, such as `4096`, `512KiB` or `1GiB`."""
     return lambda value: _in_range(parse_size(_text_of(value, "a size such as 512KiB or 4096")), low, high)
 
 
 def duration(low: int, high: int) -> Parser:
-    """Milliseconds: `250`, `30s`, `7d`."""
+    """Return a parser for a duration in milliseconds, such as `250`, `30s` or `7d`."""
     return lambda value: _in_range(parse_duration_ms(_text_of(value, "a duration such as 30s or 250ms")), low, high)
 
 
@@ -67,7 +67,7 @@ def _in_range(number: int, low: int, high: int) -> int:
 
 
 def text(max_length: int = 4096) -> Parser:
-    """Any text without control characters. A final line ending, as secret files have, is removed."""
+    """Return a parser for printable text. It strips a trailing line ending, which secret files often have."""
 
     def parse(value: object) -> str:
         if not isinstance(value, str):
@@ -84,7 +84,7 @@ def text(max_length: int = 4096) -> Parser:
 
 
 def address(value: object) -> str:
-    """`host` or `host:port`; may be empty."""
+    """Parse `host` or `host:port`, which may be empty."""
     given = text(300)(value)
     if not given:
         return ""
@@ -93,7 +93,7 @@ def address(value: object) -> str:
 
 
 def bind_host(value: object) -> str:
-    """A host name or IP address without a port; may be empty."""
+    """Parse a host name or IP address without a port, which may be empty."""
     given: str = text(255)(value)
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(given.strip("[]"))
@@ -112,7 +112,7 @@ def _split_address(given: str) -> tuple[str, int | None]:
 
 
 def text_list(value: object) -> str:
-    """Comma-separated text, or a TOML array of strings."""
+    """Parse comma-separated text or a TOML array of strings."""
     return str(text()(_joined(value)))
 
 
@@ -121,7 +121,7 @@ def _joined(value: object) -> object:
 
 
 def choice(*allowed: str) -> Parser:
-    """One of a few words, in any case."""
+    """Return a case-insensitive parser for one of the allowed words."""
 
     def parse(value: object) -> str:
         word = str(value).strip().lower()
@@ -136,7 +136,7 @@ _BOOLEANS = {"true": True, "yes": True, "on": True, "1": True, "false": False, "
 
 
 def boolean(value: object) -> bool:
-    """TOML's true and false; in the environment also yes/no, on/off, 1/0."""
+    """Parse a TOML boolean, or the strings true/false, yes/no, on/off and 1/0."""
     if isinstance(value, bool):
         return value
     found = _BOOLEANS.get(value.strip().lower()) if isinstance(value, str) else None
@@ -146,7 +146,7 @@ def boolean(value: object) -> bool:
 
 
 def certificate_rules(value: object) -> tuple[str, ...]:
-    """A list of rules, or text with commas between them; see `flyq.security.authn.principal_rules`."""
+    """Parse rules from a list or comma-separated text; see `flyq.security.authn.principal_rules`."""
     if isinstance(value, str):
         value = [part for part in (part.strip() for part in value.split(",")) if part]
     if not isinstance(value, list | tuple) or not all(isinstance(entry, str) for entry in value):
@@ -174,7 +174,7 @@ def _host_name(given: str) -> str:
 
 
 def topic_default(key: str) -> Parser:
-    """A cluster-wide default of the topic configuration `key`, in the engine's form."""
+    """Return a parser for the default value of the topic configuration `key`."""
     known = TOPIC_CONFIG_KEYS[key]
 
     def parse(value: object) -> int | float | str:
@@ -188,7 +188,7 @@ def topic_default(key: str) -> Parser:
 
 
 def topic_default_keys() -> dict[str, Key]:
-    """`log.segment_bytes` and so on: one key for each topic configuration."""
+    """Return one `log.*` key, such as `log.segment_bytes`, for each topic configuration."""
     return {
         f"log.{field_name(key)}": Key(topic_default(key), f"default for {key}: {known.meaning}")
         for key, known in TOPIC_CONFIG_KEYS.items()
@@ -196,7 +196,7 @@ def topic_default_keys() -> dict[str, Key]:
 
 
 def is_loopback(host: str) -> bool:
-    """Can only this machine reach the address? A name other than localhost is taken as reachable."""
+    """Return whether only this machine can reach the address. Any name but `localhost` counts as reachable."""
     if host == "localhost":
         return True
     try:

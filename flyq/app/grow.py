@@ -150,7 +150,7 @@ class Growth:
         )
 
     def _default_config(self, data_dir: str) -> ConfigFile:
-        """For a standalone broker that has no configuration file."""
+        """Build a configuration for a standalone broker that has no configuration file."""
         meta = read_directory_meta(self._fs, data_dir)
         if meta is None:
             raise UsageError(f"{data_dir} is neither a configuration file nor a data directory")
@@ -254,7 +254,7 @@ class Growth:
         return read_authority(self._fs, self._directory)
 
     def _plan_peer_files(self) -> dict[str, bytes]:
-        """The certificate that a standalone broker needs as a member."""
+        """Return the TLS files that a standalone broker needs to become a cluster member."""
         sole = self._sole_voter
         if sole is None or sole.before.config().cluster.brokers or not sole.before.config().peer.tls:
             return {}

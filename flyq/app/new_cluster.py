@@ -32,7 +32,7 @@ from flyq.storage.datadir.voters import VoterSet, write_voters
 
 FIRST_USER = "admin"
 _STAGE = ".new-cluster"
-"""Everything is made in this folder first: what a crash leaves cannot be taken for a cluster."""
+"""Staging directory, so that the files left by a crash cannot be mistaken for a cluster."""
 _BROKER = re.compile(r"([0-9]{1,10})@((?:\w+://)?(?:\[[^\]]*\]|[^:]*))(?::([0-9]+))?(?::([0-9]+))?(?::([0-9]+))?")
 
 
@@ -44,13 +44,13 @@ class NewBroker(NamedTuple):
 
     @property
     def client(self) -> str:
-        """Where clients connect."""
+        """The `host:port` for native clients."""
         host = self.member.host
         return f"[{host}]:{self.client_port}" if ":" in host else f"{host}:{self.client_port}"
 
     @property
     def kafka(self) -> str:
-        """Where Kafka clients connect."""
+        """The `host:port` for Kafka clients."""
         return f"{self.client.rpartition(':')[0]}:{self.kafka_port}"
 
 
@@ -59,9 +59,9 @@ class Plan(NamedTuple):
     brokers: tuple[NewBroker, ...]
     peer_tls: bool = True
     security: bool = True
-    """Clients speak TLS and say who they are."""
+    """Whether clients must use TLS and authenticate."""
     names: tuple[str, ...] = ()
-    """Others under which clients reach the brokers."""
+    """Additional host names under which clients reach the brokers."""
 
     @property
     def bootstrap_servers(self) -> str:
@@ -73,12 +73,12 @@ class Plan(NamedTuple):
 
     @property
     def reachable(self) -> bool:
-        """Does anything listen where other machines reach it?"""
+        """Whether any broker listens on a non-loopback address."""
         return not all(is_loopback(broker.member.host) for broker in self.brokers)
 
 
 def parse_broker(text: str) -> NewBroker:
-    """`id@host[:client_port[:peer_port[:raft_port]]]`. Raises `UsageError`."""
+    """Parse `id@host[:client_port[:peer_port[:raft_port]]]`. Raises `UsageError`."""
     found = _BROKER.fullmatch(text)
     if found is None or not found[2]:
         raise UsageError(f"a broker must be id@host or id@host:client_port:peer_port:raft_port, not {text[:100]!r}")
@@ -104,7 +104,7 @@ def make_plan(
     names: Sequence[str] = (),
     kafka_ports: Sequence[int] = (),
 ) -> Plan:
-    """Raises `UsageError` or `ConfigError` when these cannot be a cluster."""
+    """Validate the arguments and plan a cluster. Raises `UsageError` or `ConfigError`."""
     found = tuple(parse_broker(text) for text in brokers)
     if kafka_ports:
         found = with_kafka_ports(found, kafka_ports)
@@ -135,7 +135,7 @@ def make_plan(
 
 
 def with_kafka_ports(brokers: Sequence[NewBroker], ports: Sequence[int]) -> tuple[NewBroker, ...]:
-    """Take a port for each broker, or a single one from which brokers on the same host count up."""
+    """Assign Kafka ports: one per broker, or a single base port that is incremented for brokers on the same host."""
     if len(ports) == 1:
         hosts = [broker.member.host for broker in brokers]
         ports = [ports[0] + hosts[:index].count(host) for index, host in enumerate(hosts)]
@@ -145,7 +145,7 @@ def with_kafka_ports(brokers: Sequence[NewBroker], ports: Sequence[int]) -> tupl
 
 
 def check_free(fs: FileSystem, folder: str, plan: Plan) -> None:
-    """Raise `UsageError` when something of the plan is there already."""
+    """Raise `UsageError` if any file or directory of the plan already exists."""
     names = ["authority.pem", "authority.key", "client.toml", *(str(b.member.broker_id) for b in plan.brokers)]
     there = [name for name in names if fs.exists(f"{folder}/{name}")]
     if there:
@@ -156,8 +156,11 @@ def check_free(fs: FileSystem, folder: str, plan: Plan) -> None:
 
 
 def write_cluster(fs: FileSystem, folder: str, plan: Plan, now: datetime.datetime) -> None:
-    """Make it all; `folder` has no slash at its end. Raises `UsageError` when something is there already,
-    `StorageFailed` when the disk does not take it; `client.toml` is there only when everything is."""
+    """Write all files of the cluster to `folder`, which must have no trailing slash.
+
+    `client.toml` appears last, so its presence means that the cluster is complete. Raises `UsageError` if an entry
+    already exists, and `StorageFailed` if a write fails.
+    """
     check_free(fs, folder, plan)
     stage = f"{folder}/{_STAGE}"
     try:
@@ -202,7 +205,7 @@ def _write_broker(
 
 
 def configuration(plan: Plan, broker: NewBroker) -> bytes:
-    """`flyq.toml` of one broker."""
+    """Return the content of one broker's `flyq.toml`."""
     member, open_to_others = broker.member, plan.reachable
     peer: dict[str, object] = {"host": member.host, "port": member.port, "raft_port": member.raft_port}
     if plan.peer_tls:
@@ -235,7 +238,7 @@ def _write_pair(fs: FileSystem, certificate: str, key: str, pair: KeyPair) -> No
 
 
 def encode_toml(document: Mapping[str, Mapping[str, object]]) -> bytes:
-    """Strings, numbers, booleans and lists of strings are written in TOML as in JSON."""
+    """Encode sections as TOML. Strings, numbers, booleans and lists of strings have the same syntax as in JSON."""
     parts = []
     for section, values in document.items():
         lines = [f"{key} = {msgspec.json.encode(value).decode()}" for key, value in values.items()]

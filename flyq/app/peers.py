@@ -27,11 +27,11 @@ from flyq.security.tls.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls, ver
 _log = logging.getLogger("flyq.broker")
 
 WARN_DAYS = 30
-"""A certificate that ends so soon is told of at every start."""
+"""Log a warning when a loaded certificate expires within this many days."""
 
 
 class PeerSetup(NamedTuple):
-    """`peers` and `raft_peers` are the other voters; `tls` None = plain text."""
+    """Inter-broker addresses and TLS. `peers` and `raft_peers` are the other voters; `tls` is None for plaintext."""
 
     identity: Identity
     listen: Address
@@ -43,8 +43,10 @@ class PeerSetup(NamedTuple):
 
 
 def peer_setup(config: BrokerConfig, fs: FileSystem, clock: Clock) -> PeerSetup | None:
-    """None for a broker that is alone. Reads the certificates (blocks). Raises `ConfigError` when they cannot be used,
-    are another broker's, or have expired."""
+    """Build the peer setup, or return None for a standalone broker. Blocks to read the certificates.
+
+    Raises `ConfigError` if they are unusable, have expired or belong to another broker.
+    """
     known = config.cluster.members()
     if not known:
         return None
@@ -142,7 +144,7 @@ def read_tls_files(fs: FileSystem, paths: Iterable[str]) -> tuple[bytes, ...]:
 
 
 def join(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
-    """Transports for both ports."""
+    """Create the transports for the peer port and the Raft port."""
     me, insecure = setup.identity.node_id, config.peer.insecure
     mine = config.cluster.entry(me)
     voters = setup.voters if config.cluster.grown else ()
@@ -165,7 +167,7 @@ def join(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
 
 
 def _certificates(config: BrokerConfig, fs: FileSystem) -> tuple[CertificateInfo, ...]:
-    """What the broker tells of those that it uses."""
+    """Describe the peer and CA certificates, for status reports."""
     from flyq.security.tls.certificates import validity
 
     found = []

@@ -30,7 +30,7 @@ LOOK_SECONDS = 5.0
 
 
 class ClientPortTls:
-    """`current` is for new connections. Raises `ConfigError` when the files cannot be used at the start."""
+    """The client listener's reloadable TLS state. The constructor raises `ConfigError` if the files are unusable."""
 
     def __init__(self, listen: ListenSection, fs: FileSystem, clock: Clock, peer: PeerCertificateCheck) -> None:
         self._files = PortFiles(listen.certificate, listen.key, listen.client_authority)
@@ -43,7 +43,7 @@ class ClientPortTls:
         self.current, self._certificate = self._load(self._content[0])
 
     def now(self) -> PortTls:
-        """What the next connection gets."""
+        """Return the TLS state for new connections."""
         return self.current
 
     def look(self) -> bool:
