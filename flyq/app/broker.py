@@ -178,7 +178,7 @@ class Broker:
             ),
             scrubbing=ScrubSettings(config.storage.scrub_interval_ms, config.storage.scrub_bytes_per_second),
             replication=Limits(
-                # Above what request memory admits: clients must be paused, because a refusal drops or reorders writes.
+                # Exceeds the request memory, so that clients are paused first: a rejection drops or reorders writes.
                 queued_bytes=max(Limits().queued_bytes, 2 * config.limits.connection_byte_budget),
                 catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second,
             ),

@@ -95,7 +95,7 @@ class PartitionManager:
         self.scrubber = Scrubber(self.context, fs, scrubbing)
         self.report = OpenReport()
         self.internal_logs: dict[PartitionId, Log] = {}
-        """The `__consumer_offsets` logs found at startup (O5). `flyq.groups.offsets_log` writes them."""
+        """The `__consumer_offsets` logs found at startup (O5). `OffsetsLogs` writes them, not this class."""
         self.driver: ReplicationDriver | None = None
         """None until `settle` is called."""
         self._logs = logs
