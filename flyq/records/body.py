@@ -1,12 +1,12 @@
 """The columnar body of `magic = 3`: one CBOR array `[timestamps, keys, values, headers, offsets]`.
 
 - timestamps: null (all equal base_timestamp) or little-endian i64 deltas in ms from base_timestamp
-- keys: null (none has one) or an array of byte strings and nulls
+- keys: null (no record has a key) or an array of byte strings and nulls
 - values: an array of byte strings and nulls (null = tombstone)
 - headers: null or an array of (null or `[[name, value], ...]`)
 - offsets: null (dense) or little-endian i32 deltas from base_offset, increasing (a compacted batch)
 
-cbor2 encodes and decodes a whole column in one C call; nothing here loops over plain records.
+cbor2 encodes and decodes a whole column in one C call, which avoids a Python loop over the records.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ from flyq.records.message import Headers
 
 _BYTES_OR_NULL = {bytes, type(None)}
 _BYTES, ARRAY = 2, 4  # major types of CBOR
-_FIVE = b"\x85"  # head of an array of five
+_FIVE = b"\x85"  # CBOR head of a five-element array
 _NULL = 0xF6
 _I32_SIZE = 4
 _I64 = struct.Struct("<q")
 _SCAN_FROM = 256 * KIB
-"""A smaller headers column cannot do harm, whatever it holds: it takes at most 60 times its size in memory."""
+"""Smaller headers columns are decoded without a prior scan: they expand to at most 60 times their size in memory."""
 
 
 class Columns(msgspec.Struct):
-    """A decoded body. All lists have one entry a record; None columns as described above."""
+    """A decoded body. Each column has one entry per record, or is None as described in the module docstring."""
 
     timestamps: array[int] | None
     keys: list[bytes | None] | None
@@ -72,7 +72,7 @@ def encode_body(
     headers: Sequence[Headers | None] | None,
     offsets: Sequence[int] | None = None,
 ) -> bytes:
-    """CBOR of the columns. `timestamps` and `offsets` are deltas."""
+    """Encode the columns as CBOR. `timestamps` and `offsets` are deltas."""
     return encode([_pack("q", timestamps), keys, values, headers, _pack("i", offsets)])
 
 
@@ -83,8 +83,10 @@ def body_parts(
     headers: Sequence[Headers | None] | None,
     offsets: Sequence[int] | None = None,
 ) -> list[bytes]:
-    """The same bytes as `encode_body`, in pieces that name the values instead of copying them: for large ones, which
-    are then copied once, into the batch. No value may be None."""
+    """Like `encode_body`, but return pieces that reference the values, so that large values are copied only once.
+
+    No value may be None.
+    """
     parts = [b""] * (2 * len(values))
     parts[0::2] = map(BYTES_HEADS.__getitem__, map(len, values))
     parts[1::2] = values
@@ -112,7 +114,7 @@ def _timestamps_start(body: Buffer) -> int:
 
 
 def item_head(major: int, argument: int) -> bytes:
-    """Head of a CBOR item in its shortest form."""
+    """Encode the head of a CBOR item in its shortest form."""
     if argument < 24:
         return bytes([major << 5 | argument])
     short, width = next((s, w) for s, w in ((24, 1), (25, 2), (26, 4), (27, 8)) if argument < 1 << 8 * w)
@@ -120,7 +122,7 @@ def item_head(major: int, argument: int) -> bytes:
 
 
 class _Heads(dict[int, bytes]):
-    """Heads of byte strings by length; the most common ones are kept."""
+    """A bounded cache of CBOR byte string heads, by string length."""
 
     def __missing__(self, length: int) -> bytes:
         head = item_head(_BYTES, length)
@@ -133,10 +135,10 @@ BYTES_HEADS = _Heads()
 
 
 def decode_body(body: Buffer, record_count: int) -> Columns:
-    """The columns of a plain (inflated) body of `record_count` records. Raises `CorruptBatch`.
+    """Decode an uncompressed body of `record_count` records. Raises `CorruptBatch`.
 
-    Counts are compared with what the columns' heads announce, and nesting and the number of headers are bounded,
-    before entries are made: a small body cannot fill the reader's memory."""
+    Column lengths, nesting and header counts are limited, so that a small body cannot exhaust the reader's memory.
+    """
     if not body or body[0] != _FIVE[0]:
         raise CorruptBatch("a batch body must be an array of five columns")
     if len(body) <= _SCAN_FROM and (columns := _small_body(body, record_count)) is not None:
@@ -165,7 +167,7 @@ def decode_body(body: Buffer, record_count: int) -> Columns:
 
 
 def _small_body(body: Buffer, count: int) -> Columns | None:
-    """Decode all columns in one call. Return None if they must be decoded one by one to name an error."""
+    """Decode all columns in one call. Return None if they must be decoded one by one to diagnose an error."""
     try:
         found = _typed(decode(body, max_depth=4, immutable=True))  # tuples cost the garbage collector less
     except (MalformedCbor, msgspec.ValidationError):
@@ -179,7 +181,7 @@ def _small_body(body: Buffer, count: int) -> Columns | None:
 
 
 def _column(body: Buffer, stream: io.BytesIO, count: int, *, depth: int) -> Any:
-    """The next column, nested at most `depth` arrays deep. Most are null, which needs no decoder."""
+    """Decode the next column, nested at most `depth` arrays deep. Most columns are null and skip the decoder."""
     at = stream.tell()
     if at < len(body) and body[at] == _NULL:
         stream.seek(at + 1)

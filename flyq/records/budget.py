@@ -59,9 +59,9 @@ class Share:
 
 
 MEDIUM = Share()
-"""A body of up to `MEDIUM_BODY_BYTES`, and the decoded records of one slice."""
+"""Covers a body of up to `MEDIUM_BODY_BYTES`, and the decoded records of one slice."""
 LARGE = Share()
-"""The same for a body of up to `MAX_DECOMPRESSED_BYTES`."""
+"""Like `MEDIUM`, for a body of up to `MAX_DECOMPRESSED_BYTES`."""
 
 
 class _Thread(threading.local):

@@ -29,10 +29,10 @@ from flyq.records.header import (
 from flyq.records.message import Headers, Message, own_headers
 
 RECORD_OVERHEAD = 72
-"""CBOR lengths of a key and a value (10 at most below 4 GiB), and about what a record's entries in the columns take in
-memory until they are sealed: who bounds a buffer of tiny records by `size` must not hold ten times that."""
+"""Bytes per record for the CBOR heads of its key and value (at most 10) and for its column entries in memory. Without
+the latter, a buffer of tiny records that is limited by `size` could use ten times that limit."""
 BODY_OVERHEAD = 32
-"""CBOR array heads of the five columns; an upper bound."""
+"""An upper bound for the CBOR heads of the five columns."""
 
 LARGEST_TIMESTAMP = 2**62
 _LARGE = 4096
@@ -41,7 +41,7 @@ _MILLISECOND = timedelta(milliseconds=1)
 
 
 class BatchBuilder:
-    """Gathers records for one batch. `size` is an upper bound of the uncompressed batch in bytes."""
+    """Collects the records of one batch. `size` is an upper bound for the uncompressed batch in bytes."""
 
     __slots__ = ("_headers", "_keys", "_timestamps", "_values", "size")
 
@@ -72,7 +72,7 @@ class BatchBuilder:
         self.size += size
 
     def build(self, codec: int = NONE, producer: tuple[int, int, int] = (NO_PRODUCER, -1, -1)) -> bytearray:
-        """The sealed batch, at base_offset 0; `producer` is (id, epoch, base sequence)."""
+        """Encode the batch with base offset 0. `producer` is (id, epoch, base sequence)."""
         count = len(self._values)
         headers = [self._headers.get(i) for i in range(count)] if self._headers else None
         return encode_batch(self._timestamps, self._keys, self._values, headers, codec=codec, producer=producer)
@@ -92,7 +92,7 @@ def check_timestamp(timestamp: int | datetime) -> int:
 
 
 def record_size(key: bytes | None, value: bytes | None, headers: Headers | None) -> int:
-    """Upper bound of a record's bytes in a body. Raises `InvalidRecord` when something has the wrong type."""
+    """Return an upper bound for a record's encoded size. Raises `InvalidRecord` for a wrong type or invalid headers."""
     size = RECORD_OVERHEAD + 8  # 8: its timestamp delta
     if value is not None:
         if type(value) is not bytes:
@@ -135,8 +135,11 @@ def encode_batch(
     last_offset_delta: int | None = None,
     checksum: bool = True,
 ) -> bytearray:
-    """A batch of columns; `timestamps` are absolute, one for each record. The offsets are for compacted batches.
-    Without `checksum` it is not whole before `stamp_producer`."""
+    """Encode columns as a batch. `timestamps` holds one absolute timestamp per record.
+
+    `offset_deltas` and `last_offset_delta` are for compacted batches. If `checksum` is false, the batch is invalid
+    until `stamp_producer` writes its CRC.
+    """
     count = len(values)
     if not 0 < count <= MAX_RECORDS_PER_BATCH:
         raise RecordTooLarge(f"a batch must contain 1 to {MAX_RECORDS_PER_BATCH} records, not {count}")
@@ -176,7 +179,7 @@ def compress_batch(plain: bytearray, codec: int) -> bytearray:
 
 
 def timestamp_deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> array[int]:
-    """For each record, its distance from the first timestamp. `runs` gives how many records have each timestamp."""
+    """Return each record's delta from the first timestamp. `runs` gives the number of records with each timestamp."""
     base = timestamps[0]
     deltas = array("q", [timestamp - base for timestamp in timestamps])
     if runs is None or max(runs) == 1:
@@ -185,14 +188,16 @@ def timestamp_deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> a
 
 
 def are_large(values: Sequence[bytes | None]) -> TypeGuard[Sequence[bytes]]:
-    """From here on a value's copies cost more than its handling: a batch of 64 x 16 KiB took 179 us through cbor2, 60
-    as pieces; at 1 KiB they are equal."""
+    """Return whether to use `body_parts`, judging by the size of the first value.
+
+    A batch of 64 values of 16 KiB took 179 us with cbor2 and 60 us in pieces; at 1 KiB the two were equal.
+    """
     first = values[0]
     return first is not None and len(first) >= _LARGE and None not in values
 
 
 def build_batch(messages: Iterable[Message], *, now_ms: int, codec: int = NONE) -> bytearray:
-    """One batch of messages; those without a timestamp get `now_ms`. Raises `InvalidRecord`, `RecordTooLarge`."""
+    """Encode messages as one batch, with `now_ms` as default timestamp. Raises `InvalidRecord`, `RecordTooLarge`."""
     builder = BatchBuilder()
     for message in messages:
         timestamp = now_ms if message.timestamp is None else check_timestamp(message.timestamp)
@@ -202,7 +207,7 @@ def build_batch(messages: Iterable[Message], *, now_ms: int, codec: int = NONE) 
 
 
 def hole_batch(base_offset: int, last_offset: int, leader_epoch: int, timestamp: int = 0) -> bytearray:
-    """A batch without records that covers `base_offset` to `last_offset` (inclusive)."""
+    """Build a hole: a batch without records that covers `base_offset` to `last_offset` inclusive."""
     batch = bytearray(HEADER_SIZE)
     delta = last_offset - base_offset
     _write_header(batch, base_offset, leader_epoch, HOLE, delta, timestamp, timestamp, (NO_PRODUCER, -1, -1), 0)
@@ -210,7 +215,7 @@ def hole_batch(base_offset: int, last_offset: int, leader_epoch: int, timestamp:
 
 
 def clip_hole(hole: BatchHeader, start: int) -> bytearray:
-    """The part of a hole from offset `start` on (F3: a leader clips a hole to where the reader asks)."""
+    """Return the part of a hole from offset `start` on, for a reader that starts inside it (F3)."""
     return hole_batch(max(start, hole.base_offset), hole.last_offset, hole.leader_epoch, hole.base_timestamp)
 
 

@@ -18,7 +18,7 @@ _SCALARS = frozenset((str, int, bool, bytes, type(None)))
 
 def has_non_finite(value: Any) -> bool:
     """Whether a value contains NaN or an infinity."""
-    with suppress(TypeError, OverflowError, ValueError):  # MessagePack keeps them, and is much faster than a walk
+    with suppress(TypeError, OverflowError, ValueError):  # searching MessagePack is much faster than a traversal
         if not _MSGPACK_NON_FINITE.search(msgspec.msgpack.encode(value)):
             return False
     return _contains_non_finite(value)
@@ -125,7 +125,7 @@ def _with_written_names(node: Any, aliased: set[str]) -> Any:
         return node
     for name, field in fields.items():
         if field.get("serialization_exclude") or field.get("serialization_exclude_if"):
-            continue  # the model asks for it to be left out
+            continue  # the model excludes this field on purpose
         read = field.get("validation_alias") or name
         paths = [[read]] if isinstance(read, str) else read if isinstance(read[0], list) else [read]
         if (written := [field.get("serialization_alias") or name]) not in paths:

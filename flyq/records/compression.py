@@ -22,7 +22,7 @@ _STEP = 256 * KIB
 
 
 class Codec(NamedTuple):
-    """A codec; `into(source, target)` returns the bytes it wrote and raises when they do not fit."""
+    """A codec's functions. `into(source, target)` decompresses, returns the size, and raises if it does not fit."""
 
     compress: Callable[[Buffer], Any]
     into: Callable[[Buffer, bytearray | memoryview], int]
@@ -35,7 +35,7 @@ CODEC_NAMES = tuple(sorted(_BY_NAME))
 
 
 def codec_number(name: str) -> int:
-    """Number of a codec; `UnsupportedCodec` names the nearest."""
+    """Return a codec's number. Raises `UnsupportedCodec`, suggesting the closest name."""
     try:
         return _BY_NAME[name]
     except KeyError:
@@ -43,17 +43,17 @@ def codec_number(name: str) -> int:
 
 
 def codec_name(number: int) -> str:
-    """Name of a codec number, also of an unknown one."""
+    """Return a codec's name, or `unknown-N` for an unknown number."""
     return next((name for name, known in _BY_NAME.items() if known == number), f"unknown-{number}")
 
 
 def is_known(number: int) -> bool:
-    """Can this version read it?"""
+    """Return whether this version supports the codec."""
     return number in _BY_NAME.values()
 
 
 def compress(number: int, body: Buffer, *, fast: bool = False) -> bytes:
-    """The body as the codec stores it. `fast` selects the lowest compression level."""
+    """Compress a body and prefix its uncompressed size. `fast` selects the lowest compression level."""
     if number == NONE:
         return bytes(body)
     return _SIZE.pack(len(body)) + bytes(load_codec(number, fast).compress(body))
@@ -108,7 +108,7 @@ def _varint(value: int) -> bytes:
 
 
 def plain_size(number: int, stored: Buffer) -> int:
-    """Bytes of the body once inflated, as it claims. Raises `CorruptBatch` above the limit."""
+    """Return the uncompressed size that a body declares. Raises `CorruptBatch` above the limit."""
     if number == NONE:
         return len(stored)
     if len(stored) < _SIZE.size:
@@ -120,7 +120,7 @@ def plain_size(number: int, stored: Buffer) -> int:
 
 
 def decompress(number: int, stored: Buffer) -> Buffer:
-    """The plain body. Raises `CorruptBatch`, `UnsupportedCodec`."""
+    """Return the uncompressed body. Raises `CorruptBatch`, `UnsupportedCodec`."""
     if number == NONE:
         return stored
     load_codec(number)
@@ -147,7 +147,7 @@ def decompress_into(number: int, stored: Buffer, target: bytearray | memoryview)
 @functools.cache
 def load_codec(number: int, fast: bool = False) -> Codec:
     """Raises `UnsupportedCodec`."""
-    from cramjam import gzip, lz4, snappy, zstd  # 1.4 MiB, which a broker that looks into no record never needs
+    from cramjam import gzip, lz4, snappy, zstd  # imported late to save 1.4 MiB in brokers that never decompress
 
     codecs = {
         "gzip": Codec(lambda data: gzip.compress(data, level=1 if fast else 6), gzip.decompress_into),

@@ -26,7 +26,7 @@ assert HEADER_SIZE == 61
 
 _PREFIX = struct.Struct(">qi")
 PREFIX_SIZE = _PREFIX.size
-"""base_offset and batch_length: what a reader needs to find the batch's end."""
+"""The size of base_offset and batch_length, which are enough to find the end of a batch."""
 _OFFSET = struct.Struct(">q")
 _EPOCH = struct.Struct(">i")
 _EPOCH_AT = 12
@@ -54,7 +54,7 @@ NO_PRODUCER = -1
 
 
 class BatchHeader(NamedTuple):
-    """The fields in order. Offsets and counts are records, timestamps ms since 1970, lengths bytes."""
+    """The header fields in wire order. Timestamps are milliseconds since the Unix epoch."""
 
     base_offset: int
     batch_length: int
@@ -72,7 +72,7 @@ class BatchHeader(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Bytes of the whole batch."""
+        """The size of the whole batch in bytes."""
         return self.batch_length + PREFIX_SIZE
 
     @property
@@ -82,7 +82,7 @@ class BatchHeader(NamedTuple):
 
     @property
     def next_offset(self) -> int:
-        """Offset of the batch behind this one."""
+        """The base offset of the next batch."""
         return self.base_offset + self.last_offset_delta + 1
 
     @property
@@ -93,14 +93,14 @@ class BatchHeader(NamedTuple):
 
     @property
     def is_hole(self) -> bool:
-        """Covers offsets that compaction emptied."""
+        """Whether the batch is a placeholder for offsets whose records compaction removed."""
         return bool(self.attributes & HOLE)
 
 
 def parse_header(data: Buffer, at: int = 0) -> BatchHeader:
-    """The header at `at`. Raises `CorruptBatch` when the bytes are too few."""
+    """Parse the header at position `at`. Raises `CorruptBatch` if it is incomplete."""
     try:
-        return tuple.__new__(BatchHeader, HEADER.unpack_from(data, at))  # `_make` without its Python
+        return tuple.__new__(BatchHeader, HEADER.unpack_from(data, at))  # faster than `_make`
     except struct.error:
         raise CorruptBatch(
             f"a batch header needs {HEADER_SIZE} bytes, but only {max(len(data) - at, 0)} are available"
@@ -108,23 +108,22 @@ def parse_header(data: Buffer, at: int = 0) -> BatchHeader:
 
 
 def claimed_size(data: Buffer, at: int) -> int:
-    """Bytes of the batch at `at`, as its first `PREFIX_SIZE` bytes say; nothing is checked."""
+    """Return the size that the batch at `at` declares in its first `PREFIX_SIZE` bytes, without validating it."""
     return int(_PREFIX.unpack_from(data, at)[1]) + PREFIX_SIZE
 
 
 def pack_header(header: BatchHeader) -> bytes:
-    """The 61 bytes of `header`."""
     return HEADER.pack(*header)
 
 
 def stamp(data: bytearray | memoryview, at: int, base_offset: int, leader_epoch: int) -> None:
-    """Write the two fields that the leader decides (L2), in place."""
+    """Write the base offset and leader epoch, which the leader assigns (L2), in place."""
     _OFFSET.pack_into(data, at, base_offset)
     _EPOCH.pack_into(data, at + _EPOCH_AT, leader_epoch)
 
 
 def stamp_producer(batch: bytearray | memoryview, producer_id: int, epoch: int, base_sequence: int) -> None:
-    """Write a producer's numbers (P1) into `batch`, which is one whole batch, and its checksum anew."""
+    """Write the producer fields (P1) into `batch`, which must be exactly one batch, and update its CRC."""
     _PRODUCER.pack_into(batch, _PRODUCER_AT, producer_id, epoch, base_sequence)
     batch[_CRC_AT:CRC_FROM] = crc32c(memoryview(batch)[CRC_FROM:]).to_bytes(4, "big")
 
@@ -142,7 +141,7 @@ def computed_crc(data: Buffer, at: int, size: int) -> int:
 
 
 def check_bounds(header: BatchHeader, limit: int = MAX_BATCH_BYTES) -> None:
-    """Raise `CorruptBatch` when lengths or deltas cannot be: bounds come before anything that trusts them."""
+    """Raise `CorruptBatch` for an impossible length, offset or count. Call this before relying on those fields."""
     if header.batch_length < HEADER_SIZE - PREFIX_SIZE or header.size > limit:
         raise CorruptBatch(
             f"batch at offset {header.base_offset} declares {header.size} bytes; the valid range is {HEADER_SIZE} to "
@@ -154,8 +153,10 @@ def check_bounds(header: BatchHeader, limit: int = MAX_BATCH_BYTES) -> None:
 
 
 def check_batch(data: Buffer, at: int, available: int, *, limit: int = MAX_BATCH_BYTES) -> BatchHeader:
-    """The header of the batch at `at`, of whose bytes `available` are there, after lengths, magic and CRC were
-    checked. Raises `CorruptBatch`."""
+    """Check the bounds, magic and CRC of the batch at `at`, and return its header. Raises `CorruptBatch`.
+
+    `available` is the number of bytes present from `at` on.
+    """
     if accelerator.ENABLED and (valid := _header.valid_header(data, at, available, limit, BatchHeader)):
         return valid
     if available < HEADER_SIZE:
@@ -178,8 +179,10 @@ def check_batch(data: Buffer, at: int, available: int, *, limit: int = MAX_BATCH
 
 
 def iter_headers(data: Buffer, start: int = 0, end: int | None = None) -> Iterator[tuple[int, BatchHeader]]:
-    """(position, header) of each whole batch in `data[start:end]`; an incomplete one at the end is left out.
-    Only bounds are checked. Raises `CorruptBatch`."""
+    """Yield the (position, header) of each batch in `data[start:end]`, ignoring an incomplete last one.
+
+    Checks bounds but not CRCs. Raises `CorruptBatch`.
+    """
     stop = len(data) if end is None else end
     while stop - start >= HEADER_SIZE:
         header = parse_header(data, start)

@@ -13,8 +13,10 @@ _WIDTHS = {24: 1, 25: 2, 26: 4, 27: 8}
 
 
 def check_header_column(body: Buffer, at: int, records: int) -> None:
-    """Raise `CorruptBatch` unless null, or an array of `records` entries, each null or an array of `[text, bytes or
-    null]`, stands at `at`, with no more pairs than a batch may have."""
+    """Raise `CorruptBatch` if the headers column at position `at` is malformed or exceeds the header limits.
+
+    The column is null or an array of `records` entries, each null or an array of `[text, bytes or null]` pairs.
+    """
     if at >= len(body) or body[at] == _NULL:
         return
     count, at = _head(body, at, _ARRAY)
@@ -48,7 +50,7 @@ def _skip_pair(body: Buffer, at: int) -> int:
 
 
 def _head(body: Buffer, at: int, major: int) -> tuple[int, int]:
-    """(argument of the item's head, position behind the head)."""
+    """Return the argument of the CBOR head at `at` and the position after it."""
     if at >= len(body) or body[at] >> 5 != major:
         raise CorruptBatch("the headers column must contain only [name, value] pairs")
     short = body[at] & 31

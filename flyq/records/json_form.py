@@ -13,7 +13,7 @@ from flyq.records.message import Headers
 
 
 def json_bytes(data: bytes | None) -> Any:
-    """Text when the bytes are UTF-8, else `{"base64": ...}`."""
+    """Return the bytes as text if they are valid UTF-8, and otherwise as `{"base64": ...}`."""
     if data is None:
         return None
     try:
@@ -23,7 +23,7 @@ def json_bytes(data: bytes | None) -> Any:
 
 
 def bytes_from_json(what: str, value: Any) -> bytes | None:
-    """The inverse of `json_bytes`. Raises `UsageError`, which calls the value `what`."""
+    """Reverse `json_bytes`. Raises `UsageError`, using `what` as the value's name in the message."""
     if value is None:
         return None
     if isinstance(value, str):
@@ -56,5 +56,5 @@ def bytes_from_raw_json(what: str, raw: msgspec.Raw) -> bytes | None:
 
 
 def json_headers(headers: Headers) -> list[list[Any]]:
-    """[name, value] pairs."""
+    """Return the headers as JSON `[name, value]` pairs."""
     return [[name, json_bytes(value)] for name, value in headers]

@@ -59,7 +59,7 @@ class KafkaLayout:
         return (self._body[self._starts[run.start] : self._starts[run.stop]] for run in runs)
 
     def record(self, number: int) -> RawRecord:
-        """Validate one record."""
+        """Validate one record and return views of its fields."""
         data = self._body[self._starts[number] : self._starts[number + 1]]
         timestamp, at = _kafka_number(data, _kafka_number(data, 0)[1] + 1)
         offset, at = _kafka_number(data, at)
@@ -131,7 +131,7 @@ class NativeLayout:
                 yield self._offsets[_OFFSET.size * run.start : _OFFSET.size * run.stop]
 
     def record(self, number: int) -> RawRecord:
-        """Validate one record."""
+        """Validate one record and return views of its fields."""
         body, timestamps, offsets = self._body, self._timestamps, self._offsets
         key, value = (starts and _string(body, starts[number], _BYTES)[0] for starts in self._columns[:2])
         count, start = (0, 0) if self._columns[2] is None else _head(body, self._columns[2][number], ARRAY)

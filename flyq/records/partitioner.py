@@ -59,8 +59,7 @@ PARTITIONERS: Registry[PartitionerFactory] = Registry("partitioner")
 
 
 class StickyKeyHash:
-    """With a key: by its hash. Without: one partition until its batch is full, then the next one, so that few
-    large batches go out instead of many small ones."""
+    """Hashes keys. Keyless records stay on one partition until its batch is full, giving fewer, larger batches."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
@@ -85,7 +84,7 @@ class StickyKeyHash:
 
 
 class KeyHash(StickyKeyHash):
-    """With a key: by its hash. Without: each record to the next partition."""
+    """Hashes keys, and assigns keyless records round-robin."""
 
     def for_keyless(self, count: int) -> int:
         self._at = self._random.randrange(count) if self._at < 0 else (self._at + 1) % count
@@ -99,7 +98,7 @@ class KeyHash(StickyKeyHash):
 
 
 class RoundRobin(KeyHash):
-    """Each record to the next partition, whatever its key."""
+    """Assigns all records round-robin, ignoring their keys."""
 
     def for_key(self, key: bytes, count: int) -> int:
         return self.for_keyless(count)

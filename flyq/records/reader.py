@@ -28,8 +28,11 @@ def plain_body(batch: Buffer, header: BatchHeader) -> Buffer:
 
 
 def decode_columns(batch: Buffer, header: BatchHeader) -> Columns:
-    """The columns of a checked batch. Raises `CorruptBatch` naming the offsets, also for a body that inflates too
-    far or disagrees with its header."""
+    """Decode the columns of a checked batch.
+
+    Raises `UnsupportedCodec`, or `CorruptBatch` if the body is malformed, decompresses beyond the limit or disagrees
+    with the header. The error includes the batch's offsets.
+    """
     try:
         check_decodable(header)
         columns = decode_plain(plain_body(batch, header), header)
@@ -96,7 +99,6 @@ def decode_records(batch: Buffer, header: BatchHeader) -> list[StoredRecord]:
 
 
 def stored_records(header: BatchHeader, columns: Columns) -> list[StoredRecord]:
-    """The records that the columns hold."""
     keys: Iterable[bytes | None] = repeat(None) if columns.keys is None else columns.keys
     fields = (record_offsets(header, columns), record_timestamps(header, columns), keys, columns.values)
     if columns.headers is None:

@@ -31,10 +31,10 @@ Batches: TypeAlias = list[tuple[int, BatchHeader]]
 INLINE_BYTES = 256 * KIB
 """Plain bytes that one request may decompress, or scan in Python, on the event loop: a few milliseconds at most."""
 MAX_NAMED_RECORDS = 10_000
-"""Records that one error names; librdkafka's batches have at most this many by default."""
+"""Most record positions listed in one error. By default, librdkafka's batches have at most this many records."""
 
 _MIN_COST = 2 * KIB  # each decompression has a fixed cost
-_PYTHON_RECORD_COST = 128  # and so has each record without the accelerator
+_PYTHON_RECORD_COST = 128  # so does each record, without the accelerator
 _USUAL_RATIO = 4
 _LZ4 = compression.codec_number("lz4")
 _LZ4_FLAGS_AT, _LZ4_INDEPENDENT_BLOCKS = HEADER_SIZE + 4, 0x20
@@ -71,7 +71,7 @@ class InlineCheck:
         cost = max(_MIN_COST if codec else 0, 0 if accelerator.ENABLED else _PYTHON_RECORD_COST * header.record_count)
         if max(cost, len(batch) * (_USUAL_RATIO if codec else 1)) > limit or _has_linked_blocks(batch, header):
             return None
-        self._left = 0  # a failed attempt may have used it all
+        self._left = 0  # a failed attempt may have used the whole allowance
         try:
             body = bounded.small_body(batch, header, limit)
             if body is None:

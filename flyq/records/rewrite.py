@@ -19,8 +19,11 @@ _ZSTD = compression.codec_number("zstd")
 
 
 def thin_batch(batch: Buffer, header: BatchHeader, columns: Columns, kept: Sequence[int]) -> bytearray:
-    """The batch with only the records at the places `kept` (rising, at least one). Raises `RecordTooLarge` if it
-    comes out larger than any batch may be, which only one that another program had compressed better can."""
+    """Rewrite a batch with only the records at the positions `kept`, which must be increasing and not empty.
+
+    Raises `RecordTooLarge` if the result exceeds `MAX_BATCH_BYTES`, which can happen only if the producer compressed
+    the original better.
+    """
     base, deltas = header.base_timestamp, columns.timestamps
     times = [base] if deltas is None else [base + deltas[i] for i in kept]
     thin = header._replace(record_count=len(kept))
@@ -51,7 +54,7 @@ def thin_batch(batch: Buffer, header: BatchHeader, columns: Columns, kept: Seque
 
 
 def emptied_batch(header: BatchHeader) -> bytearray:
-    """The batch without its records: what is left tells of its producer (P2)."""
+    """Build a batch with the same header but no records, which preserves the producer's state (P2)."""
     return with_body(header._replace(record_count=0), b"", compression.NONE)
 
 

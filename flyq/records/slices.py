@@ -40,7 +40,7 @@ if accelerator.ENABLED:
 SLICE_BYTES = 256 * KIB
 SLICE_RECORDS = 32_768
 PREFIX_BYTES = MIB + 4
-"""More than an index, a lookup value or a page of records uses of a field."""
+"""Longer than the part of a field that an index, a lookup value or a page of records can use."""
 _UNBUDGETED_BYTES = 32 * KIB
 _MAX_WHOLE_PAIRS = 65_536
 _PAIR = 0x82
@@ -83,7 +83,7 @@ class Slices:
     """The slices of a valid body. `layout` is None if the body was decoded whole."""
 
     def __init__(self, header: BatchHeader, body: Buffer) -> None:
-        """Validate the whole body, so that nobody acts on a part of a malformed batch. Raises `CorruptBatch`."""
+        """Validate the whole body, so that no caller acts on part of a malformed batch. Raises `CorruptBatch`."""
         self.size = len(body)
         self.layout: KafkaLayout | NativeLayout | None = None
         self.starts = [0]
@@ -218,7 +218,7 @@ def offsets_and_timestamps(slices: Slices) -> Iterator[tuple[int, int]]:
 
 
 def _decode_whole(header: BatchHeader, body: Buffer) -> Columns | None:
-    """Decode the body if its objects certainly take no more memory than those of a slice can."""
+    """Decode the body at once if that cannot use more memory than a slice can; otherwise return None."""
     count, columns = header.record_count, None
     if len(body) > SMALL_BODY_BYTES or count > SLICE_RECORDS:
         return None
@@ -229,7 +229,7 @@ def _decode_whole(header: BatchHeader, body: Buffer) -> Columns | None:
     elif accelerator.ENABLED:
         native = _transcode.to_native(body, count, header.last_offset_delta, 0)
         columns = None if native is None else _decode_if_few_headers(native, count)
-    elif len(body) <= MIB:  # this decoder needs less than half as much for a header
+    elif len(body) <= MIB:  # this decoder needs less than half the memory per header
         columns = kafka_body.decode_body(body, count, header.last_offset_delta)
     if columns is not None:
         check_offsets(header, columns.offsets)

@@ -16,7 +16,7 @@ from flyq.records.slices import Slices, offsets_and_timestamps
 
 
 def thin_slices(batch: Buffer, header: BatchHeader, slices: Slices, kept: Sequence[int]) -> bytearray:
-    """Like `thin_batch`, for an open batch."""
+    """Like `thin_batch`, for a batch opened with `open_slices`."""
     if slices.layout is None:
         return thin_batch(batch, header, slices[0].columns, list(kept))
     thin = header._replace(record_count=len(kept), max_timestamp=_max_timestamp(header, slices, kept))

@@ -26,7 +26,7 @@ _MAGIC_AT = 16
 def check_produced(
     data: Buffer, max_batch_bytes: int = MAX_BATCH_BYTES, magic: int = MAGIC
 ) -> list[tuple[int, BatchHeader]]:
-    """(position, header) of every batch in `data`, which must be filled exactly with batches of format `magic`.
+    """Validate `data`, which must consist only of batches of format `magic`, and return each (position, header).
 
     Raises `RecordTooLarge`, `CorruptBatch`, `InvalidBatch` or `UnsupportedCodec`; then nothing may be appended.
     """
@@ -44,7 +44,8 @@ def check_produced(
                     f"a batch of {size} bytes exceeds the topic's max.message.bytes={max_batch_bytes}",
                     {"size": size, "limit": max_batch_bytes},
                 ) from None
-            if magic != MAGIC and end - at > _MAGIC_AT and data[at + _MAGIC_AT] < magic:  # these have another header
+            # Kafka's formats 0 and 1 have a different header, so they look corrupt.
+            if magic != MAGIC and end - at > _MAGIC_AT and data[at + _MAGIC_AT] < magic:
                 raise InvalidBatch(f"produced batches must have format {magic}, not {data[at + _MAGIC_AT]}") from None
             raise
         _check_fields(header, data, at, magic)
