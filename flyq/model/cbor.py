@@ -15,7 +15,7 @@ from cbor2 import CBORDecoder, CBORError, dumps
 from flyq.model.errors import MalformedCbor
 from flyq.model.limits import KIB, MAX_CBOR_DEPTH
 
-# Every tag that cbor2 gives a meaning to; others reach the tag hook. A test looks for new ones.
+# Every tag that cbor2 interprets itself; the others reach the tag hook. A test detects new ones.
 KNOWN_TAGS = (
     0,
     1,
@@ -47,18 +47,18 @@ def _refuse_tag(*_: Any) -> NoReturn:
     raise MalformedCbor("CBOR tags are not allowed here")
 
 
-_REFUSE = dict.fromkeys(KNOWN_TAGS, _refuse_tag)  # any other mapping takes cbor2 a third longer, at each decoder
+_REFUSE = dict.fromkeys(KNOWN_TAGS, _refuse_tag)  # a plain dict: other mappings make each decoder a third slower
 
 _READ_SIZE = 64 * KIB
-"""What the decoder takes from the stream at once, and gives back what it has not used: by its own 4 KiB, a batch of a
-thousand values of a KiB takes it a sixth longer."""
+"""How much the decoder reads from the stream at once; it seeks back over the unused part. With cbor2's default of
+4 KiB, a batch of 1,000 values of 1 KiB takes a sixth longer."""
 
 encode = dumps
 """Encode plain values (maps, arrays, strings, bytes, ints, floats, booleans, null) in definite form."""
 
 
 def decode(data: bytes | bytearray | memoryview, *, max_depth: int = MAX_CBOR_DEPTH, immutable: bool = False) -> Any:
-    """The one CBOR item that `data` holds, with tuples for arrays if `immutable`. Raises `MalformedCbor`."""
+    """Decode exactly one CBOR item, with tuples for arrays if `immutable`. Raises `MalformedCbor`."""
     stream = io.BytesIO(data)
     value = decode_next(stream, max_depth=max_depth, immutable=immutable)
     if stream.tell() != len(data):
@@ -67,10 +67,11 @@ def decode(data: bytes | bytearray | memoryview, *, max_depth: int = MAX_CBOR_DE
 
 
 def decode_next(stream: io.BytesIO, *, max_depth: int, immutable: bool = False) -> Any:
-    """The CBOR item at the stream's position, which is behind it afterwards. Raises `MalformedCbor`.
+    """Decode the CBOR item at the stream's position, and advance past it. Raises `MalformedCbor`.
 
-    It says something about the bytes only: `max_depth` is counted and lengths are believed as far as there are bytes,
-    so a lack of stack or memory is this process's own and comes out as it is."""
+    `RecursionError` and `MemoryError` propagate unchanged. Depth is limited and allocations are bounded by the input's
+    size, so they indicate a problem of this process, not malformed data.
+    """
     decoder = CBORDecoder(
         stream,
         read_size=_READ_SIZE,
@@ -90,8 +91,10 @@ def decode_next(stream: io.BytesIO, *, max_depth: int, immutable: bool = False) 
 
 
 def array_length(data: bytes | bytearray | memoryview, at: int) -> int | None:
-    """Entries of the definite array that starts at `at`, as its head says; None when something else starts there.
-    Lets a reader refuse a count before the entries are made."""
+    """Return the declared length of the definite array at position `at`, or None if no such array starts there.
+
+    This lets a caller reject a length before any entries are decoded.
+    """
     if at >= len(data) or data[at] >> 5 != 4:
         return None
     short = data[at] & 31

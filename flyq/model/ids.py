@@ -37,7 +37,7 @@ class PartitionId(NamedTuple):
 
 
 class BrokerAddress(NamedTuple):
-    """A broker and the address that clients reach it at."""
+    """A broker and the address at which clients reach it."""
 
     broker_id: int
     host: str

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from flyq.model.errors import ConfigError
 
 MAX_INDEX_FIELDS = 16
-"""Fields of a topic: each costs its share of the work for every record."""
+"""Indexed fields per topic. Each one adds work for every record."""
 MAX_FIELD_TEXT = 200
 """Bytes of a field's text."""
 MAX_PATH_DEPTH = 16
@@ -17,19 +17,19 @@ KEY, HEADER, JSON, CBOR = "key", "header", "json", "cbor"
 
 
 class IndexField(NamedTuple):
-    """One field: its kind, and the header's name or the names on the way into the document."""
+    """An indexed field. `path` holds the header name, or the keys that lead to the value in the document."""
 
     kind: str
     path: tuple[str, ...] = ()
 
     @property
     def text(self) -> str:
-        """The field as configuration and requests name it."""
+        """The field as it is written in configuration and requests."""
         return self.kind if not self.path else f"{self.kind}:{'.'.join(self.path)}"
 
 
 def parse_index_field(text: str) -> IndexField:
-    """The field that `text` names. Raises `ConfigError`."""
+    """Parse one field. Raises `ConfigError`."""
     text = text.strip()
     if len(text.encode(errors="replace")) > MAX_FIELD_TEXT or not text.isprintable() or "," in text:
         raise ConfigError(f"{text[:100]!r} is not a field: at most {MAX_FIELD_TEXT} printable bytes, without commas")
@@ -47,7 +47,7 @@ def parse_index_field(text: str) -> IndexField:
 
 
 def index_fields(text: str) -> tuple[IndexField, ...]:
-    """The fields of a list with commas. Raises `ConfigError`."""
+    """Parse a comma-separated list of fields. Raises `ConfigError`."""
     found: list[IndexField] = []
     for part in text.split(","):
         if not part.strip():
@@ -62,5 +62,5 @@ def index_fields(text: str) -> tuple[IndexField, ...]:
 
 
 def canonical_index_fields(text: str) -> str:
-    """The list in one form, in the order given. Raises `ConfigError`."""
+    """Return the canonical form of a list of fields, keeping their order. Raises `ConfigError`."""
     return ",".join(field.text for field in index_fields(text))

@@ -18,11 +18,11 @@ MAX_PARTITIONS_PER_REQUEST = 2_000
 MAX_TOPICS_PER_REQUEST = 1_000
 """The same for requests that name topics."""
 MAX_CBOR_DEPTH = 12
-"""Deepest message is 7; a bound stops recursion in the decoder."""
+"""Bounds recursion in the decoder. The deepest message has 7 levels."""
 MAX_PIPELINED_REQUESTS = 256
 """In-flight requests per connection; reading pauses at the limit."""
 MAX_CONNECTIONS = 10_000
-"""File descriptors and about 10 KiB each."""
+"""Each connection takes a file descriptor and about 10 KiB."""
 CONNECTION_BYTE_BUDGET = 40 * MIB
 """All partial and in-flight requests; above it, reading pauses and large frames queue. With the next limit, it keeps
 the memory that clients can occupy under 64 MiB."""
@@ -45,7 +45,7 @@ GOODBYE_TIMEOUT_MS = 3_000
 LINGER_TIMEOUT_MS = 1_000
 """How long a closing connection of a producer is still read, so that its last writes and responses arrive."""
 FRAME_TIMEOUT_MS = 60_000
-"""A frame that has begun must be complete by then."""
+"""Deadline for completing a frame after its first bytes arrive."""
 MEMORY_TIMEOUT_MS = 25_000
 """Longest wait for request memory; shorter than the 30 s after which a client resends. Writes with acks=0 wait on."""
 STALL_TIMEOUT_MS = 10_000
@@ -56,11 +56,11 @@ to fill its socket buffer."""
 
 # -- records ----------------------------------------------------------------------------------------------
 MAX_BATCH_BYTES = 32 * MIB - KIB
-"""No batch, not even by configuration, may be larger: one read must fit in memory many times."""
+"""No configuration can allow a larger batch, because many reads must fit in memory at once."""
 MAX_RECORDS_PER_BATCH = 1_000_000
 """Bounds the work of one decode."""
 MAX_DECOMPRESSED_BYTES = 256 * MIB
-"""What one batch body may inflate to: bounded before it is allocated."""
+"""The decompressed size of one batch body. It is enforced before the memory is allocated."""
 MEDIUM_BODY_BYTES = 8 * MIB
 """A broker holds one decompressed body up to this size at a time, and one larger body."""
 SMALL_BODY_BYTES = 2 * MIB
@@ -76,7 +76,7 @@ MAX_HEADERS_PER_RECORD = 1_000
 MAX_SEGMENT_BYTES = GIB
 """Positions in an index are 4 bytes; a GiB keeps recovery of the active segment near a second."""
 MIN_SEGMENT_BYTES = 4 * KIB
-"""Below that every batch would be a segment."""
+"""With smaller segments, every batch would get its own."""
 MAX_OPEN_SEGMENT_FILES = 512
 """Sealed segments whose file stays open, over all logs of a broker; the rest are opened when read."""
 MAX_FETCH_BYTES = 16 * MIB
@@ -86,11 +86,11 @@ MAX_LOOKUP_HITS = 1_000
 MAX_LOOKUP_BYTES = 8 * MIB
 """Batch bytes per lookup response; a single batch may exceed it."""
 MAX_LOOKUP_VALUE = 32 * KIB
-"""A value that is looked up must fit a request."""
+"""The value to look up must fit in a request."""
 MAX_LOOKUP_SCAN_BYTES = 32 * MIB
 """Bytes that a lookup scans before it returns a cursor."""
 LEAST_COMPACTION_KEY_BYTES = 32 * MIB
-"""The keys of any one batch fit into a compaction's table of that size."""
+"""The smallest allowed compaction key map. It holds the keys of any single batch."""
 
 # -- producers --------------------------------------------------------------------------------------------
 MAX_PRODUCERS_PER_PARTITION = 10_000
@@ -112,7 +112,7 @@ PRODUCER_ID_BLOCK = 1_000
 MAX_TOPIC_NAME = 249
 """Keeps a partition's directory name, with its number and suffix, under 255 bytes."""
 DEFAULT_REPLICATION_FACTOR = 3
-"""At most: a smaller cluster has as many replicas as brokers."""
+"""Capped by the number of brokers."""
 MAX_PARTITIONS_PER_TOPIC = 10_000
 """A topic's metadata must fit in one response page."""
 MAX_COMMAND_BYTES = MIB
@@ -141,11 +141,11 @@ MAX_QUOTAS = 10_000
 
 # -- groups -----------------------------------------------------------------------------------------------
 MAX_GROUP_ID = 255
-"""Bytes of any kind."""
+"""Bytes, which may be arbitrary."""
 MAX_MEMBER_ID = 64
-"""Bytes; clients make 16 random ones."""
+"""Bytes. Native clients generate 16 random ones."""
 MAX_INSTANCE_ID = 255
-"""Bytes of a static member's name."""
+"""Bytes of a static member's instance id."""
 MAX_GROUPS_PER_REQUEST = 1_000
 """Groups that one request names."""
 MAX_GROUP_MEMBERS = 1_000
@@ -163,9 +163,9 @@ MAX_CLASSIC_MEMBER_BYTES = 448 * KIB
 MAX_ASSIGNED_PARTITIONS = 20_000
 """Partitions of one member: a heartbeat that names them all fits a request."""
 MAX_OFFSET_METADATA = 4_096
-"""Bytes that a client may keep beside a committed offset."""
+"""Bytes of metadata that a client may store with a committed offset."""
 MAX_COMMIT_ENTRIES = 5_000
-"""Offsets of one command, of all its groups together."""
+"""Offsets in one command, over all its groups."""
 MAX_OFFSETS_PARTITIONS = 64
 """Partitions of `__consumer_offsets`; 16 by default, fixed at creation (O5)."""
 MAX_OFFSETS_PARTITION_BYTES = 16 * MIB
@@ -181,7 +181,7 @@ MAX_PENDING_PROPOSAL_BYTES = 16 * MIB
 PROPOSAL_OVERHEAD = 512
 """Memory of a pending proposal in addition to its command."""
 MAX_GROUP_BYTES = 4 * MIB
-"""One fdatasync of the journal covers at most about that many bytes of commands."""
+"""Approximate maximum of command bytes that one fdatasync of the journal covers."""
 JOURNAL_SNAPSHOT_BYTES = 8 * MIB
 """A snapshot is taken, and the journal rewritten, when the journal has grown by that much."""
 MAX_JOURNAL_BYTES = GIB
@@ -191,7 +191,7 @@ MAX_SNAPSHOT_BYTES = GIB
 MAX_CLUSTER_ID = 64
 """Bytes of a cluster's id in the headers of files."""
 RAFT_DISK_MARGIN = MIB
-"""Free bytes that must remain beside a group or snapshot about to be written (full disks are refused up front)."""
+"""Free bytes that must remain after writing a journal group or a snapshot. Otherwise the write is refused up front."""
 
 # -- raft transport ---------------------------------------------------------------------------------------
 MAX_NODE_ID = 2**31 - 1
@@ -201,7 +201,7 @@ RAFT_HANDSHAKE_TIMEOUT_MS = 5_000
 RAFT_LINK_TIMEOUT_MS = 3_500
 """Silence after which a link is closed; longer than the longest election timeout."""
 RAFT_LINK_IDLE_MS = 500
-"""A side that sent nothing for that long sends a heartbeat, so that an idle link is known to be alive."""
+"""A node that has sent nothing for this long sends a heartbeat, so that an idle link is known to be alive."""
 MAX_UNAUTHENTICATED_PEERS = 32
 """Unauthenticated peer connections, about 40 KiB each. At the limit, the oldest is evicted."""
 MAX_RAFT_HELLO = 1_024
@@ -213,15 +213,15 @@ RAFT_BATCH_BYTES = 2 * MIB
 RAFT_BATCH_ENTRIES = 4096
 """Entries of one append message: bounds the work of one decode."""
 RAFT_WINDOW_BYTES = 8 * MIB
-"""Entries sent to one peer and not yet received there."""
+"""Bytes of entries in flight to one peer."""
 RAFT_CHUNK_BYTES = 512 * KIB
 """One chunk of a snapshot transfer (RF9)."""
 MAX_RAFT_MESSAGE = 4 * MIB
-"""One encoded message between nodes: a full append and its overhead, refused beyond that before it is parsed."""
+"""One encoded message between nodes: a full append and its overhead. A larger one is refused before it is parsed."""
 MAX_RAFT_FRAME = MAX_RAFT_MESSAGE + 1
 """A message and its kind byte."""
 RAFT_TAIL_BYTES = 4 * MIB
-"""Entries kept in memory behind a snapshot, so that a peer that is a little behind needs no snapshot."""
+"""Entries before a snapshot that stay in memory, so that a slightly lagging peer does not need the snapshot."""
 MAX_UNDURABLE_BYTES = 64 * MIB
 """Entries accepted but not yet flushed; no more are accepted beyond it."""
 

@@ -34,13 +34,13 @@ def is_internal(name: str) -> bool:
 
 
 def check_changeable(name: str) -> None:
-    """Raise `InternalTopic` for a topic of FlyQ's own."""
+    """Raise `InternalTopic` if `name` is reserved for an internal topic."""
     if is_internal(name):
         raise InternalTopic(f"topic {name} is internal and cannot be changed")
 
 
 def group_text(group: bytes) -> str:
-    """A group's id for people: text; what is none, and backslashes, so that no two ids look alike, as `\\xNN`."""
+    """Display a group id. Invalid UTF-8 and backslashes become `\\xNN`, so that no two ids look alike."""
     return group.replace(b"\\", b"\\x5c").decode(errors="backslashreplace")
 
 
@@ -50,5 +50,5 @@ def member_text(member: bytes) -> str:
 
 
 def terminal_text(text: str) -> str:
-    """A message that a terminal shows and does not obey: control characters are `?`, lines and tabs stay."""
+    """Make text safe for a terminal by replacing unprintable characters, except newlines and tabs, with `?`."""
     return "".join(c if c.isprintable() or c in "\n\t" else "?" for c in text)

@@ -6,11 +6,11 @@ import difflib
 from collections.abc import Iterable
 
 MOST = 255
-"""Characters that are compared: nothing that is known has more, and the time grows with them."""
+"""Only this many characters are compared, to bound the time. No known name is longer."""
 
 
 def did_you_mean(name: str, known: Iterable[str]) -> str:
-    """`; did you mean 'retention.ms'?`, or the known names when none is near."""
+    """Return a message suffix such as `; did you mean 'retention.ms'?`, or list the known names if none is close."""
     names = sorted(known)
     close = difflib.get_close_matches(name[:MOST], names, n=1, cutoff=0.5)
     if close:

@@ -52,7 +52,7 @@ RISKY_CONFIG = "risky-config"
 NOT_TOLD = "not-told"
 
 CODES = frozenset(value for name, value in list(globals().items()) if name.isupper() and isinstance(value, str))
-"""All of them."""
+"""All reason codes."""
 
 
 def runbook(code: str) -> str:

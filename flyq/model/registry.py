@@ -14,14 +14,14 @@ T = TypeVar("T")
 
 
 def entry_points(*, group: str) -> Any:
-    """Those of a group. Imported here: it takes 40 ms, which most processes never need."""
+    """Return a group's entry points. The import is deferred because it takes 40 ms and is rarely needed."""
     from importlib.metadata import entry_points as find
 
     return find(group=group)
 
 
 class Registry(Generic[T]):
-    """Names to strategies of one kind. `get` looks among the built-in ones first, then among entry points."""
+    """The strategies of one kind, by name. Built-in strategies take precedence over entry points."""
 
     def __init__(self, kind: str) -> None:
         self.kind = kind
@@ -29,14 +29,14 @@ class Registry(Generic[T]):
         self._scanned = False
 
     def register(self, name: str, strategy: T) -> T:
-        """Add a built-in strategy; a name can be taken once."""
+        """Add a built-in strategy. Raises `ValueError` if the name is already registered."""
         if name in self._known:
             raise ValueError(f"{self.kind} {name!r} is already registered")
         self._known[name] = strategy
         return strategy
 
     def get(self, name: str) -> T:
-        """The strategy, or `InvalidConfig` naming the nearest one."""
+        """Return a strategy, or raise `InvalidConfig` with a suggestion of the closest name."""
         if name not in self._known:
             self._scan()
         try:
@@ -45,7 +45,7 @@ class Registry(Generic[T]):
             raise InvalidConfig(f"there is no {self.kind} {name!r}{did_you_mean(name, self._known)}") from None
 
     def names(self) -> list[str]:
-        """All names, plug-ins included."""
+        """Return all names, including those of plugins."""
         self._scan()
         return sorted(self._known)
 

@@ -19,14 +19,14 @@ from flyq.model.limits import MAX_ACL_PATTERN, MAX_USER_NAME
 ANONYMOUS = "anonymous"
 USER_PREFIX = "User:"
 EVERY_USER = "User:*"
-"""In rules and quotas: every principal that has shown a name, `anonymous` not among them."""
+"""In ACLs and quotas, every authenticated principal. It does not include `anonymous`."""
 CLUSTER = "cluster"
 """The one resource of kind `cluster`."""
 SCRAM_ITERATIONS = 16_384
-"""Of PBKDF2 for new credentials: some 6 ms of a client's time for each login, four times what RFC 7677 asks for."""
+"""PBKDF2 iterations for new credentials: four times RFC 7677's minimum, and about 6 ms of client time per login."""
 MIN_SCRAM_ITERATIONS = 4_096
 MAX_SCRAM_ITERATIONS = 1_000_000
-"""A client refuses more: a false server could keep it busy for ever."""
+"""Clients refuse more, because a malicious server could otherwise keep them busy indefinitely."""
 
 _USER = re.compile(r"[A-Za-z0-9._@+-]+\Z")
 _ESCAPED = re.compile(r"(?:[!-)+-\[\]-~]|\\x[0-9a-f]{2})+\Z")
@@ -36,11 +36,11 @@ _PATTERNS = {
     "transactional_id": _ESCAPED,
     "user": _USER,
 }
-"""Names by kind; see `resource_name` for groups."""
+"""The valid resource names of each kind. See `resource_name` for groups."""
 
 
 class Operation(StrEnum):
-    """What a principal wants to do with a resource."""
+    """An operation that a principal performs on a resource."""
 
     ALL = "all"
     READ = "read"
@@ -56,8 +56,10 @@ class Operation(StrEnum):
 
 
 class ResourceKind(StrEnum):
-    """Kinds of what is guarded. Topics, groups and users have names; a cluster has one, `CLUSTER`. `ALL` is for rules:
-    with the pattern `*` they are about everything."""
+    """The kind of resource that an ACL applies to.
+
+    The cluster's only name is `cluster`. `ALL` is used in ACLs, with the pattern `*`, to match every resource.
+    """
 
     ALL = "all"
     TOPIC = "topic"
@@ -83,7 +85,7 @@ class ScramHash(StrEnum):
 
 
 class ScramCredential(msgspec.Struct, frozen=True):
-    """What is kept of a password (RFC 5802): enough to check it, not enough to log in with."""
+    """The stored form of a password (RFC 5802). It is enough to verify a login, but not to perform one."""
 
     salt: bytes
     iterations: int
@@ -92,8 +94,11 @@ class ScramCredential(msgspec.Struct, frozen=True):
 
 
 class User(msgspec.Struct, frozen=True):
-    """`scram` is None for who comes by certificate or token only. `changed_index`: the command that last changed the
-    credential; a connection that logged in before it has to do so again."""
+    """A user. Without a SCRAM credential, it can authenticate only by certificate or token.
+
+    `changed_index` is the Raft index of the last credential change. Connections that logged in with an earlier password
+    must log in again.
+    """
 
     name: str
     scram: ScramCredential | None = None
@@ -109,8 +114,13 @@ class User(msgspec.Struct, frozen=True):
 
 
 class Token(msgspec.Struct, frozen=True):
-    """`hash` is the SHA-256 of its random secret. `scopes`: operations that it is good for; none = all that its
-    principal may. `expires_ms`: wall clock, 0 = never."""
+    """A user's access token.
+
+    Attributes:
+        hash: The SHA-256 of the token's random secret.
+        scopes: The operations that the token is limited to. Empty means all that its principal may perform.
+        expires_ms: The wall clock time of expiry, or 0 for never.
+    """
 
     token_id: str
     principal: str
@@ -122,7 +132,7 @@ class Token(msgspec.Struct, frozen=True):
 
 
 class Acl(msgspec.Struct, frozen=True, order=True):
-    """One rule. `pattern` is a resource's name, the beginning of names if `prefix`, or `*`: all."""
+    """An access control entry. `pattern` is a resource name, a name prefix if `prefix` is set, or `*` for all names."""
 
     principal: str
     operation: Operation
@@ -160,16 +170,19 @@ QUOTA_LIMITS: Mapping[str, str] = MappingProxyType(
         "groups": "consumer groups joined at a time",
     }
 )
-"""What a quota can bound, and what is counted."""
+"""The name of each limit that a quota can have, and a description of what it counts."""
 LEAST_QUOTAS: Mapping[str, int] = MappingProxyType(
     {"bytes_in_per_second": 1024, "bytes_out_per_second": 1024, "requests_per_second": 1, "connections": 1}
 )
-"""With less nobody could come back and undo it; who is to have nothing needs no quota but a rule that denies."""
+"""The lowest allowed limits. With less, a user could not connect to undo the quota. To block a user, use a deny ACL."""
 
 
 class SecurityView(msgspec.Struct, frozen=True, dict=True):
-    """All of it, immutable. `index` is the command that changed it last: what is derived from a view is good as long as
-    that stays. `secret`: random, of the cluster; see `flyq.security.authn.scram`."""
+    """The immutable security state of a cluster.
+
+    `index` is the Raft index of its last change, so anything derived from a view is valid while that stays the same.
+    `secret` is the cluster's random secret; see `flyq.security.authn.scram`.
+    """
 
     enabled: bool = False
     secret: bytes = b""
@@ -178,17 +191,17 @@ class SecurityView(msgspec.Struct, frozen=True, dict=True):
     acls: tuple[Acl, ...] = ()
     quotas: Mapping[str, Quota] = MappingProxyType({})
     index: int = 0
-    """0 = nothing was ever set."""
+    """0 if security has never been configured."""
 
     def user(self, name: str) -> User | None:
-        """The user of this name, without `User:`."""
+        """Return the user with this name, which has no `User:` prefix."""
         return self.users.get(name)
 
     def token(self, token_id: str) -> Token | None:
         return self.tokens.get(token_id)
 
     def rules(self, principal: str, kind: ResourceKind) -> tuple[Acl, ...]:
-        """Those that are about this principal, by name or as one of all, and this kind of resource."""
+        """Return the ACLs for this principal and resource kind, including those for `User:*` and for all kinds."""
         subjects = (principal, EVERY_USER) if principal.startswith(USER_PREFIX) else (principal,)
         found = self._by_subject
         return tuple(
@@ -204,7 +217,7 @@ class SecurityView(msgspec.Struct, frozen=True, dict=True):
 
 
 NO_SECURITY = SecurityView()
-"""Of a cluster that was made without: everybody may do everything."""
+"""The state of a cluster whose security was never configured. Everything is allowed."""
 
 
 def check_user_name(name: str) -> str:
@@ -221,7 +234,7 @@ def user_principal(name: str) -> str:
 
 
 def check_principal(principal: str, *, every: bool = False) -> str:
-    """Return `principal`, or raise `InvalidName`. `every`: `User:*` will do too."""
+    """Return `principal`, or raise `InvalidName`. With `every`, `User:*` is accepted too."""
     if principal != ANONYMOUS and not (every and principal == EVERY_USER):
         if not principal.startswith(USER_PREFIX):
             raise InvalidName(f"a principal must be {USER_PREFIX}NAME or {ANONYMOUS}, not {principal[:80]!r}")
@@ -230,7 +243,7 @@ def check_principal(principal: str, *, every: bool = False) -> str:
 
 
 def check_pattern(kind: ResourceKind, pattern: str, prefix: bool) -> None:
-    """Raise `InvalidName` for what can be no resource's name, nor the beginning of one."""
+    """Raise `InvalidName` unless `pattern` is `*`, or a valid name or prefix for this kind of resource."""
     form = _PATTERNS.get(kind)
     if pattern == "*" and not prefix:
         return
@@ -243,13 +256,15 @@ def check_pattern(kind: ResourceKind, pattern: str, prefix: bool) -> None:
 
 
 def resource_name(data: bytes) -> str:
-    """The name by which rules know a group, whose id is bytes of any kind: printable ASCII as it is, every other byte,
-    the backslash and `*` as `\\xNN`."""
+    """Convert an id of arbitrary bytes, such as a group id, to the name that ACLs use for it.
+
+    Printable ASCII is kept. Spaces, backslashes, `*` and all other bytes become `\\xNN`.
+    """
     return "".join(chr(b) if 32 < b < 127 and b not in b"\\*" else f"\\x{b:02x}" for b in data)
 
 
 class Credential(StrEnum):
-    """What somebody has shown."""
+    """The kind of credential with which a client authenticated."""
 
     PASSWORD = "password"
     TOKEN = "token"
@@ -257,9 +272,15 @@ class Credential(StrEnum):
 
 
 class Session(msgspec.Struct, frozen=True):
-    """`name`: of the user, or the token's id. `proof`: what the cluster held of the credential at that time; when that
-    is another one, or gone, the session is over. `scopes`: of the token. `ends_ms`: wall clock, 0 = when the credential
-    does."""
+    """The result of a successful authentication.
+
+    Attributes:
+        name: The user name, or the token id.
+        proof: Identifies the credential as it was at login: a token's hash, or the user's `changed_index` (password)
+            or `created_ms` (certificate). The session ends when this changes or the credential is deleted.
+        scopes: The token's scopes.
+        ends_ms: The wall clock time of expiry, or 0 if the session lasts as long as the credential.
+    """
 
     principal: str
     credential: Credential

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from flyq.model.errors import ConfigError, UsageError
 from flyq.model.units import parse_duration_ms
 
-_LARGEST = 253_402_300_799_999  # the last ms of the year 9999, what ISO 8601 can write
+_LARGEST = 253_402_300_799_999  # the last millisecond of the year 9999, the latest time that ISO 8601 can express
 _YEAR_MS = 365 * 86_400_000
 _MAX_LENGTH = 100
 
@@ -87,7 +87,7 @@ def _from_date(text: str) -> int:
 
 
 def format_time_ms(ms: int) -> str:
-    """`2024-05-01T12:00:00.000Z`; `-` for no time."""
+    """Format a time like `2024-05-01T12:00:00.000Z`, or as `-` if it is negative or too large."""
     if not 0 <= ms <= _LARGEST:
         return "-"
     return datetime.fromtimestamp(ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.") + f"{ms % 1000:03d}Z"

@@ -3,28 +3,28 @@
 from __future__ import annotations
 
 LONGEST = 3600.0
-"""Seconds. No wait is told to be longer, not even where nothing at all is allowed."""
+"""The longest wait that is reported, in seconds, even for a rate of 0."""
 
 
 class TokenBucket:
-    """Times are seconds of one monotonic clock, amounts of any one kind. A rate of 0 lets nothing through."""
+    """A token bucket with amounts in any unit, and times in seconds of one monotonic clock. Rate 0 allows nothing."""
 
     __slots__ = ("_at", "_level", "burst", "rate")
 
     def __init__(self, rate: float, burst: float, now: float) -> None:
-        """`rate`: units a second. It begins full."""
+        """Create a full bucket that refills at `rate` units per second."""
         self.rate = rate
         self.burst = burst
         self._level = burst
         self._at = now
 
     def take(self, amount: float, now: float) -> None:
-        """Count what is done already: what is more than there was is a debt."""
+        """Charge for work that is already done. The balance may become negative."""
         self._level = self._now(now) - amount
         self._at = now
 
     def wait(self, now: float, amount: float = 0) -> float:
-        """Seconds until there is no debt, were `amount` taken now; 0 = there is none."""
+        """Return the seconds until the balance is no longer negative, if `amount` were taken now."""
         if self.rate <= 0:
             return LONGEST
         level = self._now(now) - amount

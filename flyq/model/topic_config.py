@@ -29,7 +29,7 @@ from flyq.model.nearest import did_you_mean
 from flyq.model.units import parse_stored_duration_ms, parse_stored_size
 
 FOREVER = -1
-"""Value of a retention limit that is switched off."""
+"""The value that disables a retention limit."""
 
 DAY_MS = 86_400_000
 MAX_DURATION_MS = 10**15
@@ -79,12 +79,12 @@ class TopicConfig(msgspec.Struct, frozen=True):
     message_timestamp_after_max_ms: int = NO_TIMESTAMP_LIMIT
 
     def index_strategy_of(self, partition: int) -> str:
-        """The name of a partition's strategy: the topic's, unless the partition has its own."""
+        """Return the name of a partition's index strategy, which is the topic's unless it is overridden."""
         return strategies_of_partitions(self.index_strategy_partitions).get(partition, self.index_strategy)
 
     @property
     def deletes(self) -> bool:
-        """Do old segments go by time and size?"""
+        """Whether retention deletes old segments by time and size."""
         return "delete" in self.cleanup_policy
 
     @property
@@ -95,7 +95,7 @@ class TopicConfig(msgspec.Struct, frozen=True):
 
     @property
     def compacts(self) -> bool:
-        """Is the latest record of each key kept, and what it supersedes removed (S8)?"""
+        """Whether compaction keeps only the latest record of each key (S8)."""
         return "compact" in self.cleanup_policy
 
     @property
@@ -111,7 +111,7 @@ class RestoringConfig(TopicConfig, frozen=True):
 
 
 class ConfigKey(NamedTuple):
-    """One key: how to parse its value, and what it means."""
+    """The parser and description of a configuration key."""
 
     parse: Callable[[str], int | float | str]
     meaning: str
@@ -147,13 +147,13 @@ def _ratio(text: str) -> float:
         value = float(text)
     except ValueError:
         raise ConfigError(f"{text[:100]!r} is not a number from 0 to 1; write for example 0.5") from None
-    if not 0 <= value <= 1:  # also what is no number at all
+    if not 0 <= value <= 1:  # also rejects NaN
         raise ConfigError(f"must be from 0 to 1, not {text[:100]}")
     return value
 
 
 def _cleanup_policy(text: str) -> str:
-    """In one form, whatever the order."""
+    """Parse `cleanup.policy`, sorting its parts so that the result is canonical."""
     parts = sorted({part.strip() for part in text.split(",")})
     if not set(parts) <= {"compact", "delete"}:
         raise ConfigError(f"must be one of delete, compact and compact,delete, not {text[:100]!r}")
@@ -170,7 +170,7 @@ def _choice(*allowed: str) -> Callable[[str], str]:
 
 
 def _name(text: str) -> str:
-    """The name of a registered strategy; whether it exists is judged by the broker, which has the registries."""
+    """Check the syntax of a strategy name. The broker, which has the registries, checks that the strategy exists."""
     if not text or len(text) > 100 or not all(c.isalnum() or c in "-_." for c in text):
         raise ConfigError(f"{text[:100]!r} is not a valid strategy name")
     return text
@@ -180,7 +180,7 @@ _RULE = re.compile(r"[A-Za-z0-9._-]+(:[!-+.-~-]+)?\Z")
 
 
 def _rules(text: str) -> str:
-    """`name` or `name:argument`, in their order; whether there are such rules is judged by the broker."""
+    """Parse a list of validators, each `name` or `name:argument`, in order. The broker checks that they exist."""
     rules = [part.strip() for part in text.split(",") if part.strip()]
     for rule in rules:
         if len(rule) > 200 or not _RULE.match(rule):
@@ -189,12 +189,12 @@ def _rules(text: str) -> str:
 
 
 def strategies_of_partitions(text: str) -> dict[int, str]:
-    """`3=per-batch,7=sparse-time`, in canonical form, as a mapping."""
+    """Convert a canonical value such as `3=per-batch,7=sparse-time` to a mapping."""
     return {int(number): name for number, _, name in (part.partition("=") for part in text.split(",") if part)}
 
 
 def _by_partition(text: str) -> str:
-    """In the order of partitions."""
+    """Parse `index.strategy.partitions`, sorting its entries by partition."""
     found: dict[int, str] = {}
     for part in filter(None, map(str.strip, text.split(","))):
         number, equals, name = part.partition("=")
@@ -295,7 +295,7 @@ def canonical_config(configs: Mapping[str, str]) -> dict[str, str]:
 
 
 def parse_topic_config(canonical: Mapping[str, str]) -> TopicConfig:
-    """The parsed view of stored values. Keys of a newer version are ignored: their defaults apply here."""
+    """Parse stored values. Keys that only a newer version knows are ignored."""
     fields: dict[str, Any] = {}
     for key, text in canonical.items():
         known = TOPIC_CONFIG_KEYS.get(key)
@@ -308,8 +308,11 @@ def parse_topic_config(canonical: Mapping[str, str]) -> TopicConfig:
 
 
 def describe_config(**layers: Mapping[str, str]) -> dict[str, tuple[str, str]]:
-    """Every key with its effective value and origin: the name of the last layer that sets it, or `default`. Layers
-    hold canonical values, the weakest first."""
+    """Return the effective value and origin of every key.
+
+    `layers` hold canonical values, lowest precedence first. The origin is the name of the last layer that sets the key,
+    or `default`.
+    """
     merged = {key: value for layer in layers.values() for key, value in layer.items()}
     incomplete = merged.pop(RESTORE_INCOMPLETE, "")
     parsed = parse_topic_config(merged)

@@ -23,7 +23,7 @@ from flyq.model.messages import security as s
 
 
 class Api(NamedTuple):
-    """An API and the versions of it that this FlyQ speaks (both ends included)."""
+    """An API and the inclusive range of versions that this release supports."""
 
     key: int
     name: str
@@ -100,11 +100,11 @@ RESTORE_TOPIC = _register(62, "restore_topic", bk.RestoreTopicRequest, bk.Restor
 RESTORE_RECORDS = _register(63, "restore_records", bk.RestoreRecordsRequest, bk.RestoreRecordsResponse)
 
 NEEDED = 30
-"""APIs below this number every broker speaks; a client meets brokers that are older than later ones."""
+"""Every broker supports the APIs with keys below this. Older brokers may lack the others."""
 
 
 def find_api(key: int, version: int) -> Api:
-    """The API of a request. Raises `UnknownApi`, `UnsupportedVersion`."""
+    """Return the API of a request. Raises `UnknownApi` or `UnsupportedVersion`."""
     api = APIS.get(key)
     if api is None:
         raise UnknownApi(f"unknown API key {key}; supported: {', '.join(f'{a.key} {a.name}' for a in APIS.values())}")
@@ -117,5 +117,5 @@ def find_api(key: int, version: int) -> Api:
 
 
 def api_ranges() -> list[m.ApiRange]:
-    """What `api_versions` answers."""
+    """Return the supported APIs and versions for an `api_versions` response."""
     return [m.ApiRange(api.key, api.min_version, api.max_version, api.name) for api in APIS.values()]

@@ -24,13 +24,13 @@ if accelerator.ENABLED:
 __all__ = ["RECEIVE_BUFFER", "ByteBudget", "Frame", "FrameAssembler"]
 
 _DIRECT = 16 * KIB
-"""A frame of which at least that much is missing is received into its own memory; below, copying is cheaper."""
+"""A frame that lacks at least this many bytes is read directly into its own buffer. For less, copying is cheaper."""
 _SIP = KIB
-"""What a read takes while the budget is crowded: most requests that are not batches, or the start of a batch."""
+"""The read size while the budget is crowded. It covers most requests without batches, or the start of a batch."""
 
 
 class Frame(msgspec.Struct, frozen=True, gc=False):
-    """A whole frame. Both views belong to its receiver, who gives `cost` back to the budget when done with it."""
+    """A complete frame. The receiver owns both views, and must return `cost` bytes to the budget when done."""
 
     header: FrameHeader
     metadata: memoryview
@@ -39,7 +39,7 @@ class Frame(msgspec.Struct, frozen=True, gc=False):
 
 
 class FrameAssembler:
-    """One direction of one connection. Another frame format overrides `_cut` and `_frame`."""
+    """Assembles the incoming frames of one connection. Subclasses for other formats override `_cut` and `_frame`."""
 
     def __init__(
         self,
@@ -55,33 +55,33 @@ class FrameAssembler:
         self._shared = memoryview(shared)
         self._budget = budget
         self._rest = b""  # an incomplete header or small frame, or the start of one that waits for memory
-        self._view: memoryview | None = None  # a large frame under way ...
-        self._filled = 0  # ... and how much of it is there
+        self._view: memoryview | None = None  # the buffer of a large frame that is being received
+        self._filled = 0  # bytes of `_view` received so far
         self._header: FrameHeader | None = None
-        self._taken = 0  # from the budget: the whole frame, or only `_rest` while its size or memory is unknown
+        self._taken = 0  # bytes taken from the budget: for the whole frame once it is reserved, else only for `_rest`
 
     @property
     def is_idle(self) -> bool:
-        """No part of a frame is waiting for its rest."""
+        """Whether no frame is partly received."""
         return not self._rest and self._view is None
 
     @property
     def is_direct(self) -> bool:
-        """The next bytes belong to one frame that has its memory; a read brings no more than its rest."""
+        """Whether the next read goes directly into a frame's own buffer, and so cannot go past the frame's end."""
         return self._view is not None
 
     @property
     def reserved(self) -> int:
-        """Bytes taken from the budget for the whole of a frame under way; 0 = none."""
+        """The bytes reserved in the budget for the whole of a partly received frame, or 0."""
         return self._taken if self._view is not None or self._taken > len(self._rest) else 0
 
     @property
     def held(self) -> int:
-        """While `wanted` is set: what the start of the frame takes of the budget."""
+        """While `wanted` is set, the bytes of the budget that the start of the frame occupies."""
         return self._taken
 
     def get_buffer(self) -> memoryview:
-        """Where to receive to; never empty. Not to be called while `wanted` is set."""
+        """Return the buffer for the next read, which is never empty. Must not be called while `wanted` is set."""
         if self._view is not None:
             return self._view[self._filled :]
         rest = len(self._rest)
@@ -92,8 +92,10 @@ class FrameAssembler:
         return self._shared[rest:]
 
     def received(self, count: int) -> list[Frame]:
-        """`count` bytes came into the buffer. Raises the errors of `parse_frame_header` and `check_frame_crc`: the
-        connection is over then."""
+        """Process `count` bytes that were read into the buffer, and return the completed frames.
+
+        Raises the errors of `parse_frame_header` and `check_frame_crc`; the caller must then close the connection.
+        """
         if self._view is not None:
             self._filled += count
             return [self._finish(self._view)] if self._filled == len(self._view) else []
@@ -101,7 +103,7 @@ class FrameAssembler:
         frames: list[Frame] = []
         at, header = self._cut(frames, end)
         if not at and header is not None and self._taken == header.size:
-            self._rest = bytes(self._shared[:end])  # more of a small frame that has its memory
+            self._rest = bytes(self._shared[:end])  # more of a small frame whose memory is already reserved
             return frames
         before, self._taken, self._rest = self._taken, 0, b""
         if at:
@@ -113,7 +115,7 @@ class FrameAssembler:
         return frames
 
     def granted(self) -> None:
-        """`wanted` bytes were taken from the budget for this connection."""
+        """Continue the waiting frame, now that `wanted` bytes have been taken from the budget for it."""
         size, self.wanted = self.wanted, 0
         rest, held = self._rest, self._taken
         self._rest = b""
@@ -129,8 +131,10 @@ class FrameAssembler:
             self._budget.give(taken)
 
     def _cut(self, frames: list[Frame], end: int) -> tuple[int, FrameHeader | None]:
-        """Cut the frames out of the shared buffer, whose first `end` bytes are filled. Returns where the rest begins,
-        and its header if that is there."""
+        """Append the complete frames in the first `end` bytes of the shared buffer to `frames`.
+
+        Returns the position of the remainder, and its header if that is complete.
+        """
         at = 0
         shared = self._shared
         if accelerator.ENABLED:
@@ -141,14 +145,14 @@ class FrameAssembler:
             if at + size > end:
                 return at, header
             check_frame_crc(shared, header, at)
-            # the shared buffer is received into again: a frame's own copy is made here, once
+            # The next read overwrites the shared buffer, so the frame gets its own copy.
             body = memoryview(bytearray(shared[at + FRAME_SIZE : at + size]))
             frames.append(Frame(header, body[: header.metadata_size], body[header.metadata_size :], size))
             at += size
         return at, None
 
     def _keep(self, header: FrameHeader | None, start: memoryview) -> None:
-        """Hold the start of a frame, and get memory for the whole of it: now, or when it is our turn."""
+        """Keep the start of a frame and reserve memory for all of it. Set `wanted` if the budget has no room."""
         if header is None:
             taken = len(start)
             self._budget.take(taken)

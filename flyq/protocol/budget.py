@@ -16,11 +16,11 @@ from typing import NamedTuple
 from flyq.model.limits import CONNECTION_BYTE_BUDGET, KIB
 
 RECEIVE_BUFFER = 256 * KIB
-"""What one read takes at most from a socket for small frames."""
+"""The size of the shared buffer for small frames, and so the maximum of one socket read into it."""
 
 
 class _Waiter(NamedTuple):
-    """Who waits, for how much, and what the start of the frame takes already."""
+    """A queued request for `size` bytes, from a connection that already holds `held` bytes of the frame."""
 
     size: int
     held: int
@@ -28,10 +28,11 @@ class _Waiter(NamedTuple):
 
 
 class ByteBudget:
-    """Bytes that all connections together may hold for requests, unfinished or under way.
+    """Limits the memory that all connections together hold for partly received and in-flight requests.
 
-    Invariant: what `try_take` and the lines give out stays under `limit` and one receive buffer, but for a request
-    that is larger than that by itself and alone; `try_take_little` goes an eighth of the limit beyond."""
+    Invariant: `try_take` and the queues grant less than `limit` plus one receive buffer in total, except that a single
+    larger request is admitted on its own. `try_take_little` may exceed the limit by an eighth.
+    """
 
     def __init__(self, limit: int = CONNECTION_BYTE_BUDGET) -> None:
         self.limit = limit
@@ -45,7 +46,7 @@ class ByteBudget:
 
     @property
     def limit(self) -> int:
-        """Set it before anything is taken."""
+        """The budget in bytes. Change it only before anything is taken."""
         return self._limit
 
     @limit.setter
@@ -53,32 +54,34 @@ class ByteBudget:
         self._limit = limit
         self._most = limit + limit // 8
         self._small_share = limit // 5
-        self._large_from = max(limit // 32, 2 * RECEIVE_BUFFER)  # above all that is taken without being asked for
+        self._large_from = max(limit // 32, 2 * RECEIVE_BUFFER)  # larger than any unreserved `take`
 
     @property
     def waiting(self) -> int:
-        """Connections that wait for memory."""
+        """The number of connections that wait for memory."""
         return len(self._large_line) + len(self._small_line)
 
     @property
     def is_crowded(self) -> bool:
-        """Somebody waits, or all is used: reads take little now."""
+        """Whether a connection waits or the limit is exceeded. Reads should then be small."""
         return bool(self._large_line or self._small_line) or self.used - self._parked > self._limit
 
     @property
     def is_over(self) -> bool:
-        """More is used than ever allowed: nothing new should be read."""
+        """Whether usage exceeds the limit by more than an eighth. Nothing new should then be read."""
         return self.used - self._parked > self._most
 
     def take(self, size: int) -> None:
-        """Count bytes that are there already (a read of the shared buffer)."""
+        """Count bytes without checking for room, such as those already read into the shared buffer."""
         self.used += size
         if size > self._large_from:
             self._large += size
 
     def try_take(self, size: int) -> bool:
-        """Take `size` bytes for a frame if there is room and nobody waits in its line. A request alone always finds
-        room."""
+        """Take `size` bytes for a frame if there is room and its queue is empty.
+
+        A request of any size succeeds if the budget is unused.
+        """
         line = self._large_line if size > self._large_from else self._small_line
         if line or not self._fits(size):
             return False
@@ -93,7 +96,7 @@ class ByteBudget:
         return True
 
     def give(self, size: int) -> None:
-        """Return what was taken, in the portions in which it was taken, and serve who waits."""
+        """Return bytes and serve the queues. They must be returned in the same portions as they were taken."""
         self.used -= size
         if size > self._large_from:
             self._large -= size
@@ -106,8 +109,10 @@ class ByteBudget:
                 callback()
 
     def wait(self, size: int, granted: Callable[[], None], held: int = 0) -> Callable[[], None]:
-        """Call `granted` once `size` bytes were taken for the caller, who holds `held` bytes of the frame already;
-        the result leaves the line."""
+        """Queue for `size` bytes, and call `granted` once they have been taken on the caller's behalf.
+
+        `held` is the part of the frame that the caller already holds. Returns a function that cancels the wait.
+        """
         wish = _Waiter(size, held, granted)
         line = self._large_line if size > self._large_from else self._small_line
         line.append(wish)
@@ -122,7 +127,7 @@ class ByteBudget:
         return leave
 
     def when_lower(self, callback: Callable[[], None]) -> None:
-        """Call it once when `is_over` is over."""
+        """Call `callback` once, when `is_over` becomes false."""
         self._when_lower.append(callback)
 
     def _fits(self, size: int) -> bool:
@@ -138,7 +143,7 @@ class ByteBudget:
 
     def _serve(self) -> None:
         if self._serving:
-            return  # who was granted gives its start back: the loop below sees that
+            return  # re-entered because a granted waiter returned its held bytes; the running loop will see them
         self._serving = True
         try:
             while (wish := self._next()) is not None:
@@ -149,7 +154,7 @@ class ByteBudget:
             self._serving = False
 
     def _next(self) -> _Waiter | None:
-        """The first who waits and whose wish has room."""
+        """Remove and return the head of a queue if its request fits, trying the large queue first."""
         for line in (self._large_line, self._small_line):
             if line and self._fits(line[0].size):
                 return line.popleft()

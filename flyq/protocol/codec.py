@@ -19,12 +19,12 @@ if accelerator.ENABLED:
 M = TypeVar("M", bound=Message)
 
 THROTTLE = "throttle_ms"
-"""In any answer beside its own fields: so long the client should ask nothing more on this connection."""
+"""An optional extra field of any response: how long the client should send no requests on this connection."""
 _MOST_THROTTLE_MS = 3_600_000
 
 
 def encode_message(message: Message, throttle_ms: int = 0) -> bytes:
-    """CBOR map of a message. `throttle_ms`: of an answer, see `THROTTLE`."""
+    """Encode a message as a CBOR map. A nonzero `throttle_ms` is added to it as the `THROTTLE` field."""
     fields = msgspec.to_builtins(message, builtin_types=(bytes,))
     if throttle_ms:
         fields[THROTTLE] = throttle_ms
@@ -32,12 +32,12 @@ def encode_message(message: Message, throttle_ms: int = 0) -> bytes:
 
 
 def decode_message(kind: type[M], data: Buffer) -> M:
-    """The message in `data`. Raises `InvalidRequest` naming the field."""
+    """Decode a message. Raises `InvalidRequest`, which names the invalid field."""
     return decode_response(kind, data)[0]
 
 
 def decode_response(kind: type[M], data: Buffer) -> tuple[M, int]:
-    """The same, with the `THROTTLE` of an answer, 0 = none."""
+    """Like `decode_message`, but also return the response's `THROTTLE` value, or 0 if it has no valid one."""
     try:
         if not accelerator.ENABLED or (fields := _codec.decode(data, MAX_CBOR_DEPTH)) is None:
             fields = decode(data)
@@ -51,7 +51,7 @@ def decode_response(kind: type[M], data: Buffer) -> tuple[M, int]:
 
 
 def error_message(error: FlyqError) -> ErrorResponse:
-    """What an error frame says; the text is cut to what it may hold."""
+    """Convert an error to the metadata of an error frame, truncating its text to 4,000 characters."""
     return ErrorResponse(error.code, error.message[:4000], error.details or None)
 
 

@@ -37,7 +37,7 @@ FRAME_VERSION = 1
 
 
 class Kind(enum.IntEnum):
-    """What a frame is."""
+    """The type of a frame."""
 
     REQUEST = 1
     RESPONSE = 2
@@ -46,7 +46,7 @@ class Kind(enum.IntEnum):
 
 
 class FrameHeader(msgspec.Struct, frozen=True, gc=False):
-    """The header's fields but magic, version and CRC."""
+    """A parsed frame header, without the magic, version and flags."""
 
     kind: int
     api_key: int
@@ -63,22 +63,24 @@ class FrameHeader(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def body_size(self) -> int:
-        """Bytes behind the header."""
+        """Bytes after the header."""
         return self.metadata_size + self.payload_size
 
 
 def pack_frame(
     kind: int, api_key: int, api_version: int, correlation_id: int, metadata: bytes, payload_size: int = 0
 ) -> bytes:
-    """Header and metadata; the caller sends `payload_size` bytes of payload behind them."""
+    """Return the header and metadata. The caller must send `payload_size` bytes of payload after them."""
     head = _HEAD.pack(MAGIC, FRAME_VERSION, kind, api_key, api_version, 0, correlation_id, len(metadata), payload_size)
     # the CRC of one part continues in the next: crc32c(b, crc32c(a)) == crc32c(a + b)
     return head + _CRC.pack(crc32c(metadata, crc32c(head))) + metadata
 
 
 def parse_frame_header(data: Buffer, max_metadata: int, max_payload: int, at: int = 0) -> FrameHeader:
-    """The header at `at`. Raises `MalformedFrame`, `UnsupportedVersion` or `FrameTooLarge`: all of them before
-    anything of the announced sizes is allocated."""
+    """Parse and validate the header at position `at`, before the caller allocates memory for the frame.
+
+    Raises `MalformedFrame`, `UnsupportedVersion` or `FrameTooLarge`.
+    """
     magic, version, kind, api_key, api_version, flags, correlation, metadata, payload, crc = FRAME.unpack_from(data, at)
     if magic != MAGIC:
         raise MalformedFrame(f"a frame must start with {MAGIC!r}, not {bytes(magic)!r}")
@@ -96,7 +98,7 @@ def parse_frame_header(data: Buffer, max_metadata: int, max_payload: int, at: in
 
 
 def check_frame_crc(data: Buffer, header: FrameHeader, at: int = 0) -> None:
-    """Raise `MalformedFrame` when header and metadata, which follow each other at `at`, fail the checksum."""
+    """Raise `MalformedFrame` if the header at position `at` and the metadata after it fail the checksum."""
     view = memoryview(data)
     crc = crc32c(view[at : at + _CRC_AT])
     if crc32c(view[at + FRAME_SIZE : at + FRAME_SIZE + header.metadata_size], crc) != header.crc:

@@ -15,7 +15,7 @@ from flyq.protocol.apis import Api
 
 
 class Stages:
-    """Where the time of a request goes. `mark` ends a stage; what it tells is the time since the one before."""
+    """Measures how long each stage of a request takes."""
 
     __slots__ = ("_at", "seconds")
 
@@ -24,7 +24,7 @@ class Stages:
         self.seconds: dict[str, float] = {}
 
     def mark(self, stage: str) -> None:
-        """The stage is over; an empty name: something that is no stage."""
+        """End a stage and record the time since the previous mark. An empty name discards that time."""
         now = stopwatch()
         if stage:
             self.seconds[stage] = now - self._at
@@ -32,9 +32,13 @@ class Stages:
 
 
 class Request(msgspec.Struct, frozen=True):
-    """One request. `payload` belongs to the request: it stays valid and may be written to. `stages`: its time is
-    measured; only a few are. `broker`: who is to answer a question about brokers themselves; None = the one that is
-    asked."""
+    """A decoded request.
+
+    Attributes:
+        payload: Owned by the request, so it stays valid and may be modified.
+        stages: Set if the request is sampled for latency metrics.
+        broker: The broker that should respond to a request about a broker's own state. None means the receiver.
+    """
 
     api: Api
     version: int
@@ -47,6 +51,9 @@ class Request(msgspec.Struct, frozen=True):
 
 
 Handler: TypeAlias = Callable[[Request], Reply | Awaitable[Reply | None] | None]
-"""Called on the event loop in order of arrival per connection; what must keep that order (the append) happens before
-it returns. None = no answer (acks=0): at once when the request is done with, awaited while its payload is in use. A
-`FlyqError` becomes an error frame."""
+"""Called on the event loop, in each connection's order of arrival.
+
+Work that must keep this order, such as an append, has to happen before the handler returns. None means no response
+(acks=0): it is returned directly if the request is finished, and through an awaitable while its payload is in use.
+A raised `FlyqError` becomes an error frame.
+"""

@@ -35,7 +35,7 @@ TopicNames: TypeAlias = Annotated[
     Meta(max_length=MAX_KAFKA_SUBSCRIBED_TOPICS),
 ]
 Text: TypeAlias = Annotated[str, Meta(max_length=255, pattern=r"^[ -~]*\Z")]
-"""Printable ASCII (see `controller`)."""
+"""Printable ASCII, so that handling it does not depend on the Unicode version (R6)."""
 Assigned: TypeAlias = Annotated[list[PartitionName], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]
 Offset: TypeAlias = Annotated[int, Meta(ge=0, le=MAX_ID)]
 Index: TypeAlias = Annotated[int, Meta(ge=0, le=MAX_ID)]
@@ -44,15 +44,19 @@ OffsetText: TypeAlias = Annotated[bytes, Meta(max_length=MAX_OFFSET_METADATA)]
 
 
 class CreateOffsetsTopic(msgspec.Struct, frozen=True, tag="create-offsets-topic", forbid_unknown_fields=True):
-    """O5: `__consumer_offsets` and the state of groups begin; its topic id is the index of this command. Changes
-    nothing when it is there."""
+    """O5: create `__consumer_offsets` unless it exists. Its topic id is the Raft index of this command."""
 
     partitions: Annotated[int, Meta(ge=1, le=MAX_OFFSETS_PARTITIONS)] = 16
 
 
 class JoinGroup(msgspec.Struct, frozen=True, tag="join-group", forbid_unknown_fields=True, omit_defaults=True):
-    """O4. A known member changes nothing. `session_ms` holds for all of the member's life. `assignor` counts
-    when the group begins with this member. A static `instance` that has left (-2) is taken over with what it had."""
+    """O4: add a member. A member id that is already in the group changes nothing.
+
+    Attributes:
+        session_ms: Fixed for as long as the member stays in the group.
+        instance: If a static member with this id has left temporarily, the new member inherits its assignment.
+        assignor: Applies only if the group has no other members.
+    """
 
     leader_epoch: Epoch
     group: GroupId
@@ -69,8 +73,7 @@ class JoinGroup(msgspec.Struct, frozen=True, tag="join-group", forbid_unknown_fi
 
 
 class SetMember(msgspec.Struct, frozen=True, tag="set-member", forbid_unknown_fields=True, omit_defaults=True):
-    """O4: `assigned` are all partitions of the member now, if its epoch is `previous`. `topics`: its subscription, when
-    that changed."""
+    """O4: replace a member's assignment, if its epoch is `previous`. `topics` is its new subscription, if any."""
 
     leader_epoch: Epoch
     group: GroupId
@@ -94,7 +97,7 @@ class RemoveMember(msgspec.Struct, frozen=True, tag="remove-member", forbid_unkn
 
 
 class SetGroup(msgspec.Struct, frozen=True, tag="set-group", forbid_unknown_fields=True, omit_defaults=True):
-    """O4: a delta of the group's configuration. `expected` as in `AlterTopicConfigs`."""
+    """O4: set and remove keys of a group's configuration. `expected` is as in `AlterTopicConfigs`."""
 
     leader_epoch: Epoch
     group: GroupId
@@ -106,7 +109,7 @@ class SetGroup(msgspec.Struct, frozen=True, tag="set-group", forbid_unknown_fiel
 
 
 class DeleteGroup(msgspec.Struct, frozen=True, tag="delete-group", forbid_unknown_fields=True):
-    """O4: with all its offsets; only without members."""
+    """O4: delete an empty group with all its offsets."""
 
     leader_epoch: Epoch
     group: GroupId
@@ -114,8 +117,10 @@ class DeleteGroup(msgspec.Struct, frozen=True, tag="delete-group", forbid_unknow
 
 
 class CommittedOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """One partition of a commit. `previous`: index of the entry that a consumer without a group's membership replaces
-    (0 = none); None in a member's commit."""
+    """One partition of a commit.
+
+    `previous` is None for a member. A non-member gives the Raft index of the entry that it replaces, or 0 for none.
+    """
 
     topic_id: TopicId
     partition: Number
@@ -126,8 +131,10 @@ class CommittedOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
 
 
 class Commit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """One commit of one member, or of a consumer without membership (`epoch` 0 and `previous` in its offsets). `seq`
-    rises with each new commit; a retry keeps `epoch` and `seq` (O1)."""
+    """One commit by a member, or by a non-member, which sends `epoch` 0 and sets `previous` in its offsets.
+
+    `seq` increases with each new commit. A retry keeps its `epoch` and `seq` (O1).
+    """
 
     group: GroupId
     member: MemberId
@@ -138,14 +145,16 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class CommitOffsets(msgspec.Struct, frozen=True, tag="commit-offsets", forbid_unknown_fields=True):
-    """O1: commits of many groups and members, each partition judged alone. At most `MAX_COMMIT_ENTRIES` offsets."""
+    """O1: commit up to `MAX_COMMIT_ENTRIES` offsets of any groups. Each partition is validated independently."""
 
     commits: Annotated[list[Commit], Meta(max_length=MAX_COMMIT_ENTRIES)]
 
 
 class OffsetReset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """`offset` None takes the committed offset away. `expected`: index of the entry that was seen (0 = none), or None:
-    no comparison."""
+    """One partition of a reset. An `offset` of None deletes the committed offset.
+
+    `expected`, if set, must be the Raft index of the current entry, or 0 if there is none.
+    """
 
     topic_id: TopicId
     partition: Number
@@ -156,7 +165,7 @@ class OffsetReset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 
 class ResetOffsets(msgspec.Struct, frozen=True, tag="reset-offsets", forbid_unknown_fields=True):
-    """O4: set by an operator, or imported; all or nothing, only without members; makes the group."""
+    """O4: atomically set or delete offsets of an empty group, for a reset or an import. Creates the group if needed."""
 
     leader_epoch: Epoch
     group: GroupId
@@ -165,8 +174,11 @@ class ResetOffsets(msgspec.Struct, frozen=True, tag="reset-offsets", forbid_unkn
 
 
 class ExpireOffsets(msgspec.Struct, frozen=True, tag="expire-offsets", forbid_unknown_fields=True, omit_defaults=True):
-    """O4, O5: takes away those `entries` (group, topic id, partition) of one offsets partition that are older than
-    `before_ms` and whose groups have had no members since, and tombstones with log offsets below `tombstones_below`."""
+    """O4, O5: delete expired offsets and tombstones of one offsets partition.
+
+    Each of `entries` (group, topic id, partition) is deleted if it was committed before `before_ms` and its group has
+    been empty since then. Tombstones at log offsets below `tombstones_below` are dropped.
+    """
 
     leader_epoch: Epoch
     partition: Number
@@ -246,7 +258,7 @@ class DeleteOffsets(msgspec.Struct, frozen=True, tag="delete-offsets", forbid_un
 
 
 class Rewind(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Moves back the group's entry, if the command `index` wrote it."""
+    """Moves the group's offset back to `offset`, if its entry is still the one written at the Raft index `index`."""
 
     group: GroupId
     index: Index
