@@ -54,7 +54,7 @@ def put_in_place(fs: FileSystem, folder: str, base: int, end: int) -> None:
 def compacted_end(fs: FileSystem, folder: str, bases: Iterable[int]) -> int:
     """Infer the end of the compacted range from the sealed segments, when the state file is lost.
 
-    Returns the offset after the last batch that has fewer records than offsets, a lower bound on the lost value.
+    Returns the offset after the last batch that has fewer records than offsets; the lost value may have been higher.
     Corruption only ends the scan of that segment; reading the log detects it again. Raises `OSError`.
     """
     end = 0
