@@ -14,10 +14,21 @@ from flyq.storage.log.log import Log
 
 
 class FieldDescription(msgspec.Struct, frozen=True):
-    """One field's index. `entries` are values found in `records` that were read, `failures` records that could not be
-    read; `size` bytes in `files`, `memory` bytes in memory. Everything below `indexed_to` is indexed; `gaps` below the
-    high watermark are not, in `stale_segments` sealed segments; `stale_seconds` ago everything was that was there then
-    (0 = it is now). The last file was built at `built_ms` (wall clock, 0 = never) and took `build_ms`."""
+    """Statistics of one field's index.
+
+    Attributes:
+        entries: The number of terms found.
+        records: The number of records read.
+        failures: The number of unreadable records.
+        size: The bytes in index files.
+        memory: The bytes in memory.
+        indexed_to: The offset below which all records are indexed.
+        gaps: The unindexed ranges below the high watermark.
+        stale_segments: The number of sealed segments that overlap a gap.
+        stale_seconds: The time since the index last covered the whole log, or 0 if there are no gaps.
+        built_ms: The wall-clock time at which the last file was built, or 0.
+        build_ms: The duration of that build.
+    """
 
     field: str
     entries: int
@@ -36,17 +47,17 @@ class FieldDescription(msgspec.Struct, frozen=True):
 
     @property
     def stale_bytes(self) -> int:
-        """Log that is not indexed; about, in segments that are in part."""
+        """The bytes of log that are not indexed, estimated for partly indexed segments."""
         return sum(gap.size for gap in self.gaps)
 
     @property
     def stale_records(self) -> int:
-        """Offsets that are not indexed."""
+        """The number of offsets that are not indexed."""
         return sum(gap.next_offset - gap.base_offset for gap in self.gaps)
 
 
 def describe(known: FieldIndex, log: Log, now: float) -> FieldDescription:
-    """As it is at `now` (s, monotonic); no I/O, and no lock: parts are replaced as a whole."""
+    """Return the statistics at `now` (monotonic seconds). No I/O; no lock, as the tuple of parts is immutable."""
     end = log.high_watermark
     pieces = known.current(log)
     files = [piece.footer for piece in pieces if isinstance(piece, IndexFile)]
@@ -75,12 +86,12 @@ def describe(known: FieldIndex, log: Log, now: float) -> FieldDescription:
 
 
 def _shared(segment: SegmentInfo, low: int, high: int) -> int:
-    """How many offsets of [low, high) it holds."""
+    """Return how many offsets of [low, high) are in the segment."""
     return max(0, min(high, segment.next_offset) - max(low, segment.base_offset))
 
 
 def _size(segments: Sequence[SegmentInfo], low: int, high: int) -> int:
-    """Bytes of log between two offsets: a segment's records are taken to be of one size."""
+    """Estimate the bytes of log in [low, high), assuming that a segment's records have equal sizes."""
     return sum(
         segment.size * shared // (segment.next_offset - segment.base_offset)
         for segment in segments

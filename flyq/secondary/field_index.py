@@ -18,25 +18,25 @@ AnyPiece: TypeAlias = "IndexFile | MemoryPart"
 
 
 class FieldIndex:
-    """See the module."""
+    """The parts (`pieces`) and indexing progress of one field."""
 
     def __init__(self, field: IndexField, files: Sequence[IndexFile], now: float) -> None:
         self.field = field
         self.pieces: tuple[AnyPiece, ...] = tuple(files)
         self.reasons: list[tuple[int, int, str]] = []
-        """Spans that were lost, and why; until they are indexed again."""
+        """The range of each discarded part and the reason, kept until the range is indexed again."""
         self.last_build_ms = max((file.footer.build_ms for file in files), default=0)
         self.last_built_at_ms = max((file.footer.built_ms for file in files), default=0)
         self.caught_up_at = now
-        """When everything was last indexed that was there then, in s; the start at first."""
+        """The latest time (s) whose high watermark the index has reached. Initially the creation time."""
         self._seen = now, 0
 
     def current(self, log: Log) -> tuple[AnyPiece, ...]:
-        """The parts that are made of what the log holds now."""
+        """Return the parts that still match the log."""
         return tuple(piece for piece in self.pieces if holds(log, piece))
 
     def gaps(self, log: Log, end: int) -> Iterator[tuple[int, int]]:
-        """What no part covers from the log's start to `end`, in order."""
+        """Yield the unindexed ranges between the log start offset and `end`, in order."""
         at = log.log_start_offset
         for piece in self.current(log):
             if at >= end:
@@ -48,7 +48,7 @@ class FieldIndex:
             yield at, end
 
     def reached(self, indexed_to: int, end: int, now: float) -> None:
-        """Everything below `indexed_to` is indexed at `now`, `end` is the high watermark."""
+        """Record that indexing has reached `indexed_to` at `now`, when the high watermark is `end`."""
         seen_at, seen_end = self._seen
         if indexed_to >= end:
             self.caught_up_at = now
@@ -59,14 +59,14 @@ class FieldIndex:
         self._seen = now, end
 
     def part_at(self, offset: int) -> MemoryPart:
-        """The part in memory that ends at `offset`, a new one if there is none."""
+        """Return the in-memory part that ends at `offset`, or a new one that starts there."""
         for piece in self.pieces:
             if isinstance(piece, MemoryPart) and piece.next_offset == offset:
                 return piece
         return MemoryPart(offset)
 
     def put(self, fresh: AnyPiece, instead_of: Sequence[AnyPiece] = ()) -> bool:
-        """Take a part in. False, and nothing has changed, if what it replaces is not all there any more."""
+        """Add a part that replaces `instead_of`. If any of those is already gone, change nothing and return False."""
         if not all(piece in self.pieces for piece in instead_of):
             return False
         kept = [piece for piece in self.pieces if piece not in instead_of and piece is not fresh]
@@ -74,26 +74,26 @@ class FieldIndex:
         return True
 
     def drop(self, piece: AnyPiece) -> None:
-        """It is damaged, or of records that are gone."""
+        """Remove a part that is damaged or covers deleted records."""
         self.pieces = tuple(other for other in self.pieces if other is not piece)
 
     def drop_all(self, reason: str) -> None:
-        """Begin anew."""
+        """Remove all parts, so that the index is rebuilt."""
         if self.pieces:
             self.reasons = [(self.pieces[0].base, self.pieces[-1].next_offset, reason)]
             self.pieces = ()
 
     def reason(self, low: int, high: int) -> str:
-        """Why a gap is one."""
+        """Return why [low, high) is not indexed."""
         return next((why for a, b, why in self.reasons if a < high and low < b), "not indexed yet")
 
     def lost(self, piece: AnyPiece, reason: str) -> None:
-        """Drop it, and remember why."""
+        """Remove a part and record the reason."""
         self.drop(piece)
         self.reasons = [*self.reasons[-15:], (piece.base, piece.next_offset, reason)]
 
 
 def holds(log: Log, piece: AnyPiece) -> bool:
-    """Is the part made of records that the log holds? Its last offset and that one's leader epoch name them all."""
+    """Return whether a part still matches the log. Its last offset and leader epoch identify all of its records."""
     last = piece.next_offset - 1
     return log.log_start_offset <= last < log.log_end_offset and log.leader_epochs.epoch_at(last) == piece.epoch

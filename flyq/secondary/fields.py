@@ -27,17 +27,17 @@ from flyq.records.slices import Slice, Slices, open_slices
 from flyq.secondary.part import MAX_TERM
 
 MAX_DOCUMENT = 256 * KIB
-"""A larger JSON or CBOR value is not looked into: it would hold the interpreter for milliseconds."""
+"""Larger JSON or CBOR values are not decoded, because that would hold the GIL for milliseconds."""
 MAX_DEPTH = 64
 MAX_JSON_DEPTH = 400
-"""Of a document: far from where a decoder's own bound depends on who calls it. For JSON it is so high that short
-documents, which cannot reach it, need not be looked through for it."""
+"""Well below the decoder's own limit, which depends on the caller's stack depth, and high enough that short documents
+cannot reach it and need no depth check."""
 MAX_TERMS_PER_RECORD = 1_000
-"""One record's array must not fill an index."""
+"""Keeps one record's array from filling the index."""
 MAX_BATCH_TERM_BYTES = 16 * MIB
-"""Memory for one field's distinct terms in one batch."""
+"""The memory limit for one field's distinct terms in one batch."""
 UNINDEXED = b"\xff" * MAX_TERM
-"""The only term of a batch with more than that, which also counts one failure. Every lookup reads such batches."""
+"""The only term of a batch above that limit, which also counts as one failure. Every lookup reads such batches."""
 _TERM_OVERHEAD = 100
 _HEADERS_AT_ONCE = 8
 _LONGEST_INT = 4_000
@@ -47,8 +47,7 @@ _decode_json = msgspec.json.Decoder().decode
 
 
 class Extracted(NamedTuple):
-    """What one field found in a batch: terms, for each the place of its record in the batch, and how many records
-    failed."""
+    """One field's terms in a batch, the position of each term's record, and the number of unreadable records."""
 
     terms: Sequence[bytes]
     records: Sequence[int]
@@ -56,7 +55,7 @@ class Extracted(NamedTuple):
 
 
 class Extractor:
-    """Looks for several fields at once: a document is decoded once for all of them."""
+    """Extracts the terms of several fields at once, so that each document is decoded only once."""
 
     def __init__(self, fields: Sequence[IndexField]) -> None:
         self.fields = tuple(fields)
@@ -65,7 +64,7 @@ class Extractor:
         self._cbor = [(at, field.path) for at, field in enumerate(fields) if field.kind == CBOR]
 
     def of_batch(self, batch: memoryview, header: BatchHeader) -> list[Extracted]:
-        """The same of a batch of the log; one that cannot be decoded is all failures: the log took it as it came."""
+        """Like `extract`, for a stored batch. If it cannot be decoded, all its records count as failures."""
         if header.record_count == 0:
             return [Extracted((), (), 0)] * len(self.fields)
         try:
@@ -104,7 +103,7 @@ class Extractor:
         ]
 
     def extract(self, columns: Columns) -> list[Extracted]:
-        """One result a field, in their order. Never raises for what records hold."""
+        """Return one result per field, in order. Invalid record contents never raise."""
         found = {at: _keys(columns.keys) if field.kind == KEY else _headers(columns.headers, field.path[0])
                  for at, field in self._plain}  # fmt: skip
         if self._json:
@@ -140,7 +139,7 @@ def _headers(column: Sequence[Headers | None] | None, wanted: str) -> Extracted:
 def _documents(
     values: Sequence[bytes | None], read: Callable[[bytes], Any], paths: Sequence[tuple[int, tuple[str, ...]]]
 ) -> dict[int, Extracted]:
-    """By the number of the field. Record after record, so that one decoded document is held at a time."""
+    """Return the terms by field number. Works record by record, so that only one decoded document is in memory."""
     found: dict[int, list[tuple[int, bytes]]] = {at: [] for at, _ in paths}
     failures = dict.fromkeys(found, 0)
     for i, value in enumerate(values):
@@ -183,7 +182,7 @@ def _read_cbor(value: bytes) -> Any:
 
 
 def _is_deep(document: Any) -> bool:
-    """Level by level, without recursion."""
+    """Return whether the document is nested deeper than `MAX_JSON_DEPTH`, without using recursion."""
     level = [document]
     for _ in range(MAX_JSON_DEPTH):
         level = [
@@ -199,7 +198,7 @@ def _is_deep(document: Any) -> bool:
 
 
 def _terms(document: Any, path: tuple[str, ...]) -> Sequence[bytes] | None:
-    """The terms at a path; None = it cannot be said."""
+    """Return the terms at `path`, or None if there are too many or one cannot be encoded."""
     for name in path:
         if type(document) is not dict or name not in document:
             return ()
@@ -218,7 +217,7 @@ def _terms(document: Any, path: tuple[str, ...]) -> Sequence[bytes] | None:
 
 
 def _scalar(value: Any) -> tuple[bytes, ...] | None:
-    """The term of a scalar; nothing for null and what is no scalar; None = it cannot be said."""
+    """Return the term of a scalar, an empty tuple for null or a non-scalar, or None if it cannot be encoded."""
     if type(value) is str:
         try:
             return (value.encode(),)

@@ -1,13 +1,13 @@
 """The secondary index file format: immutable, sorted by term and fully checksummed.
 
     blocks       of at most 256 entries: their number (2), the length of each term (1 each), the offset count of
-                 each (1 each), the terms, the offsets relative to `base` (4 each), and the CRC-32C of all this (4)
+                 each (1 each), the terms, the offsets relative to `base` (4 each), and the block's CRC-32C (4)
     table        for each block: its position (8), the position of its first term in `names` (4), how many
                  entries are before it (4)
     names        for each block: length (1) and its first term
     marks        for each entry: the CRC-16/XMODEM of its term (2)
     field        the field's text, UTF-8
-    footer       92 bytes, see `Footer`; the CRC-32C of table to field, and of the footer before itself
+    footer       92 bytes, see `Footer`; includes a CRC-32C of table through field, and one of the footer itself
 
 All integers are big-endian. A term with many offsets has several entries. The marks usually rule out a term, or
 locate it in its block, without reading the block. The columnar layout lets a whole block be built in a few calls.
@@ -32,7 +32,7 @@ VERSION = 2
 ENTRIES_PER_BLOCK = 256
 PLACES_PER_ENTRY = 255
 PLACES_PER_BLOCK = 4_096
-"""A block with more ends, unless it would be empty."""
+"""A block ends once it has at least this many offsets."""
 _FOOTER = struct.Struct(">4sHHqqiIQQQQIIIIQI")
 FOOTER_SIZE = _FOOTER.size
 _CRC = struct.Struct(">I")
@@ -43,19 +43,27 @@ ROW = struct.Struct(">QII")
 _LARGEST_BLOCK = 2 + ENTRIES_PER_BLOCK * (2 + MAX_TERM) + 4 * (PLACES_PER_BLOCK + PLACES_PER_ENTRY) + 4
 
 Places: TypeAlias = "int | Sequence[int]"
-"""Of a term: one, or several, rising."""
+"""The candidate offsets of a term: a single one, or several in increasing order."""
 
 
 class Postings(NamedTuple):
-    """Some terms in order, and the places (absolute) of each; a term may come again."""
+    """Sorted terms and the absolute offsets of each. A term may repeat."""
 
     terms: Sequence[bytes]
     places: Sequence[Places]
 
 
 class Footer(NamedTuple):
-    """What a file holds: offsets [base, next_offset), the leader epoch of the last, wall clock (ms) and time (ms) of
-    the build; records read, terms found in them, records that could not be read; and where its parts stand."""
+    """The footer of an index file that covers [base, next_offset).
+
+    Attributes:
+        epoch: The leader epoch of the last offset.
+        built_ms: The wall-clock time of the build.
+        build_ms: The duration of the build.
+        records: The number of records read.
+        terms: The number of terms found in them.
+        failures: The number of unreadable records.
+    """
 
     base: int
     next_offset: int
@@ -74,17 +82,17 @@ class Footer(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Bytes of the whole file."""
+        """The size of the file in bytes."""
         return self.blocks_size + self.tables_size + FOOTER_SIZE
 
     @property
     def tables_size(self) -> int:
-        """Bytes of table, names, marks and field."""
+        """The combined size of the table, names, marks and field sections."""
         return self.blocks * ROW.size + self.names_size + self.entries * MARK.size + len(self.field)
 
 
 def encode_footer(footer: Footer) -> bytes:
-    """Its bytes."""
+    """Encode a footer and its checksum."""
     head = _FOOTER.pack(
         MAGIC,
         VERSION,
@@ -108,7 +116,7 @@ def encode_footer(footer: Footer) -> bytes:
 
 
 def decode_footer(tail: memoryview, file_size: int) -> Footer | None:
-    """The footer in the last `FOOTER_SIZE` bytes of a file, without its field; None = they are none that fits."""
+    """Decode a file's last `FOOTER_SIZE` bytes, or return None if they are invalid. `field` is left zero-filled."""
     if len(tail) != FOOTER_SIZE or crc32c(tail[: -_CRC.size]) != _CRC.unpack_from(tail, FOOTER_SIZE - _CRC.size)[0]:
         return None
     magic, version, field_size, base, next_offset, epoch, build_ms, built_ms, *counts = _FOOTER.unpack(tail)
@@ -125,19 +133,19 @@ def decode_footer(tail: memoryview, file_size: int) -> Footer | None:
 
 
 def encode_marks(terms: Sequence[bytes]) -> bytes:
-    """The marks of these terms."""
+    """Return the concatenated CRC-16 of each term."""
     return struct.pack(f">{len(terms)}H", *map(crc16, terms))
 
 
 def encode_block(terms: Sequence[bytes], counts: bytes, places: Sequence[int], base: int) -> bytes:
-    """A block: the places of all entries one behind the other, `counts` of each."""
+    """Encode a block. `places` has the offsets of all entries in order, and `counts` the number for each entry."""
     head = _COUNT.pack(len(terms)) + bytes(map(len, terms)) + counts
     data = head + b"".join(terms) + struct.pack(f">{len(places)}I", *map(sub, places, repeat(base)))
     return data + _CRC.pack(crc32c(data))
 
 
 class Block:
-    """A block that was read. Raises `ValueError` when it is damaged."""
+    """A block read from a file. The constructor raises `ValueError` if it is corrupt."""
 
     def __init__(self, data: memoryview, base: int) -> None:
         end = len(data) - _CRC.size
@@ -154,17 +162,17 @@ class Block:
             raise ValueError("the column lengths do not match the block size")
 
     def term(self, entry: int) -> bytes:
-        """Of one entry."""
+        """Return the term of an entry."""
         at = self._terms_at + sum(self._lengths[:entry])
         return bytes(self._data[at : at + self._lengths[entry]])
 
     def places(self, entry: int) -> Sequence[int]:
-        """Of one entry."""
+        """Return the absolute offsets of an entry."""
         at = self._places_at + 4 * sum(self._counts[:entry])
         return [self._base + place for place in struct.unpack_from(f">{self._counts[entry]}I", self._data, at)]
 
     def lot(self) -> Postings:
-        """All of it."""
+        """Decode all entries."""
         data = bytes(self._data[self._terms_at : self._places_at])
         bounds = accumulate(self._lengths, initial=0)
         terms = list(map(data.__getitem__, starmap(slice, pairwise(bounds))))

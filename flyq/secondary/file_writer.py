@@ -30,7 +30,7 @@ _AT_ONCE = 256 * KIB
 
 
 class Span(NamedTuple):
-    """What is to be written: see `Footer`."""
+    """The range and statistics of the file to write; see `Footer`."""
 
     field: str
     base: int
@@ -51,9 +51,10 @@ def write_index(
     wall_ms: int,
     elapsed_ms: Callable[[], int],
 ) -> None:
-    """Put the file in place durably: temporary name, fsync, rename, fsync of the folder. The terms of one of the `lots`
-    follow those of the one before. `pace` is called with the bytes written and may raise. Raises `OSError`; nothing is
-    left then."""
+    """Write an index file atomically and durably. Raises `OSError`; a partly written file is removed.
+
+    `lots` are chunks of postings in term order. `pace` is called with the bytes written, and may raise.
+    """
     temporary = path + TEMPORARY
     fs.unlink(temporary)
     file = fs.open_append(temporary, exclusive=True)
@@ -88,7 +89,7 @@ class _Writer:
         self._position = 0
 
     def add(self, lot: Postings) -> None:
-        """Blocks are full but for the last one."""
+        """Buffer a chunk of postings and encode each full group of `ENTRIES_PER_BLOCK` terms."""
         self._terms += lot.terms
         self._places += lot.places
         full = len(self._terms) // ENTRIES_PER_BLOCK * ENTRIES_PER_BLOCK
@@ -99,7 +100,7 @@ class _Writer:
         del self._terms[:full], self._places[:full]
 
     def _encode(self, terms: Sequence[bytes], places: Sequence[Places]) -> None:
-        """A block if each term has one place, else as many as are needed."""
+        """Encode one block if each term has a single offset, and otherwise as many blocks as needed."""
         if set(map(type, places)) == {int}:
             self._seal(terms, b"\x01" * len(terms), cast("Sequence[int]", places))
             return

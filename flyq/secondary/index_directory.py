@@ -19,7 +19,7 @@ SUFFIX = ".lookup"
 
 
 def path_of(folder: str, topic_id: int, field: str, base: int, next_offset: int) -> str:
-    """The file of a part. The topic's id is in the name, so that a topic made again never takes it for its own."""
+    """Return the path of a part. The name depends on the topic id, so a recreated topic never uses an old file."""
     return f"{folder}/{_tag(topic_id, field)}-{base:020d}-{next_offset:020d}{SUFFIX}"
 
 
@@ -30,8 +30,10 @@ def _tag(topic_id: int, field: str) -> str:
 def open_directory(
     fs: FileSystem, folder: str, topic_id: int, fields: Iterable[str], cache: FileCache
 ) -> tuple[dict[str, list[IndexFile]], list[str]]:
-    """The good files of each field, in order, none within or across another; and what was damaged. All others are
-    removed. Raises `OSError`."""
+    """Return each field's valid files, sorted and disjoint, and a message for each damaged file.
+
+    All other files are deleted. Raises `OSError`.
+    """
     tags = {_tag(topic_id, field): field for field in fields}
     found: dict[str, list[IndexFile]] = {field: [] for field in tags.values()}
     damaged: list[str] = []
@@ -55,7 +57,7 @@ def open_directory(
 
 
 def _disjoint(files: list[IndexFile]) -> list[IndexFile]:
-    """After a crash between putting files together and removing them both are there: the larger span stays."""
+    """Delete overlapping files, keeping the wider range. A crash can leave both a merged file and its sources."""
     kept: list[IndexFile] = []
     for file in sorted(files, key=lambda file: (file.base, -file.next_offset)):
         if kept and file.base < kept[-1].next_offset:

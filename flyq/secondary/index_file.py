@@ -14,11 +14,11 @@ from flyq.secondary.part import IndexDamaged, between
 from flyq.storage.files.file_cache import FileCache, Token
 
 MOST_BLOCKS = 128
-"""A look-up that would read more of one file reads the log instead: it finds what it looks for everywhere."""
+"""The most blocks that a lookup reads from one file. Beyond that, matches are so common that it scans the log."""
 
 
 class _Mapped:
-    """A verified map; the last reference unmaps it."""
+    """A verified memory map of an index file, unmapped when its last reference is dropped."""
 
     __slots__ = ("_map", "footer", "marks", "names", "table", "view")
 
@@ -33,19 +33,19 @@ class _Mapped:
         self.marks = view[marks : marks + footer.entries * MARK.size]
 
     def first_term(self, block: int) -> bytes:
-        """The first term of a block."""
+        """Return the first term of a block."""
         at = ROW.unpack_from(self.table, block * ROW.size)[1]
         return bytes(self.names[at + 1 : at + 1 + self.names[at]])
 
     def block(self, number: int) -> Block:
-        """One of them. Raises `ValueError`."""
+        """Read and verify a block. Raises `ValueError`."""
         start = ROW.unpack_from(self.table, number * ROW.size)[0]
         last = number + 1 == self.footer.blocks
         end = self.footer.blocks_size if last else ROW.unpack_from(self.table, (number + 1) * ROW.size)[0]
         return Block(self.view[start:end], self.footer.base)
 
     def marked(self, number: int, mark: bytes) -> Iterator[int]:
-        """The entries of a block that have this mark."""
+        """Yield the entries of a block whose term has the CRC-16 `mark`."""
         first = ROW.unpack_from(self.table, number * ROW.size)[2]
         last = number + 1 == self.footer.blocks
         end = self.footer.entries if last else ROW.unpack_from(self.table, (number + 1) * ROW.size)[2]
@@ -58,12 +58,12 @@ class _Mapped:
 
 
 class IndexFile:
-    """See `piece`. Without `field` it may be of any."""
+    """An `IndexPart` stored in a file. If `field` is given, the file must belong to that field."""
 
     def __init__(self, fs: FileSystem, cache: FileCache, path: str, field: str | None = None) -> None:
         self.path = path
         self.retired = False
-        """Set when it was removed, or another took its place."""
+        """Whether `remove` has been called."""
         self._fs = fs
         self._cache = cache
         self._field = None if field is None else field.encode()
@@ -77,7 +77,7 @@ class IndexFile:
 
     @property
     def next_offset(self) -> int:
-        """The offset behind the last one covered."""
+        """The offset after the last one covered."""
         return self.footer.next_offset
 
     @property
@@ -91,7 +91,7 @@ class IndexFile:
         footer = mapped.footer
         found: list[int] = []
         try:
-            # the block before the first one that begins at or behind the term may end with it
+            # Start one block early: the preceding block may end with the term.
             block = max(bisect_left(range(footer.blocks), term, key=mapped.first_term) - 1, 0)
             for number in range(block, footer.blocks):
                 first = mapped.first_term(number)
@@ -100,12 +100,12 @@ class IndexFile:
                 if number - block == MOST_BLOCKS:
                     return None
                 found += _with_prefix(mapped.block(number).lot(), term) if prefix else _equal(mapped, number, term)
-        except (ValueError, IndexError) as error:  # IndexError: the tables lead out of the file
+        except (ValueError, IndexError) as error:  # IndexError: a table entry points outside the file
             raise IndexDamaged(f"{self.path}: {error}") from None
         return between(sorted(set(found)), low, high)
 
     def lots(self) -> Iterator[Postings]:
-        """Everything, in order. Raises `IndexDamaged`."""
+        """Yield the postings of each block in order. Raises `IndexDamaged`."""
         mapped = self._mapped()
         try:
             for block in range(mapped.footer.blocks):
@@ -119,7 +119,7 @@ class IndexFile:
             pass
 
     def remove(self) -> None:
-        """Unlink the file; who reads it has it mapped. Raises `OSError`."""
+        """Unlink the file. Current readers keep their memory map. Raises `OSError`."""
         self.retired = True
         self._cache.forget(self._token)
         self._fs.unlink(self.path)
@@ -133,7 +133,7 @@ class IndexFile:
             mapped = self._fs.map_read(self.path)
         except FileNotFoundError:
             raise IndexDamaged(f"{self.path} is missing") from None
-        except (OSError, ValueError) as error:  # no map of an empty file
+        except (OSError, ValueError) as error:  # ValueError: an empty file cannot be mapped
             if isinstance(error, OSError) and error.errno not in (errno.EIO, errno.EINVAL):
                 raise
             raise IndexDamaged(f"{self.path} cannot be read: {error}") from None
@@ -149,7 +149,7 @@ class IndexFile:
 
 
 def _equal(mapped: _Mapped, block: int, term: bytes) -> Iterator[int]:
-    """Places of a term in a block; one that does not have it is hardly ever read."""
+    """Yield the offsets of a term in a block. The block is read only if one of its marks matches."""
     read = None
     for entry in mapped.marked(block, encode_marks([term])):
         read = read or mapped.block(block)
@@ -158,7 +158,7 @@ def _equal(mapped: _Mapped, block: int, term: bytes) -> Iterator[int]:
 
 
 def _with_prefix(lot: Postings, prefix: bytes) -> Iterator[int]:
-    """Places of the terms that begin with it."""
+    """Yield the offsets of the terms that start with `prefix`."""
     for at in range(bisect_left(lot.terms, prefix), len(lot.terms)):
         if not lot.terms[at].startswith(prefix):
             return

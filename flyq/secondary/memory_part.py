@@ -18,20 +18,20 @@ from flyq.secondary.part import MAX_TERM, between
 Places: TypeAlias = "int | array[int]"
 
 _COST_OF_A_TERM = 180
-"""Bytes beside the term's own: its object, its slot in the dictionary, its first place. Measured, rounded up."""
+"""The memory overhead of a term: its object, dictionary slot and first offset. Measured and rounded up."""
 _COST_OF_AN_ARRAY = 100
 _COST_OF_A_PLACE = 9
 MOST_BYTES = 32 * MIB
-"""A larger part is written down: what is freed and sorted at once holds the interpreter for milliseconds."""
+"""A larger part is written to a file, because freeing or sorting it at once would hold the GIL for milliseconds."""
 MOST_PLACES = 256 * 1024
-"""A look-up is not given more places at once."""
+"""A prefix lookup with more candidate offsets scans the log instead."""
 SORTED_AT_ONCE = 4_096
 _BOUND_EVERY = 512
 _BOUNDS_OF_A_LOT = SORTED_AT_ONCE // _BOUND_EVERY
 
 
 class MemoryPart:
-    """Covers [base, next_offset); see `piece`."""
+    """An `IndexPart` in memory that covers [base, next_offset)."""
 
     def __init__(self, base: int) -> None:
         self.base = base
@@ -41,17 +41,19 @@ class MemoryPart:
         self.terms = 0
         self.failures = 0
         self.size = 0
-        """Bytes of memory, about."""
+        """The approximate memory use in bytes."""
         self.build_seconds = 0.0
         self._places: dict[bytes, Places] = {}
 
     def __len__(self) -> int:
-        """Distinct terms."""
+        """Return the number of distinct terms."""
         return len(self._places)
 
     def add(self, terms: Sequence[bytes], place: int) -> None:
-        """The batch at `place` holds these terms, of any length. Places do not fall. A few calls for all that are new
-        here: a loop over them would cost more than all the rest of the work."""
+        """Add the terms of the batch at offset `place`, which must not decrease. Long terms are truncated.
+
+        New terms are added with bulk operations, because a Python loop over them would dominate the indexing cost.
+        """
         places = self._places
         self.terms += len(terms)
         if max(map(len, terms), default=0) > MAX_TERM:
@@ -72,7 +74,7 @@ class MemoryPart:
         self.size += size + _COST_OF_A_TERM * len(fresh) + sum(map(len, fresh))
 
     def covered(self, next_offset: int, epoch: int, records: int, failures: int) -> None:
-        """Everything below `next_offset` was added; `epoch` is that of the last batch."""
+        """Record that all batches below `next_offset` were added. `epoch` is the leader epoch of the last."""
         self.next_offset, self.epoch = next_offset, epoch
         self.records += records
         self.failures += failures
@@ -91,13 +93,15 @@ class MemoryPart:
         return between(sorted(found), low, high)
 
     def snapshot(self) -> Postings:
-        """All terms with their places, in no order."""
+        """Return all terms and their offsets, unsorted."""
         return Postings(list(self._places), list(self._places.values()))
 
     def lots(self, pace: Callable[[int], None]) -> Iterator[Postings]:
-        """All terms in order, sorted a few thousand at a time, with calls of `pace` between: one large sort would hold
-        the interpreter. The terms are sorted in runs, and each lot is put together from what runs have between two
-        terms."""
+        """Yield the postings in term order, in chunks.
+
+        One large sort would hold the GIL, so the terms are sorted in runs of a few thousand, with `pace` called between
+        them. Each chunk then merges the terms that the runs have between two boundary terms.
+        """
         terms, runs, bounds = iter(self._places), [], []
         while run := sorted(islice(terms, SORTED_AT_ONCE)):
             runs.append(run)

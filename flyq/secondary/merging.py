@@ -18,14 +18,14 @@ from flyq.secondary.part import MAX_SPAN
 
 SMALL_BYTES = 4 * MIB
 SMALL_FILES = 3
-"""So many neighbours of less than `SMALL_BYTES` together are put together."""
+"""At least this many adjacent files are merged if their total size is below `SMALL_BYTES`."""
 MANY_FILES = 9
-"""So many of less than `LARGEST_BYTES` together, too."""
+"""At least this many adjacent files are merged if their total size is below `LARGEST_BYTES`."""
 LARGEST_BYTES = 128 * MIB
 
 
 def runs_of_files(pieces: Iterable[object]) -> list[list[IndexFile]]:
-    """Files that follow each other without a gap."""
+    """Return the runs of two or more contiguous files that span at most `MAX_SPAN` offsets."""
     runs: list[list[IndexFile]] = [[]]
     for piece in pieces:
         if not isinstance(piece, IndexFile):
@@ -37,7 +37,7 @@ def runs_of_files(pieces: Iterable[object]) -> list[list[IndexFile]]:
 
 
 def merged_span(field: str, files: Sequence[IndexFile]) -> Span:
-    """What the new file covers."""
+    """Return the range and statistics of the merged file."""
     footers = [file.footer for file in files]
     return Span(
         field,
@@ -51,7 +51,7 @@ def merged_span(field: str, files: Sequence[IndexFile]) -> Span:
 
 
 def merged_postings(files: Sequence[IndexFile]) -> Iterator[Postings]:
-    """All terms in order; one block of each file is held. Raises `IndexDamaged`."""
+    """Yield the merged postings in term order, holding one block per file in memory. Raises `IndexDamaged`."""
     sources = [file.lots() for file in files]
     held = [next(source, None) for source in sources]
     while lots := [lot for lot in held if lot is not None]:
@@ -63,12 +63,12 @@ def merged_postings(files: Sequence[IndexFile]) -> Iterator[Postings]:
                 pairs += zip(lot.terms[:end], lot.places[:end], strict=True)
                 more = end < len(lot.terms)
                 held[number] = Postings(lot.terms[end:], lot.places[end:]) if more else next(sources[number], None)
-        pairs.sort(key=itemgetter(0))  # the places of one term stay in the order of files
+        pairs.sort(key=itemgetter(0))  # stable, so each term's offsets stay in file order
         yield _joined(pairs)
 
 
 def _joined(pairs: Sequence[tuple[bytes, Places]]) -> Postings:
-    """Each term once."""
+    """Combine the offsets of equal terms."""
     found = dict(pairs)
     if len(found) < len(pairs):
         places: dict[bytes, list[int]] = {term: [] for term in found}
@@ -79,8 +79,7 @@ def _joined(pairs: Sequence[tuple[bytes, Places]]) -> Postings:
 
 
 def files_to_merge(sizes: Sequence[int]) -> tuple[int, int] | None:
-    """`sizes` are those of files that follow each other without a gap. The run [first, end) to put together, None = it
-    is well as it is."""
+    """Given the sizes of contiguous files, return the range [first, end) to merge, or None if no merge is needed."""
     for at_least, most in ((SMALL_FILES, SMALL_BYTES), (MANY_FILES, LARGEST_BYTES)):
         found = _longest(sizes, at_least, most)
         if found is not None:
@@ -89,7 +88,7 @@ def files_to_merge(sizes: Sequence[int]) -> tuple[int, int] | None:
 
 
 def _longest(sizes: Sequence[int], at_least: int, most: int) -> tuple[int, int] | None:
-    """The longest run below `most` bytes that is worth it, the oldest of several."""
+    """Return the longest run worth merging that totals less than `most` bytes, preferring the oldest."""
     best: tuple[int, int] | None = None
     first = total = 0
     for end, size in enumerate(sizes, 1):

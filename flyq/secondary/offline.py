@@ -12,8 +12,10 @@ from flyq.storage.files.file_cache import FileCache
 
 
 class FoundFile(msgspec.Struct, frozen=True):
-    """A part of a secondary index: offsets [base_offset, next_offset), `entries` values found in `records`, `failures`
-    records that could not be read, `size` bytes. `built_ms`: wall clock. With `damage` the rest is not known."""
+    """A secondary index file that covers [base_offset, next_offset); see `FieldDescription` for the statistics.
+
+    If `damage` is set, only `path` is known.
+    """
 
     path: str
     field: str = ""
@@ -28,7 +30,7 @@ class FoundFile(msgspec.Struct, frozen=True):
 
 
 def find_files(fs: FileSystem, partition_folder: str, *, verify: bool = False) -> list[FoundFile]:
-    """All there are, by field and offset; with `verify` every block is read. Raises `OSError`."""
+    """Return a partition's index files, by field and offset. `verify` reads every block. Raises `OSError`."""
     folder = f"{partition_folder}/{FOLDER}"
     if not fs.is_dir(folder):
         return []

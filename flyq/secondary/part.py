@@ -3,6 +3,8 @@
 A part covers [base, next_offset). For a term it returns candidate offsets that include every matching batch; reading
 them removes false positives. A part built from records that were later replaced is detected by the leader epoch of its
 last offset: an offset and epoch identify a record and all records before it.
+
+In this package, a *piece* is a part, *places* are candidate offsets, and a *lot* is a chunk of terms and their offsets.
 """
 
 from __future__ import annotations
@@ -12,17 +14,17 @@ from collections.abc import Sequence
 from typing import Protocol
 
 MAX_TERM = 255
-"""Longer terms are cut; a look-up compares the whole value with what it read."""
+"""Longer terms are truncated in the index. A lookup compares the full value with the record."""
 MAX_SPAN = 2**32 - 1
-"""Offsets of one part: places are four bytes."""
+"""The most offsets that one part can cover, because files store them as four-byte relative offsets."""
 
 
 class IndexDamaged(Exception):
-    """An index file is missing or damaged: it is removed, and its span is indexed again."""
+    """An index file is missing or damaged. It is deleted, and its range is indexed again."""
 
 
 class IndexPart(Protocol):
-    """See the module."""
+    """Maps terms to candidate offsets in [base, next_offset). `epoch` is the leader epoch of the last offset."""
 
     @property
     def base(self) -> int: ...
@@ -34,13 +36,16 @@ class IndexPart(Protocol):
     def epoch(self) -> int: ...
 
     def find(self, term: bytes, *, prefix: bool, low: int, high: int) -> Sequence[int] | None:
-        """Places for a term of at most `MAX_TERM` bytes, rising: those in [low, high), and the last one below `low`
-        (its batch may reach beyond). None = so many that reading everything is no more work. Raises `IndexDamaged`."""
+        """Return the sorted candidate offsets for a term of at most `MAX_TERM` bytes. Raises `IndexDamaged`.
+
+        These are the offsets in [low, high) and the last one below `low`, whose batch may extend into the range.
+        Returns None if there are so many that scanning the log costs no more.
+        """
         ...
 
 
 def between(places: Sequence[int], low: int, high: int) -> Sequence[int]:
-    """Of rising places those in [low, high), and the last one below."""
+    """Return the offsets in [low, high) of sorted `places`. If `low` is not among them, include the one before it."""
     first = bisect_left(places, low)
     if first and (first == len(places) or places[first] != low):
         first -= 1

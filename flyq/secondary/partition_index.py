@@ -31,16 +31,16 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.log.log import Log
 
 READ_BYTES = 256 * 1024
-"""One step of building reads about that much."""
+"""The approximate number of bytes that one indexing step reads."""
 WORTH_A_FILE = MIB
-"""A part in memory of that size gets a file when a sealed segment ends; a smaller one waits for the next, if that one
-can be indexed at once."""
+"""An in-memory part of this size is written to a file at the end of a sealed segment. A smaller one continues into the
+next segment, if that is also sealed and below the high watermark."""
 
 Pace = Callable[[int], None]
 
 
 class PartitionIndex:
-    """See the module. `open`, `step` and what follows it are called by the one thread that builds."""
+    """The indexes of one log. Only the indexing thread may call `configure`, `step`, `spill` and `merge`."""
 
     def __init__(self, fs: FileSystem, log: Log, cache: FileCache, clock: Clock) -> None:
         self.log = log
@@ -53,29 +53,29 @@ class PartitionIndex:
         self._fields: dict[str, FieldIndex] = {}
         self._opened = False
         self.changes = 0
-        """Rises when a part was lost: then there is something to build."""
+        """Incremented when a part is discarded, to signal that there is indexing to do."""
         self._extractors: dict[tuple[IndexField, ...], Extractor] = {}
         self._asked: set[str] = set()
-        """To be built anew, asked for before the folder was opened."""
+        """Fields whose rebuild was requested before the directory was opened."""
         self._unwanted: list[AnyPiece] = []
-        """Dropped; the thread that builds removes their files, before it builds others of the same names."""
+        """Discarded parts. The indexing thread deletes their files before it builds others with the same names."""
 
-    # -- for everybody ------------------------------------------------------------------------------------
+    # -- any thread ---------------------------------------------------------------------------------------
 
     @property
     def fields(self) -> tuple[str, ...]:
-        """What is indexed."""
+        """The indexed fields."""
         return tuple(self._fields)
 
     def pieces(self, field: str) -> tuple[AnyPiece, ...]:
-        """The parts of a field's index that may be asked now; none for a field that is not indexed."""
+        """Return the usable parts of a field's index, which are empty if the field is not indexed."""
         known = self._fields.get(field)
         return () if known is None else known.current(self.log)
 
     def find(
         self, piece: AnyPiece, term: bytes, *, prefix: bool, low: int, high: int
     ) -> tuple[int, Sequence[int] | None]:
-        """What the part covers up to, and its places (see `IndexPart`). Raises `IndexDamaged`, `OSError`."""
+        """Return a part's next offset and its candidate offsets (see `IndexPart`). Raises `IndexDamaged`, `OSError`."""
         if isinstance(piece, IndexFile):
             return piece.next_offset, piece.find(term, prefix=prefix, low=low, high=high)
         with self._lock:
@@ -83,7 +83,7 @@ class PartitionIndex:
             return end, piece.find(term, prefix=prefix, low=low, high=min(high, end))
 
     def damaged(self, field: str, piece: AnyPiece, reason: str) -> None:
-        """A look-up met damage: the part is not used again, and built again."""
+        """Discard a damaged part, so that its range is indexed again."""
         with self._lock:
             known = self._fields.get(field)
             if known is not None and piece in known.pieces:
@@ -92,8 +92,7 @@ class PartitionIndex:
                 self.changes += 1
 
     def rebuild(self, fields: Collection[str]) -> int:
-        """Drop the indexes of these fields, so that they are built anew; how many there are. Look-ups read the log
-        meanwhile. No I/O."""
+        """Discard the indexes of `fields` and return their number. Lookups scan until they are rebuilt. No I/O."""
         with self._lock:
             if not self._opened:
                 self._asked.update(fields)
@@ -106,7 +105,7 @@ class PartitionIndex:
         return len(chosen)
 
     def indexed_to(self, field: str) -> int:
-        """Everything from the log's start up to there is indexed."""
+        """Return the offset below which the field is indexed without gaps."""
         known, end = self._fields.get(field), self.log.high_watermark
         if known is None:
             return self.log.log_start_offset
@@ -114,22 +113,22 @@ class PartitionIndex:
 
     @property
     def memory(self) -> int:
-        """Bytes of the parts in memory."""
+        """The bytes used by in-memory parts."""
         return sum(part.size for _, part in self._parts())
 
     def describe(self, fields: Iterable[IndexField]) -> list[FieldDescription]:
-        """The indexes of these fields in numbers; one that nobody has looked after yet is all gap. No I/O, no lock."""
+        """Return the statistics of `fields`. One that is not configured yet is a single gap. No I/O, no lock."""
         now = self._clock.monotonic()
         return [describe(self._fields.get(field.text) or FieldIndex(field, (), now), self.log, now) for field in fields]
 
     def caught_up(self) -> None:
-        """There is nothing to do now."""
+        """Record that every field is indexed up to the high watermark."""
         end, now = self.log.high_watermark, self._clock.monotonic()
         for known in self._fields.values():
             known.reached(end, end, now)
 
     def lots(self, piece: AnyPiece) -> Iterable[Postings]:
-        """All that a part holds now. Raises `IndexDamaged`."""
+        """Return the current postings of a part. Raises `IndexDamaged`."""
         if isinstance(piece, IndexFile):
             return piece.lots()
         with self._lock:
@@ -138,8 +137,10 @@ class PartitionIndex:
     # -- building -----------------------------------------------------------------------------------------
 
     def configure(self, fields: Sequence[IndexField]) -> list[str]:
-        """Index these from now on: files that are there are taken up, those of other fields removed. Returns what was
-        damaged. Raises `OSError`."""
+        """Set the indexed fields, loading their existing files and deleting those of other fields.
+
+        Returns a message for each damaged file. Raises `OSError`.
+        """
         wanted = [field.text for field in fields]
         if self._opened and wanted == list(self._fields):
             return []
@@ -163,9 +164,11 @@ class PartitionIndex:
         return damaged
 
     def step(self, pace: Pace) -> bool:
-        """Do a little of what is to do: drop what is of no use any more, read about `READ_BYTES` of what is not
-        indexed, write down what is complete. False = there was nothing to read. `pace` is told what was read and
-        written, and may raise. Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`."""
+        """Discard obsolete parts, index about `READ_BYTES` of the log, and write completed parts to files.
+
+        Returns False if there was nothing to read. `pace` is called with the bytes read or written, and may raise.
+        Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`.
+        """
         self._prune()
         end, began = self.log.high_watermark, self._clock.monotonic()
         gaps = {}
@@ -188,7 +191,7 @@ class PartitionIndex:
         try:
             read = self.log.read(at, READ_BYTES, end)
         except OffsetOutOfRange:
-            return True  # the log's start has moved
+            return True  # the log start offset has advanced
         if read is None or not len(read.data):
             return False
         self._take(memoryview(read.data), limit, chosen, parts, pace)
@@ -226,7 +229,7 @@ class PartitionIndex:
         return self._extractors[key]
 
     def _prune(self) -> None:
-        """Drop parts below the log's start, and those whose records the log does not hold any more; remove files."""
+        """Discard the parts whose records were deleted or replaced, and delete the files of all discarded parts."""
         with self._lock:
             unwanted, self._unwanted = self._unwanted, []
         for piece in unwanted:
@@ -242,7 +245,7 @@ class PartitionIndex:
                 _remove(piece)
 
     def _sealed_end(self, offset: int, end: int) -> int | None:
-        """Where the sealed segment ends that holds `offset`, if all of it may be indexed."""
+        """Return the next offset of the segment containing `offset` if it is sealed and below `end`, else None."""
         for segment in self.log.segments:
             if segment.base_offset <= offset < segment.next_offset:
                 return segment.next_offset if segment.sealed and segment.next_offset <= end else None
@@ -257,7 +260,7 @@ class PartitionIndex:
         return part.size >= WORTH_A_FILE or self._sealed_end(at, end) is None
 
     def _write_down(self, known: FieldIndex, part: MemoryPart, pace: Pace) -> None:
-        """Give a part in memory a file."""
+        """Write an in-memory part to a file."""
         text = known.field.text
         span = Span(text, part.base, part.next_offset, part.epoch, part.records, part.terms, part.failures)
         self._write(known, [part], span, part.lots(pace), part.build_seconds, pace)
@@ -271,7 +274,7 @@ class PartitionIndex:
         worked: float,
         pace: Pace,
     ) -> None:
-        """`worked`: seconds that the new file has cost already."""
+        """Write a file that replaces `sources`. `worked` is the build time already spent, in seconds."""
         clock = self._clock
         began = clock.monotonic() - worked
         folder = self.log.subfolder(FOLDER)
@@ -294,8 +297,10 @@ class PartitionIndex:
             file.remove()
 
     def spill(self, pace: Pace) -> None:
-        """Write down the largest part in memory: there is too much of them. Without room on the disk it is dropped, and
-        built again later. Raises `OSError`."""
+        """Write the largest in-memory part to a file, to free memory.
+
+        If the write raises `OSError`, the part is discarded and rebuilt later.
+        """
         largest = max(self._parts(), key=lambda one: one[1].size, default=None)
         if largest is None:
             return
@@ -309,7 +314,7 @@ class PartitionIndex:
             raise
 
     def merge(self, pace: Pace) -> bool:
-        """Put some files together; False = that is not needed. Raises `OSError`."""
+        """Merge one run of files, or return False if no merge is needed. Raises `OSError`."""
         for known in self._fields.values():
             for run in runs_of_files(known.current(self.log)):
                 chosen = files_to_merge([file.footer.size for file in run])
@@ -328,7 +333,7 @@ class PartitionIndex:
         return False
 
     def _verify(self, known: FieldIndex, files: Sequence[IndexFile], reason: str) -> None:
-        """One of them is damaged."""
+        """Find and discard the damaged files among the sources of a failed merge."""
         for file in files:
             try:
                 file.verify()
@@ -341,5 +346,5 @@ class PartitionIndex:
 
 def _remove(piece: AnyPiece) -> None:
     if isinstance(piece, IndexFile):
-        with contextlib.suppress(OSError):  # else the next start finds it
+        with contextlib.suppress(OSError):  # the next startup finds the file again
             piece.remove()

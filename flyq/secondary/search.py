@@ -26,13 +26,16 @@ from flyq.secondary.part import MAX_TERM, IndexDamaged
 from flyq.secondary.partition_index import PartitionIndex
 
 EDGE = -1
-"""Begin at the log's start, or, newest first, at the high watermark."""
+"""As `Query.start`: begin at the log start offset, or at the high watermark if `newest_first`."""
 _CHUNK = MIB // 4
 
 
 class Query(msgspec.Struct, frozen=True):
-    """What is looked for. `start`: the first offset wanted, or, newest first, the one behind the last wanted.
-    `max_bytes` bounds the batches in the answer (one is always allowed), `max_scan_bytes` what is read."""
+    """The parameters of a lookup.
+
+    `start` is the inclusive lower bound, or the exclusive upper bound if `newest_first`. `max_bytes` limits the batches
+    in the response, although one is always allowed, and `max_scan_bytes` limits the bytes read.
+    """
 
     field: IndexField
     value: bytes
@@ -45,8 +48,10 @@ class Query(msgspec.Struct, frozen=True):
 
 
 class Found(msgspec.Struct):
-    """Offsets of the records found, in the order wanted, and each batch that holds some, once, in the same order.
-    `next` is the `start` to go on with, -1 = everything was looked at."""
+    """The offsets of the matching records and the distinct batches that contain them, in the requested order.
+
+    `next` is the `start` from which to resume, or -1 if the search is complete.
+    """
 
     offsets: list[int]
     batches: list[Buffer]
@@ -58,16 +63,18 @@ class Found(msgspec.Struct):
 
 
 class _Stop(Exception):
-    """A bound is reached."""
+    """The search has reached a limit."""
 
 
 class _RestartSearch(Exception):
-    """A part of the index is gone: look again what there is."""
+    """An index part was discarded, so the search must reload the list of parts."""
 
 
 def search(index: PartitionIndex, query: Query, pause: Callable[[int], None], is_late: Callable[[], bool]) -> Found:
-    """Worker: see the module. `pause` is called with the bytes of each batch that was looked into. Raises `CorruptLog`,
-    `LogClosed`, `StorageFailed`, `OSError`."""
+    """Run a lookup, in a worker thread. `pause` is called with the size of each batch that is examined.
+
+    Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`.
+    """
     walk = _Search(index, query, pause, is_late)
     walk.run()
     return walk.found
@@ -100,7 +107,7 @@ class _Search:
         self.found = Found([], [], EDGE, watermark, start, min(indexed_to, watermark), 0)
 
     def run(self) -> None:
-        """Fill `found`. What is left is always [low, high)."""
+        """Fill `found`. Invariant: [low, high) is the range that remains to be searched."""
         try:
             while self._low < self._high:
                 self._check()
@@ -115,7 +122,7 @@ class _Search:
             self.found.next = self._high if self._query.newest_first else self._low
 
     def _check(self) -> None:
-        """Raise `_Stop` when there was enough work; never before there was progress."""
+        """Raise `_Stop` at the scan or time limit, but only after some progress."""
         if (self._low, self._high) == self._began:
             return
         if self.found.scanned >= self._query.max_scan_bytes or self._is_late():
@@ -124,7 +131,7 @@ class _Search:
     # -- oldest first -------------------------------------------------------------------------------------
 
     def _forwards(self) -> None:
-        """Look at what lies ahead: a part of the index, or a gap before the next one."""
+        """Search the next index part, or scan the gap before it."""
         end = self._high
         for piece in self._pieces:
             if piece.next_offset <= self._low:
@@ -139,7 +146,7 @@ class _Search:
             covered, hits = places
             for number, place in enumerate(hits):
                 at = place if number else max(place, self._low)
-                if at >= self._low:  # else it was in a batch that was looked at
+                if at >= self._low:  # otherwise its batch was already examined
                     self._check()
                     for batch, header in islice(self._read(at, 1), 1):
                         self._look(batch, header)
@@ -162,7 +169,7 @@ class _Search:
                 self._low = end if self._log.log_start_offset <= before else max(before, self._log.log_start_offset)
 
     def _read(self, offset: int, size: int) -> Iterator[tuple[memoryview, BatchHeader]]:
-        """Batches from the one that holds `offset`; none when the log's start has moved beyond it."""
+        """Yield batches from the one that contains `offset`, or nothing if the log start offset has passed it."""
         try:
             read = self._log.read(offset, size, self.found.high_watermark)
         except OffsetOutOfRange:
@@ -214,7 +221,7 @@ class _Search:
     # -- both ---------------------------------------------------------------------------------------------
 
     def _places(self, piece: AnyPiece, low: int, high: int) -> tuple[int, list[int]] | None:
-        """What the part covers up to, and its places; None = read everything instead."""
+        """Return a part's next offset and its candidate offsets, or None if the log must be scanned instead."""
         try:
             covered, places = self._index.find(piece, self._term, prefix=self._prefix, low=low, high=high)
             if places is not None and (piece.footer if isinstance(piece, IndexFile) else piece).failures:
@@ -224,12 +231,12 @@ class _Search:
         except IndexDamaged as error:
             self._index.damaged(self._query.field.text, piece, str(error))
             raise _RestartSearch from None
-        except OSError:  # no descriptor, say: the log can be read or cannot, an index makes no look-up fail
+        except OSError:  # for example, out of descriptors; an index error must not fail the lookup
             return None
         return None if places is None else (covered, list(places))
 
     def _look(self, batch: memoryview, header: BatchHeader) -> None:
-        """Take what the batch holds of what is looked for, in [low, high). Raises `_Stop`."""
+        """Add the batch's matches in [low, high) to the result. Raises `_Stop` at a limit."""
         self.found.scanned += header.size
         self._pause(header.size)
         offsets = self._matching(batch, header)
@@ -241,7 +248,7 @@ class _Search:
         if query.newest_first:
             offsets.reverse()
         taken = offsets[: query.limit - len(found.offsets)]
-        found.batches.append(bytes(batch))  # what was read around it is not held
+        found.batches.append(bytes(batch))  # copied, so that the whole read buffer is not kept alive
         found.offsets += taken
         self._size += header.size
         if len(found.offsets) == query.limit:
@@ -253,13 +260,13 @@ class _Search:
                 raise _Stop
 
     def _matching(self, batch: memoryview, header: BatchHeader) -> list[int]:
-        """Offsets of its records that fit, rising, below the high watermark and not below the log's start."""
+        """Return the sorted offsets of the batch's matching records in [low, high), excluding deleted ones."""
         if header.record_count == 0:
             return []
         value, prefix = self._query.value, self._query.prefix
         low, high = max(self._low, self._log.log_start_offset), self._high
         matching: list[int] = []
-        # No record of an undecodable batch can be read, by anybody.
+        # No consumer can read an undecodable batch, so it has no matches.
         with suppress(CorruptBatch, UnsupportedCodec), open_slices(batch, header) as slices:
             for part in slices:
                 places = {

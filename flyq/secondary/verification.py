@@ -18,15 +18,17 @@ from flyq.secondary.partition_index import READ_BYTES, PartitionIndex
 from flyq.storage.files.log_types import IndexGap
 
 PAIRS_AT_ONCE = 200_000
-"""Values that are held at once, with their places: about 35 MB. For each lot of them the part is read once."""
+"""The (term, offset) pairs held in memory at once, about 35 MB. The part is read once for each such chunk."""
 
 
 def check_field(
     index: PartitionIndex, field: IndexField, offset: int, pace: Callable[[int], None], is_late: Callable[[], bool]
 ) -> tuple[list[IndexGap], int]:
-    """Worker: what is wrong from `offset` on, and the offset to go on at when `is_late` ended it, -1 = that was all.
-    What is not indexed yet is no fault. `pace` is told what was read, and may raise. Raises `CorruptLog`, `LogClosed`,
-    `StorageFailed`, `OSError`."""
+    """Verify a field's index from `offset`, in a worker thread. Ranges that are not indexed yet are not errors.
+
+    Returns the faulty ranges, and the offset to resume from if `is_late` stopped the check, or else -1. `pace` is
+    called with the bytes read, and may raise. Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`.
+    """
     found: list[IndexGap] = []
     extractor = Extractor([field])
     while True:
@@ -37,7 +39,7 @@ def check_field(
         try:
             offset = _check_lot(index, extractor, piece, max(offset, piece.base), pace)
         except IndexDamaged as error:
-            if piece in index.pieces(field.text):  # else another took its place, and its file
+            if piece in index.pieces(field.text):  # otherwise the part was replaced and its file deleted
                 found.append(IndexGap(piece.base, piece.next_offset, 0, str(error)))
                 index.damaged(field.text, piece, str(error))
         if is_late():
@@ -47,7 +49,7 @@ def check_field(
 def _check_lot(
     index: PartitionIndex, extractor: Extractor, piece: AnyPiece, offset: int, pace: Callable[[int], None]
 ) -> int:
-    """Check some of a part, from `offset` on. Where to go on. Raises `IndexDamaged`."""
+    """Verify one chunk of a part from `offset`, and return the offset to continue from. Raises `IndexDamaged`."""
     at, end = offset, piece.next_offset
     bases: list[int] = []
     lacking: set[tuple[bytes, int]] = set()
@@ -55,7 +57,7 @@ def _check_lot(
         try:
             read = index.log.read(at, READ_BYTES, index.log.high_watermark)
         except OffsetOutOfRange:
-            return end  # the log's start has moved
+            return end  # the log start offset has advanced
         data = memoryview(read.data if read is not None else b"")
         if not data:
             break
