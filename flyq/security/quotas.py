@@ -1,4 +1,4 @@
-"""Track per-user and per-address quotas on this broker. Times are arguments.
+"""Track per-user and per-address quotas on this broker. The caller supplies the time.
 
 Exceeding a byte or request rate delays later requests. Exceeding a count (partitions, producer ids, groups,
 connections) is an error. A user's quota overrides `User:*`, and the most specific network applies. Each rate comes
@@ -21,10 +21,10 @@ from flyq.model.token_bucket import TokenBucket
 from flyq.security.authn.attempts import source_network
 
 MAX_ACCOUNTS = 20_000
-"""Users and addresses that are remembered, some 500 bytes each. Who was quiet for longest is forgotten first."""
+"""The limit on tracked accounts, of about 500 bytes each. The least recently looked up is evicted first."""
 HOUR = 3600.0
 GROUP_SECONDS = 60.0
-"""A member that was not heard of for so long is in the group no more, as far as quotas go."""
+"""A group stops counting towards a client's quota after this long without activity."""
 
 REQUESTS, BYTES_IN, BYTES_OUT = "requests_per_second", "bytes_in_per_second", "bytes_out_per_second"
 RATES = (REQUESTS, BYTES_IN, BYTES_OUT)
@@ -32,7 +32,7 @@ HOURLY = {"partitions": "new partitions per hour", "producer_ids": "producer ids
 
 
 class _Share(NamedTuple):
-    """Limits that all clients with the same `who` and `rate` draw on. `rate` is empty unless it is the only limit."""
+    """Limits shared by all clients with the same subject (`who`) and `rate`. `rate` is set for a single rate limit."""
 
     who: str
     rate: str
@@ -40,7 +40,7 @@ class _Share(NamedTuple):
 
 
 class Account:
-    """What one user, or one address, has taken."""
+    """The limits and usage of one quota subject (`who`): a user, a client id, both, or an address."""
 
     __slots__ = ("counted", "groups", "limits", "rates", "who")
 
@@ -53,7 +53,7 @@ class Account:
 
 
 class ClientQuota:
-    """One connection, or one HTTP request, and the accounts that it draws on."""
+    """Charges one connection, or one HTTP request, to the accounts that apply to it."""
 
     __slots__ = ("_accounts", "_client_id", "_peer", "_principal", "_quotas", "_version")
 
@@ -86,7 +86,7 @@ class ClientQuota:
                     self._quotas.told(name, more)
 
     def _now(self, now: float) -> tuple[Account, ...]:
-        """A login, or another quota, makes other accounts count."""
+        """Return the accounts that apply, looking them up again if the principal, client id or quotas changed."""
         peer, version = self._peer, self._quotas.version
         if self._version != version or self._principal != peer.principal or self._client_id != peer.client_id:
             self._version, self._principal, self._client_id = version, peer.principal, peer.client_id
@@ -95,7 +95,7 @@ class ClientQuota:
 
 
 class Quotas:
-    """All accounts of a broker. `told` hears by how many seconds which limit has put somebody off."""
+    """All quota accounts of a broker. `told` is called with a limit's name and the seconds of throttling it added."""
 
     def __init__(self, told: Callable[[str, float], None] = lambda limit, seconds: None) -> None:
         self.told = told
@@ -106,7 +106,7 @@ class Quotas:
         self._shares: Callable[[str, str], list[_Share]] = partial(_shares, self._quotas)
 
     def use(self, quotas: Mapping[str, Quota]) -> None:
-        """These are in effect from now on. Accounts whose limits stay as they are stay as they are."""
+        """Replace the quotas. Accounts whose limits are unchanged keep their usage."""
         if quotas == self._quotas:
             return
         self._quotas = quotas
@@ -121,11 +121,11 @@ class Quotas:
 
     @property
     def is_set(self) -> bool:
-        """Is anybody limited in anything?"""
+        """Whether any quota is configured."""
         return bool(self._quotas)
 
     def payer(self, peer: Peer) -> ClientQuota:
-        """For all that comes from there."""
+        """Create the object through which all of a peer's traffic is charged."""
         return ClientQuota(self, peer)
 
     def accounts(self, peer: Peer, now: float) -> tuple[Account, ...]:
@@ -135,10 +135,10 @@ class Quotas:
             shares = [*shares, _Share(f"{ADDRESS}{source_network(peer.remote)}", "", quota.limits)]
         return tuple(self._account(share, now) for share in shares)
 
-    # -- what is counted by number ------------------------------------------------------------------------
+    # -- count limits -------------------------------------------------------------------------------------
 
     def check(self, peer: Peer, limit: str, amount: int, now: float) -> None:
-        """May it have `amount` more of what `HOURLY` names? Raises `QuotaExceeded`."""
+        """Raise `QuotaExceeded` if `amount` more would exceed `limit`, a key of `HOURLY`. `took` charges it."""
         for account in self.accounts(peer, now):
             bucket = account.counted.get(limit)
             if bucket is not None and not bucket.has(amount, now):
@@ -151,7 +151,7 @@ class Quotas:
                 bucket.take(amount, now)
 
     def joins(self, peer: Peer, group: bytes, now: float) -> None:
-        """It is, or wants to be, a member of the group. Raises `QuotaExceeded`."""
+        """Record that the peer is joining the group or is still a member. Raises `QuotaExceeded`."""
         for account in self.accounts(peer, now):
             most = account.limits.get("groups")
             if most is None:
@@ -165,7 +165,7 @@ class Quotas:
             groups[group] = now
 
     def check_connections(self, peer: Peer, peers: Callable[[], Iterable[Peer]], now: float) -> None:
-        """May it stay? `peers`: of all connections, its own among them. Raises `QuotaExceeded`."""
+        """Raise `QuotaExceeded` if there are too many connections. `peers` returns all, including this peer's."""
         for account in self.accounts(peer, now):
             most = account.limits.get("connections")
             if most is None:
@@ -178,7 +178,7 @@ class Quotas:
             if count > most:
                 raise _exceeded(account, "connections", "connections per broker")
 
-    # -- whose quota --------------------------------------------------------------------------------------
+    # -- quota lookup -------------------------------------------------------------------------------------
 
     def _of_address(self, remote: str) -> Quota | None:
         if self._networks:
@@ -203,7 +203,7 @@ class Quotas:
 
 
 def _shares(quotas: Mapping[str, Quota], principal: str, client_id: str) -> list[_Share]:
-    """A default subject gives each principal, or each client id, its own share."""
+    """Find a client's limits. A default quota gives each principal, or each client id, its own share."""
     client = escape_client_id(client_id)
     both, client_only = join_subject(principal, client), join_subject(None, client)
     own = quotas.get(principal) or (quotas.get(EVERY_USER) if principal.startswith(USER_PREFIX) else None)

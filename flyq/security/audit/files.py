@@ -20,28 +20,31 @@ _log = logging.getLogger("flyq.audit")
 FOLDER = "audit"
 FILE_BYTES = 8 * MIB
 FILES = 16
-"""Some 500,000 events."""
+"""Enough for about 500,000 events."""
 MAX_QUEUED = 10_000
 _TOGETHER = 500
-"""Events of one write: what a file may have too much stays small."""
+"""The most events per write, which limits how far a file can exceed `FILE_BYTES`."""
 _MOST_BYTES = 4 * FILE_BYTES
 _NAME = re.compile(r"\d{20}\.jsonl\Z")
 
 
 def files_of(fs: FileSystem, data_dir: str) -> list[str]:
-    """Paths of the files, the oldest first. Raises `OSError`."""
+    """Return the paths of the audit files, oldest first. Raises `OSError`."""
     folder = f"{data_dir}/{FOLDER}"
     return [f"{folder}/{name}" for name in sorted(fs.list_dir(folder)) if _NAME.match(name)]
 
 
 def contents(fs: FileSystem, data_dir: str) -> Iterator[tuple[str, bytes]]:
-    """(path, content) of each file, the oldest first. Raises `OSError`."""
+    """Yield the path and content of each audit file, oldest first. Raises `OSError`."""
     for path in files_of(fs, data_dir):
         yield path, fs.read_bytes(path, limit=_MOST_BYTES)
 
 
 class AuditLog:
-    """`note` is called on the event loop and never waits."""
+    """A broker's audit log. `note` is called on the event loop and never blocks.
+
+    `lost` is called with the number of events that were dropped. `executor`, for tests, must have a single thread.
+    """
 
     def __init__(
         self,
@@ -51,16 +54,15 @@ class AuditLog:
         lost: Callable[[int], None] = lambda count: None,
         executor: Executor | None = None,
     ) -> None:
-        """`lost` hears of events that are not in the log. `executor`: one thread, its own unless a test says."""
         self._fs = fs
         self._data_dir = data_dir
         self._wall_ms = wall_ms
         self._on_lost = lost
         self._thread = executor or ThreadPoolExecutor(1, thread_name_prefix="flyq-audit")
         self._queue: deque[tuple[int, Event]] = deque()
-        self._refused = 0  # counted on the loop
-        self._unwritten = 0  # and these two in the thread
-        self._told = 0
+        self._refused = 0  # events dropped because the queue was full; updated on the event loop
+        self._unwritten = 0  # events dropped because a write failed; updated in the writer thread
+        self._told = 0  # dropped events already reported by a LOST line; updated in the writer thread
         self._repeats = EventDeduplicator()
         self._chain: Chain | None = None
         self._file: File | None = None
@@ -68,11 +70,11 @@ class AuditLog:
         self._failing = False
 
     def start(self, about: str) -> None:
-        """`about`: who writes from now on."""
+        """Log the start of the broker, which `about` identifies."""
         self.note(Event(STARTED, about=about))
 
     def note(self, event: Event) -> None:
-        """Write it soon."""
+        """Queue an event for writing, unless it is a repeat that is only counted."""
         now = self._wall_ms()
         for found in self._repeats.take(event, now):
             self._put(now, found)
@@ -87,7 +89,7 @@ class AuditLog:
             self._thread.submit(self._write)
 
     def stop(self) -> None:
-        """Write what is left; blocks. Nothing is noted any more."""
+        """Write the remaining events and stop the thread. Blocks. `note` must not be called afterwards."""
         for event in (*self._repeats.due(), Event(STOPPED)):
             self._put(self._wall_ms(), event)
         self._thread.submit(self._write, last=True)
@@ -96,7 +98,7 @@ class AuditLog:
     # -- in the thread ------------------------------------------------------------------------------------
 
     def _write(self, last: bool = False) -> None:
-        while self._queue:  # `note` counts on it that nothing is left behind
+        while self._queue:  # drain it: `_put` schedules a write only when the queue was empty
             self._write_some([self._queue.popleft() for _ in range(min(len(self._queue), _TOGETHER))])
         if last:
             self._close_file()
@@ -104,10 +106,10 @@ class AuditLog:
     def _write_some(self, taken: list[tuple[int, Event]]) -> None:
         try:
             self._append(taken)
-        except Exception as error:  # a full or broken disk, most likely: the broker's own life does not hang on this
+        except Exception as error:  # probably a full or failed disk, which must not stop the broker
             self._unwritten += len(taken)
             self._on_lost(len(taken))
-            self._chain = None  # next time it goes on from what is on the disk
+            self._chain = None  # the next write reloads the chain from disk
             self._close_file()
             if not self._failing:
                 _log.error("the audit log cannot be written: %s", error)
@@ -133,7 +135,7 @@ class AuditLog:
         self._told += missing
 
     def _open(self) -> Chain:
-        """Go on behind the last whole line; what a crash left of another is cut off."""
+        """Resume the chain after the last complete line, truncating any partial line left by a crash."""
         self._fs.make_dirs(f"{self._data_dir}/{FOLDER}")
         paths = files_of(self._fs, self._data_dir)
         self._chain = Chain()
@@ -150,7 +152,7 @@ class AuditLog:
                 self._chain = Chain(verdict.last + 1, verdict.head)
                 break
             self._close_file()
-            self._fs.unlink(path)  # not one line came into it
+            self._fs.unlink(path)  # the file has no complete line
         return self._chain
 
     def _rotate(self, first: int) -> None:

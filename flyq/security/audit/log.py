@@ -18,14 +18,14 @@ import msgspec
 from flyq.security.authn.attempts import source_network
 
 FIRST = "0" * 64
-"""`prev` of the first line of all."""
+"""The `prev` value of line 1."""
 MAX_TEXT = 1_000
-"""Characters of one field: names are longer only where somebody wants them to be."""
+"""Fields are truncated to this many characters. Only a deliberately long name exceeds it."""
 TOGETHER_MS = 60_000
 MAX_REPEATED = 5_000
 MOST_REFUSED = 100
-"""Different refusals of one place, or of one user there, within a minute that get lines of their own. Who tries other
-names all the time would fill the log otherwise, until what he did before is gone from it."""
+"""The most distinct refusals per minute, from one address or one principal there, that get their own lines. Otherwise
+an attacker could try ever new names until rotation removes the record of earlier actions."""
 
 LOGIN, DENIED, CHANGE, DAMAGE, STARTED, STOPPED, LOST = (
     "login", "denied", "change", "damage", "started", "stopped", "lost"
@@ -35,7 +35,10 @@ _OTHERS = f"refused, as more than {MOST_REFUSED} different ones within a minute"
 
 
 class Event(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`who`: a principal, or the name that a login was tried with. `about`: what was asked, or is damaged."""
+    """An audit event.
+
+    `who` is a principal, or the name used in a login attempt. `about` describes the request or the damage.
+    """
 
     event: str
     who: str = ""
@@ -46,7 +49,7 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Line(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One line; see the module."""
+    """One line of the log. The module docstring describes its fields."""
 
     n: int
     at_ms: int
@@ -60,14 +63,14 @@ class Line(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Chain:
-    """Gives every event its place. `n` and `prev`: of the next line."""
+    """Numbers events and links them by hash. `n` and `prev` are the values for the next line."""
 
     def __init__(self, n: int = 1, prev: str = FIRST) -> None:
         self.n = n
         self.prev = prev
 
     def line(self, event: Event, at_ms: int) -> bytes:
-        """The next line, with its end."""
+        """Encode the next line, including its newline, and advance the chain."""
         who, remote, about, outcome = (
             text[:MAX_TEXT] for text in (event.who, event.remote, event.about, event.outcome)
         )
@@ -79,15 +82,17 @@ class Chain:
 
 
 class EventDeduplicator:
-    """The same again and again is told once, and a minute later how often it was. A flood of refusals cannot push out
-    what was written before it, whatever names it uses."""
+    """Logs a repeated login or denial once, and the number of repeats a minute later.
+
+    A flood of refusals therefore cannot rotate earlier lines out of the log, whatever names it uses.
+    """
 
     def __init__(self) -> None:
         self._seen: dict[Event, tuple[int, int]] = {}
         self._refused: Counter[tuple[str, str]] = Counter()
 
     def take(self, event: Event, now_ms: int) -> Iterator[Event]:
-        """What is to be written now. Changes are always written as they come."""
+        """Yield the events to write now. Events other than logins and denials are never deduplicated."""
         yield from self.due(now_ms)
         if event.event not in (LOGIN, DENIED):
             yield event
@@ -107,10 +112,10 @@ class EventDeduplicator:
             yield from self._told(next(iter(self._seen)))
 
     def due(self, now_ms: int | None = None) -> Iterator[Event]:
-        """Those whose minute is over; without a time, all."""
+        """Yield the repeat counts of events whose minute has passed, or of all events if `now_ms` is None."""
         for key in list(self._seen):
             if now_ms is not None and 0 <= now_ms - self._seen[key][0] < TOGETHER_MS:
-                break  # they stand in the order of their time
+                break  # the keys are in time order
             yield from self._told(key)
 
     def _told(self, key: Event) -> Iterator[Event]:
@@ -125,7 +130,7 @@ class EventDeduplicator:
 
 
 def _whose(refusal: Event) -> tuple[str, str]:
-    """Place and principal; a name that could not log in is nobody's."""
+    """Return the address and principal that a refusal counts against. A failed login has no principal."""
     return refusal.remote, refusal.who if refusal.event == DENIED else ""
 
 
@@ -133,7 +138,7 @@ def _whose(refusal: Event) -> tuple[str, str]:
 
 
 class Fault(NamedTuple):
-    """Where the chain is broken, and how. `file` is empty when it is about the whole log."""
+    """A break in the chain. `file` is empty if the fault concerns the whole log."""
 
     file: str
     line: int
@@ -141,8 +146,14 @@ class Fault(NamedTuple):
 
 
 class VerificationResult(NamedTuple):
-    """`first` and `last`: numbers of lines, 0 = there is none. `head`: the hash of the last one. `torn`: the last line
-    is not whole: it is being written, or was when the broker crashed."""
+    """The result of `verify`.
+
+    Attributes:
+        first: The sequence number of the first line, or 0 if there is none.
+        last: The sequence number of the last line, or 0 if there is none.
+        head: The hash of the last line.
+        torn: The log ends with a partial line, from a write in progress or a crash.
+    """
 
     first: int
     last: int
@@ -152,13 +163,16 @@ class VerificationResult(NamedTuple):
 
 
 def read_line(data: bytes) -> Line:
-    """Raises `msgspec.MsgspecError`."""
+    """Decode one line. Raises `msgspec.MsgspecError`."""
     return msgspec.json.decode(data, type=Line)
 
 
 def verify(files: Iterable[tuple[str, bytes]]) -> VerificationResult:
-    """Judge files of one broker, the oldest first. Older ones may be gone, but whole: each is named by the number of
-    its first line, and the oldest line that is left is believed if its file begins with it."""
+    """Verify the chain across one broker's files, given oldest first.
+
+    Rotation removes only whole files, and each file is named after its first sequence number. The oldest remaining
+    line is therefore trusted if its number matches its file's name.
+    """
     faults: list[Fault] = []
     first, last, head, torn = 0, 0, "", False
     for name, content in files:

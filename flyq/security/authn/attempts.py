@@ -1,4 +1,4 @@
-"""Limits the rate of failed logins. Times are arguments.
+"""Rate limits for failed logins. The caller supplies the time.
 
 Failures are counted per address and per (address, user), so guessing a password cannot lock the user out elsewhere.
 Addresses can be shared, so a user who has logged in from one is exempt from other users' failures there.
@@ -13,20 +13,20 @@ import ipaddress
 from typing import NamedTuple
 
 FREE = 5
-"""Failures of one name in quick succession: people mistype."""
+"""Failures allowed in quick succession for one user name from one address, to tolerate typing mistakes."""
 FREE_OF_ALL = 50
-"""The same for one place, whatever the names: many users may share an address, and a program that tries a wrong
-password for ever counts for little."""
+"""The same for all names from one address, which many users may share. Only the first `FREE` failures of each name
+count, so a client that keeps retrying a wrong password cannot lock out the address."""
 INTERVAL = 10.0
-"""Seconds between further failures of one name."""
+"""Seconds between further attempts for one user name from one address."""
 INTERVAL_OF_ALL = 30.0
-"""The same for one place."""
+"""Seconds between further attempts from one address, across all names."""
 PENALTY = 25.0
-"""Shorter than the 30 s after which clients abandon a login."""
+"""Seconds by which a failure response is delayed. Shorter than the 30 s after which clients abandon a login."""
 FORGOTTEN = 600.0
-"""Seconds without a failure after which nothing is held against anybody."""
+"""The failure count is reset this many seconds after the debt is repaid."""
 MAX_REMEMBERED = 10_000
-"""The oldest goes first: whoever has so many addresses is not stopped by this anyway."""
+"""Entries per table; the oldest is evicted first. An attacker with this many addresses evades the limits anyway."""
 
 
 class _Failures(NamedTuple):
@@ -36,14 +36,14 @@ class _Failures(NamedTuple):
 
 
 class LoginBackoff:
-    """All times are seconds of one monotonic clock."""
+    """Tracks failed logins and the pauses that they cause. All times are seconds on one monotonic clock."""
 
     def __init__(self) -> None:
         self._known: dict[tuple[str, str | None], _Failures] = {}  # None stands for all names
         self._welcome: dict[tuple[str, str], None] = {}
 
     def wait(self, remote: str, name: str, now: float) -> float:
-        """Seconds until the next attempt is looked at; 0 = now."""
+        """Return the seconds until the next attempt is allowed, or 0 if it is allowed now."""
         place = source_network(remote)
         keys = ((place, name),) if (place, name) in self._welcome else ((place, name), (place, None))
         until = max((self._known[key].until for key in keys if key in self._known), default=now)
@@ -69,7 +69,7 @@ class LoginBackoff:
         return times
 
     def succeeded(self, remote: str, name: str) -> None:
-        """The name's failures from there are forgiven."""
+        """Clear the user's failures from this address, and exempt the user from the address-wide limit."""
         key = source_network(remote), name
         self._known.pop(key, None)
         self._welcome.pop(key, None)
@@ -79,7 +79,7 @@ class LoginBackoff:
 
 
 def source_network(remote: str) -> str:
-    """Of `host:port`: the address, or of an IPv6 address the network, which belongs to one owner as a whole."""
+    """Return the host of `host:port`. An IPv6 address becomes its /64 network, which usually has a single owner."""
     host = remote.rpartition(":")[0].strip("[]")
     try:
         address = ipaddress.ip_address(host)

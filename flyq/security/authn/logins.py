@@ -35,12 +35,24 @@ from flyq.security.authn.tokens import check_token, is_expired
 from flyq.security.authz.authorizer import covers, decide
 
 PAGE_SECONDS = 12 * 3600
-"""So long a browser stays logged in."""
+"""The lifetime of a browser's login cookie."""
 
 
 class Logins:
-    """`view`: what the cluster holds now; `wall_ms` and `now`: clocks; `nonce`: random text, new each time; `rules`:
-    for certificates; `session_ms`: after that a connection shows its password again."""
+    """Creates and checks the sessions of one broker.
+
+    Args:
+        view: Returns the current security metadata.
+        wall_ms: The wall clock, in milliseconds.
+        now: A monotonic clock, in seconds.
+        nonce: Returns a fresh random string at each call.
+        rules: Map client certificates to users.
+        session_ms: How long a password login lasts before the connection must reauthenticate.
+        told: Called with the outcome, remote address and name of each login. The outcome is `ok` (password), `token`,
+            `certificate`, `refused` or `paused`; `metrics` reports a denied request for metrics.
+        starting: Returns whether the security metadata may not be loaded yet.
+        private: Hide the broker's status from all clients while it is starting and has no ACLs to check.
+    """
 
     def __init__(
         self,
@@ -55,9 +67,6 @@ class Logins:
         starting: Callable[[], bool] = lambda: False,
         private: bool = False,
     ) -> None:
-        """`told` hears of logins: `ok` (by password), `token`, `certificate`, `refused` or `paused`, where from, and
-        which name; and of `metrics` that a principal may not see. `starting`: what the cluster holds may not be known
-        yet; a `private` broker then tells nobody how it is."""
         self._view = view
         self._wall_ms = wall_ms
         self._now = now
@@ -71,10 +80,10 @@ class Logins:
         self._checked_view: SecurityView | None = None
         self.session_ms = session_ms
 
-    # -- who may be a stranger ----------------------------------------------------------------------------
+    # -- anonymous access ---------------------------------------------------------------------------------
 
     def asks(self) -> bool:
-        """Does the cluster want to know who everybody is? Not where strangers have rules of their own."""
+        """Return whether clients must log in: access control is enabled and no ACL allows anonymous access."""
         view = self._view()
         if view is not self._checked_view:
             known = any(rule.allow for kind in ResourceKind for rule in view.rules(ANONYMOUS, kind))
@@ -82,23 +91,22 @@ class Logins:
         return self._asks
 
     def sees_cluster(self, session: Session | None) -> bool:
-        """May it know how the broker is? For what is no request of the frame protocol: metrics, and reasons in
-        words."""
+        """Return whether the session may describe the cluster, which HTTP metrics and health details require."""
         if self._private and self._starting() and not self._view().enabled:
-            return False  # without metadata there are no rules, which is not to say that there will be none
+            return False  # access control may only appear disabled because the metadata is not loaded yet
         principal, scopes = (session.principal, session.scopes) if session is not None else (ANONYMOUS, ())
         if scopes and not any(covers(scope, Operation.DESCRIBE) for scope in scopes):
             return False
         return decide(self._view(), principal, Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER).allowed
 
     def kept_out(self, remote: str, session: Session | None) -> None:
-        """It asked for metrics and may not see them."""
+        """Report a denied request for metrics."""
         self._told("metrics", remote, session.principal if session is not None else ANONYMOUS)
 
     # -- passwords ----------------------------------------------------------------------------------------
 
     def server(self, binding: ChannelBinding | None, algorithm: ScramHash = ScramHash.SHA_256) -> ScramServer:
-        """The broker's side of one login by password."""
+        """Create the server side of one SCRAM exchange."""
         view = self._view()
         return ScramServer(
             lambda user: self._credential(user, algorithm), view.secret, self._nonce(), binding, algorithm
@@ -109,7 +117,7 @@ class Logins:
         return found.credential(algorithm) if found is not None else None
 
     def check_pause(self, remote: str, name: str) -> None:
-        """Raises `BrokerBusy` when too many attempts have failed lately."""
+        """Raise `BrokerBusy` if too many recent attempts have failed."""
         name = _cut(name)
         wait = self._attempts.wait(remote, name, self._now())
         if wait > 0:
@@ -124,8 +132,10 @@ class Logins:
         return self._attempts.penalty(remote, name, self._now())
 
     def by_password(self, remote: str, name: str, shown: ScramCredential | None) -> Session:
-        """The session of who has just shown that he knows the password of `shown`. A login takes a while: who began it
-        with a password that was changed since gets none. Raises `AuthenticationFailed`."""
+        """Create a session for a client that has proved that it knows the password of the credential `shown`.
+
+        Raises `AuthenticationFailed` if the user was deleted or the password changed during the login.
+        """
         user = self._view().user(name)
         if user is None or shown is None or shown not in (user.scram, user.scram_sha512):
             raise AuthenticationFailed("the user was deleted or the password changed during login")
@@ -135,16 +145,20 @@ class Logins:
         return Session(user_principal(name), Credential.PASSWORD, name, user.changed_index, ends_ms=ends_ms)
 
     def fitting(self, name: str, password: str) -> ScramCredential | None:
-        """The user's credential, if this is its password. For a form that came over TLS, or from this machine. Takes
-        milliseconds of CPU."""
+        """Verify a plaintext password, from a login form or SASL/PLAIN. Return the user's credential, or None.
+
+        The password should have arrived over TLS or from this host. Takes milliseconds of CPU.
+        """
         credential = self._credential(name)
         return credential if verify_password(credential, self._view().secret, name, password) else None
 
     # -- tokens and certificates --------------------------------------------------------------------------
 
     def by_token(self, remote: str, text: str) -> Session:
-        """Raises `AuthenticationFailed`, and `NotReady` while tokens may not be known yet. Nobody guesses 256 bits, so
-        a failure costs nothing but a count."""
+        """Create a session for a token. Failures are reported but not rate-limited: 256 bits cannot be guessed.
+
+        Raises `AuthenticationFailed`, or `NotReady` if the token may not be loaded yet.
+        """
         try:
             token = check_token(self._view(), text, self._wall_ms())
         except AuthenticationFailed:
@@ -156,7 +170,7 @@ class Logins:
         return _of_token(token)
 
     def by_certificate(self, remote: str, certificate: Mapping[str, Any] | None) -> Session | None:
-        """None for who has shown none, or one that stands for no user of this cluster."""
+        """Create a session for a client certificate. Return None if there is none or it maps to no existing user."""
         name = certificate_user(certificate, self._rules) if certificate else None
         if certificate is None or name is None:
             return None
@@ -170,12 +184,12 @@ class Logins:
     # -- cookies ------------------------------------------------------------------------------------------
 
     def cookie(self, session: Session) -> str:
-        """What a browser shows in place of a password or token; good on every broker of the cluster."""
+        """Create a signed cookie that a browser sends instead of a password or token. Every broker accepts it."""
         text = f"{session.credential}:{session.name}:{self._wall_ms() + PAGE_SECONDS * 1000}"
         return f"{text}:{self._seal(text, session)}"
 
     def by_cookie(self, value: str) -> Session | None:
-        """None for one that is false, or over, or whose credential is another one by now."""
+        """Return a cookie's session, or None if the cookie is invalid or expired or its credential has changed."""
         text, _, seal = value.rpartition(":")
         kind, name, ends_ms = (*text.split(":"), "", "", "")[:3]
         view = self._view()
@@ -192,10 +206,10 @@ class Logins:
         return None if self.over(session) else session
 
     def _seal(self, text: str, session: Session) -> str:
-        """Only brokers can write it, and only as long as the credential is this one."""
+        """Sign a cookie with the cluster secret. A change of the credential invalidates the signature."""
         return hmac.digest(self._view().secret, _bytes(f"page:{text}:{session.proof!r}"), "sha256").hex()
 
-    # -- the end ------------------------------------------------------------------------------------------
+    # -- session expiry -----------------------------------------------------------------------------------
 
     def is_due(self, session: Session) -> bool:
         """Return whether a session has expired although its password is still valid."""
@@ -204,7 +218,7 @@ class Logins:
         return not self.over(msgspec.structs.replace(session, ends_ms=0))
 
     def over(self, session: Session) -> str:
-        """Why a session is over; empty = it is not."""
+        """Return the reason why a session has ended, or an empty string if it is still valid."""
         view = self._view()
         if session.ends_ms and session.ends_ms <= self._wall_ms():
             return "the session has expired"
@@ -221,12 +235,12 @@ class Logins:
 
 
 def _cut(name: str) -> str:
-    """Of a name that was tried, as much as shows that nobody has it: such names are remembered by the thousand."""
+    """Truncate an attempted user name, because thousands are stored. An overlong name remains invalid."""
     return name[: MAX_USER_NAME + 1]
 
 
 def _bytes(text: str) -> bytes:
-    """Headers may hold what is no text: a comparison must not fail for it."""
+    """Encode header text, which may contain lone surrogates, without raising."""
     return text.encode(errors="surrogatepass")
 
 

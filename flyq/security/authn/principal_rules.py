@@ -18,7 +18,7 @@ _RULE = re.compile(r"([A-Z]+)=([^*]*)(\*?)([^*]*)")
 
 
 class PrincipalRule(NamedTuple):
-    """`star`: anything may stand between `before` and `after`."""
+    """A parsed rule. If `star` is set, any non-empty text matches between `before` and `after`."""
 
     field: str
     before: str
@@ -27,7 +27,7 @@ class PrincipalRule(NamedTuple):
     user: str
 
     def user_of(self, value: str) -> str | None:
-        """The user that this value stands for; None = the rule does not fit."""
+        """Return the user that a field value maps to, or None if the rule does not match."""
         if not self.star:
             return (self.user or value) if value == self.before else None
         if len(value) <= len(self.before) + len(self.after):
@@ -38,7 +38,7 @@ class PrincipalRule(NamedTuple):
 
 
 def parse_rule(text: str) -> PrincipalRule:
-    """Raises `ConfigError`."""
+    """Parse one rule. Raises `ConfigError`."""
     shown, arrow, user = (part.strip() for part in text.partition("->"))
     found = _RULE.fullmatch(shown)
     if found is None or found[1] not in (*SUBJECT, *NAMES) or not (found[2] or found[3]):
@@ -55,7 +55,7 @@ def parse_rule(text: str) -> PrincipalRule:
 
 
 def certificate_user(certificate: Mapping[str, Any], rules: Iterable[PrincipalRule]) -> str | None:
-    """The user that a verified certificate stands for, in the form of `ssl.SSLObject.getpeercert`; None = nobody."""
+    """Return the user that a verified certificate (as from `ssl.SSLObject.getpeercert`) maps to, or None."""
     for rule in rules:
         for value in _values(certificate, rule.field):
             user = rule.user_of(value)

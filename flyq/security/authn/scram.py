@@ -21,14 +21,14 @@ from flyq.model.errors import AuthenticationFailed, UsageError
 from flyq.model.security import MAX_SCRAM_ITERATIONS, MIN_SCRAM_ITERATIONS, SCRAM_ITERATIONS, ScramCredential, ScramHash
 
 MAX_MESSAGE = 4_096
-"""Bytes of one message; those of FlyQ have some 200."""
+"""The size limit of a SCRAM message, in bytes. FlyQ's own messages have about 200."""
 SASLPREP_WARNING = (
     "the password contains characters that SASLprep normalizes; most Kafka clients cannot use it with SCRAM"
 )
 SALT_BYTES = 16
 _LEAST_NONCE = 16
 _NONCE = re.compile(r"[!-+\--~]+\Z")
-"""Printable ASCII but the comma."""
+"""Printable ASCII except the comma."""
 _REFUSED = {
     ScramHash.SHA_256: "the user name or the password is wrong",
     ScramHash.SHA_512: "the user name or the password is wrong, or the user has no SCRAM-SHA-512 credential; "
@@ -50,8 +50,10 @@ _FORBIDDEN = (
 
 
 class ChannelBinding(NamedTuple):
-    """What both ends know of the TLS connection that they share: its type by its registered name (such as
-    `tls-exporter`, RFC 9266, or `tls-server-end-point`, RFC 5929) and its bytes."""
+    """Data that identifies a TLS connection to both of its ends.
+
+    `name` is the registered binding type, such as `tls-exporter` (RFC 9266) or `tls-server-end-point` (RFC 5929).
+    """
 
     name: str
     data: bytes
@@ -60,8 +62,10 @@ class ChannelBinding(NamedTuple):
 def make_credential(
     password: str, salt: bytes, iterations: int = SCRAM_ITERATIONS, algorithm: ScramHash = ScramHash.SHA_256
 ) -> ScramCredential:
-    """What is stored of a password; takes milliseconds of CPU. `salt`: 16 random bytes. Raises `UsageError` for a
-    password that SASLprep forbids."""
+    """Derive the stored credential from a password and 16 random bytes of salt. Takes milliseconds of CPU.
+
+    Raises `UsageError` for a password that SASLprep forbids.
+    """
     return salted_credential(_salted(password, salt, iterations, algorithm), salt, iterations, algorithm)
 
 
@@ -72,18 +76,20 @@ def salted_credential(salted: bytes, salt: bytes, iterations: int, algorithm: Sc
 
 
 def verify_password(credential: ScramCredential | None, secret: bytes, user: str, password: str) -> bool:
-    """Is it this password? For who has sent it itself, as forms of browsers do. Costs the same for a user who is not
-    there (None), as `ScramServer` says; takes milliseconds of CPU."""
+    """Check a plaintext password, such as one from a login form. Takes milliseconds of CPU.
+
+    An unknown user (`credential` is None) costs the same, so timing does not reveal which users exist.
+    """
     present = credential or _imaginary(secret, user)
     try:
         shown = make_credential(password, present.salt, present.iterations).stored_key
     except UsageError:
-        return False  # no password of anybody
+        return False  # no stored password can be one that SASLprep forbids
     return hmac.compare_digest(shown, present.stored_key) and credential is not None
 
 
 class ScramClient:
-    """Who logs in. Raises `AuthenticationFailed` when the server is not who it should be, or breaks the rules."""
+    """The client side of a login. Raises `AuthenticationFailed` on an invalid server message or signature."""
 
     def __init__(self, user: str, password: str, nonce: str, binding: ChannelBinding | None = None) -> None:
         """With a `binding`, log in by SCRAM-SHA-256-PLUS."""
@@ -98,7 +104,7 @@ class ScramClient:
         return (self._header + self._bare).encode()
 
     def final(self, server_first: bytes) -> bytes:
-        """The proof, in answer to the server's first message; takes milliseconds of CPU."""
+        """Return the client-final message, which contains the proof. Takes milliseconds of CPU."""
         text = _text(server_first)
         nonce, salt_text, count = _fields(text, "r", "s", "i")
         salt = _decoded(salt_text)
@@ -120,15 +126,22 @@ class ScramClient:
         return f"{without_proof},p={_encoded(proof)}".encode()
 
     def check(self, server_final: bytes) -> None:
-        """Returns when the server has shown that it knows the user's credential."""
+        """Verify the server's signature, which proves that the server has the user's credential."""
         (shown,) = _fields(_text(server_final), "v")
         if not self._server_signature or not hmac.compare_digest(_decoded(shown), self._server_signature):
             raise AuthenticationFailed("the server's SCRAM signature is invalid; it may be an impostor")
 
 
 class ScramServer:
-    """Who is logged in to. Raises `AuthenticationFailed`, with the same words whatever was wrong with name or
-    password; after that the login is over."""
+    """The server side of a login. Any `AuthenticationFailed` ends the login.
+
+    An unknown user and a wrong password get the same error message.
+
+    Args:
+        credential: Returns a user's credential, or None if there is none.
+        secret: The cluster secret, from which the salts of unknown users are derived.
+        binding: The TLS channel binding. Without one, SCRAM-SHA-256-PLUS is not offered.
+    """
 
     def __init__(
         self,
@@ -138,8 +151,6 @@ class ScramServer:
         binding: ChannelBinding | None = None,
         algorithm: ScramHash = ScramHash.SHA_256,
     ) -> None:
-        """`credential` of a user name, None = there is none. `secret`: the cluster's, for the salts of those.
-        `binding`: what this end knows of the TLS connection; None = it has none, SCRAM-SHA-256-PLUS is not offered."""
         self._credential = credential
         self._secret = secret
         self._algorithm = algorithm
@@ -152,12 +163,12 @@ class ScramServer:
         self._present: ScramCredential | None = None
         self._known = False
         self.user = ""
-        """Who wants to log in, after `first`; who has, after `final`."""
+        """The user name: claimed after `first`, and authenticated only once `final` has returned."""
         self.shown: ScramCredential | None = None
-        """The credential whose password was shown, after `final`."""
+        """The credential that the client's proof matched, after `final`."""
 
     def first(self, client_first: bytes) -> bytes:
-        """The salt, in answer to the client's first message."""
+        """Parse the client-first message and return the server-first message, with the salt and iteration count."""
         if self.user:
             raise AuthenticationFailed("duplicate SCRAM client-first message")
         found = re.fullmatch(r"((?:n|y|p=([A-Za-z0-9.-]+)),,)(n=([^,]+),r=([!-+\--~]+))", _text(client_first))
@@ -188,7 +199,7 @@ class ScramServer:
             raise AuthenticationFailed(f"channel binding {binding[:50]} is not supported; available: {offered}")
 
     def final(self, client_final: bytes, *, repeated_nonce: bool = False) -> bytes:
-        """The server's own proof, for the client; `user` has logged in when this returns.
+        """Verify the client's proof and return the server-final message. `user` is then authenticated.
 
         `repeated_nonce`: also accept the client's nonce twice in front, as librdkafka before 2.6.1 sends it.
         """
@@ -214,7 +225,7 @@ class ScramServer:
 
 
 def _imaginary(secret: bytes, user: str, algorithm: ScramHash = ScramHash.SHA_256) -> ScramCredential:
-    """Of a user who is not there."""
+    """Derive a stable fake credential for an unknown user."""
     salt, key = _mac(secret, b"salt " + user.encode(), algorithm), _mac(secret, b"key " + user.encode(), algorithm)
     return ScramCredential(salt[:SALT_BYTES], SCRAM_ITERATIONS, key, key)
 
@@ -252,7 +263,7 @@ def _text(message: bytes) -> str:
 
 
 def _fields(text: str, *names: str) -> tuple[str, ...]:
-    """The values of exactly these fields in this order: extensions are never sent by FlyQ and may be mandatory."""
+    """Parse exactly these fields, in order. Extensions are rejected: FlyQ sends none, and they may be mandatory."""
     found = re.fullmatch(",".join(f"{name}=([^,]*)" for name in names), text)
     if found is None:
         raise AuthenticationFailed("expected a SCRAM message with the fields " + ", ".join(names))
@@ -272,8 +283,10 @@ def _checked_nonce(nonce: str) -> str:
 
 
 def saslprep(text: str) -> str:
-    """The prepared text. Raises `UsageError` for text that is empty or holds what RFC 4013 forbids; the message never
-    shows any of it, since it is a secret."""
+    """Normalize a password with SASLprep.
+
+    Raises `UsageError` if the result is empty or RFC 4013 forbids it. The message never quotes the password.
+    """
     mapped = "".join(" " if tables.in_table_c12(c) else c for c in text if not tables.in_table_b1(c))
     prepared = unicodedata.ucd_3_2_0.normalize("NFKC", mapped)
     if not prepared:

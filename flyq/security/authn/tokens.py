@@ -17,7 +17,7 @@ _REFUSED = "the token is unknown or no longer valid"
 
 
 def token_text(token_id: str, secret: bytes) -> str:
-    """What its owner sends. `token_id`: 16 hexadecimal digits; both are random."""
+    """Format the token that a client sends. `token_id` is 16 random hexadecimal digits."""
     return f"flyq_{token_id}_{base64.urlsafe_b64encode(secret).decode().rstrip('=')}"
 
 
@@ -30,7 +30,10 @@ def secret_hash(secret: bytes) -> bytes:
 
 
 def check_token(view: SecurityView, text: str, now_ms: int) -> Token:
-    """The token that `text` is. `now_ms`: wall clock. Raises `AuthenticationFailed`, without saying why."""
+    """Verify `text` at wall-clock time `now_ms` and return its stored token.
+
+    Raises `AuthenticationFailed`, with the same message for an unknown id, a wrong secret and an expired token.
+    """
     found = _TOKEN.fullmatch(text)
     if found is None:
         raise AuthenticationFailed("malformed token; expected flyq_ID_SECRET")

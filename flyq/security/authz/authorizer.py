@@ -1,7 +1,7 @@
 """Decides whether ACLs allow a principal an operation on a resource. No I/O.
 
-Invariants: whatever no ACL allows is denied; a deny overrides every allow; with access control disabled, everything is
-allowed. A superuser is simply a principal with an ACL that allows everything.
+Invariants: an operation that no ACL allows is denied; a deny overrides every allow; with access control disabled,
+everything is allowed. A superuser is simply a principal with an ACL that allows everything.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from flyq.model.security import ANONYMOUS, CLUSTER, Acl, Operation, ResourceKind
 from flyq.security.authz.permissions import ACL_OPERATIONS, KAFKA_ACL_OPERATIONS
 
 MAX_REMEMBERED = 50_000
-"""Answers that are kept; names come from requests, so their number has a bound. Some 150 bytes each."""
+"""The limit on cached decisions, of about 150 bytes each. It is needed because clients choose the resource names."""
 
 _SEEING = (Operation.DESCRIBE,)
 _IMPLIED: Mapping[Operation, tuple[Operation, ...]] = MappingProxyType(
@@ -27,11 +27,11 @@ _IMPLIED: Mapping[Operation, tuple[Operation, ...]] = MappingProxyType(
         Operation.ALTER_CONFIGS: (Operation.DESCRIBE_CONFIGS,),
     }
 )
-"""Who may do the first may do the others. Denials imply nothing: who may not write may still read."""
+"""An ACL that allows the key also allows the values. Denials imply nothing: a denied write does not deny describe."""
 
 
 class Decision(NamedTuple):
-    """`rule` is None when none fits, or none was asked."""
+    """An authorization result. `rule` is the deciding ACL, or None if none matched or access control is disabled."""
 
     allowed: bool
     rule: Acl | None
@@ -39,7 +39,7 @@ class Decision(NamedTuple):
 
 
 def decide(view: SecurityView, principal: str, operation: Operation, kind: ResourceKind, name: str) -> Decision:
-    """See the module."""
+    """Decide whether the principal may perform the operation on the named resource."""
     if not view.enabled:
         return Decision(True, None, "access control is disabled: every operation is allowed")
     allowing: Acl | None = None
@@ -59,8 +59,10 @@ def decide(view: SecurityView, principal: str, operation: Operation, kind: Resou
 
 
 def may_somewhere(view: SecurityView, principal: str, operation: Operation, kind: ResourceKind) -> bool:
-    """Is there a resource of this kind that a rule would let the principal do this with? A rule that denies counts only
-    when it is about all of them."""
+    """Return whether the ACLs allow the operation on at least one resource of this kind.
+
+    A deny ACL counts only if its pattern is `*`.
+    """
     if not view.enabled:
         return True
     rules = view.rules(principal, kind)
@@ -80,8 +82,7 @@ def _cluster_wide(view: SecurityView, principal: str, operation: Operation) -> A
 
 
 class Authorizer:
-    """The same for the present view, remembering its answers until the view is another: a request costs one look into a
-    dictionary."""
+    """Authorizes against the current `SecurityView`, and caches the decisions until the view changes."""
 
     def __init__(self, view: Callable[[], SecurityView]) -> None:
         self._view = view
@@ -90,11 +91,11 @@ class Authorizer:
 
     @property
     def view(self) -> SecurityView:
-        """What is judged by."""
+        """The current security metadata."""
         return self._view()
 
     def allows(self, principal: str, operation: Operation, kind: ResourceKind, name: str) -> bool:
-        """May it?"""
+        """Return whether the operation is allowed; see `decide`."""
         view = self._view()
         if not view.enabled:
             return True
@@ -113,12 +114,12 @@ class Authorizer:
         return may_somewhere(self._view(), principal, operation, kind)
 
     def knows_anonymous(self) -> bool:
-        """Is anything allowed to who has shown no name?"""
+        """Return whether any ACL allows something to unauthenticated clients."""
         return any(rule.allow for kind in ResourceKind for rule in self._view().rules(ANONYMOUS, kind))
 
 
 def covers(allowed: Operation, wanted: Operation) -> bool:
-    """Does the right to the one include the other?"""
+    """Return whether permission for `allowed` includes `wanted`."""
     return allowed in (wanted, Operation.ALL) or wanted in _IMPLIED.get(allowed, ())
 
 

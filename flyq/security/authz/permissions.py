@@ -18,14 +18,20 @@ from flyq.model.messages.kafka_group import NamedOffset
 from flyq.model.security import CLUSTER, Operation, ResourceKind, resource_name
 
 Need: TypeAlias = tuple[Operation, ResourceKind, str | int]
-"""An operation on a resource; a number is a topic's id."""
+"""A required operation on a resource. The resource is a name or, if an integer, a topic id."""
 Needs: TypeAlias = Callable[[Any], Iterable[Need]]
-"""Of a request, or of an item of one."""
+"""Returns the permissions that a request, or one of its items, requires."""
 
 
 class PerItem(NamedTuple):
-    """The answer has in `answers` one result for each item of `items`, in order. `refused` makes one of an item and the
-    fields of an error. `by_topic`: an item needs the same as every other of its `topic_id`."""
+    """Authorization of each item of a request separately.
+
+    Attributes:
+        items: The request field that lists the items.
+        answers: The response field with one result per item, in the same order.
+        refused: Builds the result of a denied item from the item and the error fields.
+        by_topic: Whether all items with the same `topic_id` require the same permissions.
+    """
 
     items: str
     answers: str
@@ -35,17 +41,23 @@ class PerItem(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """A request whose `topics` are names, or None: all. All are those that the principal may describe. A topic that is
-    named is answered by `refused`, put in the place of what the answer's `topics` say of it; without that, the request
-    is refused whole."""
+    """Authorization of a request whose `topics` field is None to list all topics that the principal may describe.
+
+    If the request names a topic that is denied, `refused` builds the result that replaces it in the response. Without
+    `refused`, `Permission.whole` must check the named topics.
+    """
 
     refused: Callable[[str, dict[str, Any]], m.Result] | None = None
 
 
 class Permission(NamedTuple):
-    """All parts that are there must hold. `whole`: every one of these, or the request is refused. `somewhere`: the
-    operation on any one resource of the kind. Every operation needs an authenticated principal,
-    or an ACL for `anonymous`. `operators`: a field of the answer for those alone who may describe the cluster."""
+    """The checks for one API. All that are set apply. Every API needs a login, or an ACL for `anonymous`.
+
+    Attributes:
+        whole: Permissions that are all required; otherwise the whole request is denied.
+        somewhere: An operation that must be allowed on at least one resource of the kind.
+        operators: A field of a listing's response that is emptied unless the principal may describe the cluster.
+    """
 
     whole: Needs | None = None
     each: PerItem | None = None
@@ -64,7 +76,7 @@ def on_group(operation: Operation) -> Permission:
 
 
 def per_partition(operation: Operation, result: type[m.PartitionResult]) -> Permission:
-    """Requests about partitions, one result each."""
+    """Authorize each partition of a request separately."""
 
     def refused(item: m.PartitionRef, fields: dict[str, Any]) -> m.Result:
         return result(topic_id=item.topic_id, partition=item.partition, **fields)
@@ -77,7 +89,7 @@ def _by_id(operation: Operation) -> Needs:
 
 
 def on_all_partitions(operation: Operation) -> Permission:
-    """Requests about partitions without one result each: all or nothing."""
+    """Deny the whole request if any partition is denied. For responses without per-partition results."""
     return Permission(lambda message: [(operation, ResourceKind.TOPIC, ref.topic_id) for ref in message.partitions])
 
 
@@ -112,7 +124,7 @@ def topic_listing(result: type[m.TopicInfo] | type[m.TopicDescription]) -> Permi
 
 
 def _see_partitions(message: Any) -> Iterable[Need]:
-    """Of what a request names; it may be about all."""
+    """Require DESCRIBE on each topic that the request names. A request for all topics names none."""
     ids = [ref.topic_id for ref in getattr(message, "partitions", None) or ()]
     return [(Operation.DESCRIBE, ResourceKind.TOPIC, topic) for topic in (*ids, *(message.topics or ()))]
 
@@ -128,7 +140,10 @@ def _altered(topic: m.TopicAlteration) -> Iterable[Need]:
 
 
 def _member(message: Any) -> Iterable[Need]:
-    """A member that may not read what it is assigned would keep it from the others. It may always give that back."""
+    """Require READ on the group and subscribed topics. Leaving the group needs no topic permission.
+
+    A member that cannot read its assigned partitions would keep them from the other members.
+    """
     wanted = message.topics or () if message.epoch >= 0 else ()
     topics = [(Operation.READ, ResourceKind.TOPIC, name) for name in wanted]
     return [(Operation.READ, ResourceKind.GROUP, resource_name(message.group)), *topics]
@@ -144,7 +159,7 @@ def _changed_user(change: s.UserChange) -> Iterable[Need]:
 
 
 def _changed_token(change: s.TokenChange) -> Iterable[Need]:
-    """A token is a way to log in as its user, as a password is."""
+    """Require ALTER on the user: a token, like a password, logs in as that user."""
     return ((Operation.ALTER, ResourceKind.USER, change.user),)
 
 
@@ -212,11 +227,11 @@ ACL_OPERATIONS: Mapping[ResourceKind, frozenset[Operation]] = {
         (Operation.ALL, Operation.CREATE, Operation.ALTER, Operation.DELETE, Operation.DESCRIBE)
     ),
 }  # fmt: skip
-"""What native APIs can require."""
+"""The operations that native APIs can require, by resource kind."""
 KAFKA_ACL_OPERATIONS: Mapping[ResourceKind, frozenset[Operation]] = {
     ResourceKind.TOPIC: frozenset((Operation.DESCRIBE_CONFIGS,)),
     ResourceKind.GROUP: frozenset((Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS)),
     ResourceKind.CLUSTER: frozenset((Operation.CREATE, Operation.IDEMPOTENT_WRITE)),
     ResourceKind.TRANSACTIONAL_ID: frozenset((Operation.ALL, Operation.WRITE, Operation.DESCRIBE)),
 }
-"""The further ACLs that Kafka has. They need feature level 5. Any other ACL would have no effect."""
+"""The additional ACLs that Kafka defines, which need feature level 5. An ACL in neither table would have no effect."""

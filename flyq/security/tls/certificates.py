@@ -25,10 +25,10 @@ from flyq.security.tls.identity import Identity, parse_identity
 
 AUTHORITY_DAYS = 20 * 365
 NODE_DAYS = 10 * 365
-"""Brokers are few and their certificates are replaced by hand: an expiry that nobody expects stops the cluster."""
+"""Long, because broker certificates are replaced manually and an unexpected expiry stops the cluster."""
 CLIENT_DAYS = 365
 BACKDATED = datetime.timedelta(days=1)
-"""A broker whose clock is behind accepts a new certificate."""
+"""Certificates are backdated so that a broker whose clock is behind accepts them."""
 
 _MALFORMED = (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 _MAX_COMMON_NAME = 64  # RFC 5280
@@ -44,7 +44,7 @@ class KeyPair(NamedTuple):
 
 
 def create_authority(cluster_id: str, now: datetime.datetime) -> KeyPair:
-    """A new authority for one cluster. `now` is in UTC. Raises `ConfigError` for an id that no URI can hold."""
+    """Create a cluster's CA. `now` is in UTC. Raises `ConfigError` for a cluster id that is not valid in a URI."""
     _check_cluster_id(cluster_id)
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"FlyQ {cluster_id}"[:_MAX_COMMON_NAME])])
@@ -152,8 +152,10 @@ def is_trusted(authority: KeyPair, trusted: bytes) -> bool:
 
 
 def check_certificate(certificate: bytes, identity: Identity, now: datetime.datetime) -> datetime.timedelta:
-    """How long a broker's own certificate is still good. Raises `ConfigError` when it is another one's, or not valid at
-    `now`."""
+    """Return the remaining validity of a broker's own certificate.
+
+    Raises `ConfigError` if it is unreadable, does not name `identity` or is not valid at `now`.
+    """
     try:
         found = x509.load_pem_x509_certificate(certificate)
         names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -177,7 +179,7 @@ def check_certificate(certificate: bytes, identity: Identity, now: datetime.date
 
 
 def validity(certificate: bytes) -> tuple[str, datetime.datetime]:
-    """(subject, end in UTC) of a certificate in PEM. Raises `ConfigError`."""
+    """Return the subject and UTC expiry time of a PEM certificate. Raises `ConfigError`."""
     try:
         found = x509.load_pem_x509_certificate(certificate)
     except ValueError as error:

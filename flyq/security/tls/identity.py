@@ -14,7 +14,7 @@ _IDENTITY = re.compile(r"flyq://([A-Za-z0-9._~-]+)/node/(0|[1-9][0-9]{0,9})")
 
 
 class Identity(NamedTuple):
-    """Whom a certificate names."""
+    """The broker that a certificate identifies."""
 
     cluster_id: str
     node_id: int
@@ -24,7 +24,7 @@ class Identity(NamedTuple):
 
 
 def parse_identity(uri: str) -> Identity | None:
-    """The identity that a URI names; None for any other text."""
+    """Parse a broker URI. Return None for any other text."""
     found = _IDENTITY.fullmatch(uri)
     if found is None or len(found[1]) > MAX_CLUSTER_ID or int(found[2]) > MAX_NODE_ID:
         return None

@@ -32,9 +32,9 @@ class PeerTls:
 
 
 def load_peer_tls(files: PeerTlsFiles) -> PeerTls:
-    """Read the files (blocking). Raises `ConfigError` with the file that cannot be used."""
+    """Load the contexts. Blocks on file I/O. Raises `ConfigError`, naming the unusable file."""
     server = _context(ssl.PROTOCOL_TLS_SERVER, files)
-    server.num_tickets = 0  # nothing is resumed: each connection shows its certificate
+    server.num_tickets = 0  # no session resumption: every connection presents its certificate
     return PeerTls(server, _context(ssl.PROTOCOL_TLS_CLIENT, files))
 
 
@@ -52,18 +52,20 @@ def verify_handshake(tls: PeerTls) -> None:
 
 
 def peer_identity(connection: Any) -> Identity | None:
-    """Whom the peer's certificate names, after the handshake of an `ssl.SSLObject`. None
-    when it names no broker, or several."""
+    """Return the broker identity in the peer's certificate, after the handshake of an `ssl.SSLObject`.
+
+    Returns None unless the certificate has exactly one URI name, and that name is a broker identity.
+    """
     names = (connection.getpeercert() or {}).get("subjectAltName", ())
     found = [parse_identity(value) for kind, value in names if kind == "URI"]
     return found[0] if len(found) == 1 else None
 
 
 class TlsPipe:
-    """TLS of one connection without I/O: bytes of the network in, the peer's bytes out, and the other way round.
+    """The TLS state of one connection, without I/O. The caller passes bytes to and from the network.
 
-    The loops' own TLS is not used: a stranger's connection must be seen, counted and cut before the handshake is
-    through, and bytes that come while it begins must not get lost on any loop.
+    The event loop's own TLS is not used. Unauthenticated connections must be counted and closed before their handshake
+    completes, and bytes that arrive as it starts must not be lost on any event loop implementation.
     """
 
     def __init__(self, context: ssl.SSLContext, *, server: bool) -> None:
@@ -71,11 +73,11 @@ class TlsPipe:
         self._object = context.wrap_bio(self._incoming, self._outgoing, server_side=server)
         self.established = False
         self.ended = False
-        """The peer has said that nothing more comes."""
+        """Whether the peer has closed the TLS session."""
 
     @property
     def identity(self) -> Identity | None:
-        """Whom the peer's certificate names, once established."""
+        """The broker identity in the peer's certificate, once the handshake is complete."""
         return peer_identity(self._object)
 
     def start(self) -> None:
@@ -83,16 +85,19 @@ class TlsPipe:
         self._shake_hands()
 
     def feed(self, data: Buffer) -> None:
-        """Bytes from the network, as far as the handshake goes; see `read_into` for what follows it. Raises
-        `ssl.SSLError` when it is not TLS, or not a certificate of the cluster's authority; what `to_network` has then
-        is the alert for the peer."""
+        """Add bytes from the network and advance the handshake. Use `read_into` for application data.
+
+        Raises `ssl.SSLError` for invalid TLS or an untrusted certificate. `to_network` then returns the alert to send.
+        """
         self._incoming.write(data)
         if not self.established:
             self._shake_hands()
 
     def read_into(self, buffer: memoryview) -> int:
-        """Decipher into `buffer` what has come; the bytes that were put there, 0 = there is nothing more now. Once
-        established only. Raises `ssl.SSLError`."""
+        """Decrypt received data into `buffer`. Return the number of bytes, or 0 if none are available.
+
+        Call only after the handshake. Raises `ssl.SSLError`.
+        """
         filled = 0
         try:
             while filled < len(buffer):
@@ -107,16 +112,16 @@ class TlsPipe:
         return filled
 
     def send(self, data: Buffer) -> None:
-        """Encipher; see `to_network`. Once established only."""
+        """Encrypt data for `to_network`. Call only after the handshake."""
         self._object.write(data)
 
     def close(self) -> None:
-        """Say that nothing more comes; see `to_network`."""
+        """Queue a close_notify alert for `to_network`."""
         with contextlib.suppress(ssl.SSLError):
             self._object.unwrap()
 
     def to_network(self) -> bytes:
-        """What has to be sent now."""
+        """Take the bytes that must be sent to the peer."""
         return self._outgoing.read()
 
     def _shake_hands(self) -> bool:

@@ -12,7 +12,7 @@ from flyq.security.authn.scram import ChannelBinding
 from flyq.security.tls.peer_tls import TlsPipe
 
 _CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
-"""Of TLS 1.2; those of 1.3 are all good."""
+"""The TLS 1.2 cipher suites. All TLS 1.3 suites are acceptable."""
 
 _CHANNEL_BINDING = "tls-server-end-point"
 
@@ -25,8 +25,11 @@ _HASHES = {
 
 
 class PortFiles(NamedTuple):
-    """Paths of PEM files: the certificate (with those between it and its authority) and its key; the authority of
-    clients' certificates, empty = they are not asked for."""
+    """Paths of the client port's PEM files.
+
+    `certificate` includes any intermediate certificates. `client_authority` is the CA of client certificates; if it is
+    empty, they are not requested.
+    """
 
     certificate: str
     key: str
@@ -34,31 +37,33 @@ class PortFiles(NamedTuple):
 
 
 class PortTls(NamedTuple):
-    """What connections get that are made from now on."""
+    """The TLS settings for new connections to the client port."""
 
     context: ssl.SSLContext
     binding: ChannelBinding
     handshake: float
-    """Seconds of a processor that one takes."""
+    """The CPU time of one handshake, in seconds."""
     names: frozenset[str] = frozenset()
     """Host names and addresses in the certificate."""
 
 
 def load_port_tls(files: PortFiles, certificate: bytes) -> PortTls:
-    """The broker's end; `certificate` is what the file of that name holds. Reads the files (blocks). Raises
-    `ConfigError` with the file that cannot be used."""
+    """Load the broker's TLS settings. `certificate` is the content of `files.certificate`.
+
+    Blocks on file I/O. Raises `ConfigError`, naming the unusable file.
+    """
     from flyq.security.tls.certificates import host_names  # clients do not load cryptography
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(_CIPHERS)
     context.options |= ssl.OP_NO_RENEGOTIATION
-    context.num_tickets = 0  # nothing is resumed: each connection shows its certificate
+    context.num_tickets = 0  # no session resumption: every connection presents its certificate
     context.set_alpn_protocols(["http/1.1"])
     _load_pair(context, files.certificate, files.key)
     if files.client_authority:
         _load_authority(context, files.client_authority)
-        context.verify_mode = ssl.CERT_OPTIONAL  # without one there is still the password
+        context.verify_mode = ssl.CERT_OPTIONAL  # a client without a certificate can still use a password
     try:
         cost = min(_handshake(context) for _ in range(3))
     except ssl.SSLError as error:
@@ -67,9 +72,11 @@ def load_port_tls(files: PortFiles, certificate: bytes) -> PortTls:
 
 
 def client_tls(authority: str = "", certificate: str = "", key: str = "") -> ssl.SSLContext:
-    """A client's end: the broker's certificate and name are checked, by `authority` (a PEM file) alone, or by those
-    that the system trusts. `certificate` and `key`: what the client shows, if it is asked. Reads the files (blocks).
-    Raises `ConfigError`."""
+    """Create a client context that verifies the broker's certificate and host name.
+
+    Only the CA file `authority` is trusted if it is given, and otherwise the system's CAs. `certificate` and `key` are
+    presented if the broker requests them. Blocks on file I/O. Raises `ConfigError`.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     if authority:
@@ -82,8 +89,7 @@ def client_tls(authority: str = "", certificate: str = "", key: str = "") -> ssl
 
 
 def _handshake(context: ssl.SSLContext) -> float:
-    """What the broker's end of one takes, in seconds: it depends on the key, and on what the machine's OpenSSL is told
-    to prefer."""
+    """Measure the broker's CPU seconds for one handshake, which depend on the key and the OpenSSL configuration."""
     anyone = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     anyone.check_hostname = False
     anyone.verify_mode = ssl.CERT_NONE
@@ -99,7 +105,7 @@ def _handshake(context: ssl.SSLContext) -> float:
 
 
 def _first(certificates: bytes) -> bytes:
-    """In DER, the one that is the server's own: it stands first."""
+    """Return the first certificate of a PEM chain, the server's own, in DER."""
     begin, end = b"-----BEGIN CERTIFICATE-----", b"-----END CERTIFICATE-----"
     text = begin + certificates.partition(begin)[2].partition(end)[0] + end
     return ssl.PEM_cert_to_DER_cert(text.decode("ascii"))
@@ -131,8 +137,7 @@ def endpoint_binding(certificate: bytes) -> ChannelBinding:
 
 
 def _signed_with(certificate: bytes) -> bytes:
-    """The identifier of the signature's algorithm: it begins the second part of the certificate. Empty for what is no
-    certificate."""
+    """Return the OID of a DER certificate's signature algorithm, or meaningless bytes for malformed input."""
     whole, _ = _item(certificate, 0)
     _, signed = _item(certificate, whole)
     algorithm, _ = _item(certificate, signed)
@@ -141,7 +146,7 @@ def _signed_with(certificate: bytes) -> bytes:
 
 
 def _item(data: bytes, at: int) -> tuple[int, int]:
-    """Where the content of the DER item at `at` begins and ends."""
+    """Return the start and end offsets of the content of the DER item at `at`."""
     size = data[at + 1] if at + 1 < len(data) else 0
     start = at + 2
     if size > 127:

@@ -18,21 +18,21 @@ class _Work(NamedTuple):
 
 
 class FairThreads:
-    """At least two `threads`; they start when they are needed."""
+    """`threads` must be at least 2, because one owner may use all but one. Threads start on demand."""
 
     def __init__(self, threads: int, name: str) -> None:
         self._pool = ThreadPoolExecutor(threads, thread_name_prefix=name)
         self._most = threads - 1
         self._lock = threading.Lock()
         self._lines: dict[str, deque[_Work]] = {}
-        """Only those where somebody waits; the first is the next."""
+        """The non-empty queues by owner, in the order in which they are served."""
         self._busy: Counter[str] = Counter()
 
     def of(self, owner: str) -> Executor:
         return _Share(self, owner)
 
     def add(self, owner: str, call: Callable[[], _T]) -> Future[_T]:
-        """Call it when it is the owner's turn. Raises `RuntimeError` after `close`."""
+        """Queue `call` for the owner's next turn. Raises `RuntimeError` after `close`."""
         future: Future[_T] = Future()
         with self._lock:
             self._pool.submit(self._work)
@@ -40,7 +40,7 @@ class FairThreads:
         return future
 
     def close(self) -> None:
-        """What has not begun is cancelled; nobody waits for the rest."""
+        """Cancel the queued calls, without waiting for the running ones."""
         with self._lock:
             lines, self._lines = self._lines, {}
         for work in (work for line in lines.values() for work in line):
@@ -52,8 +52,10 @@ class FairThreads:
         self._pool.shutdown()
 
     def _work(self) -> None:
-        """A thread goes on as long as there is something that it may do: whoever waited because his owner had enough
-        threads is taken by one of those."""
+        """Run calls until none is eligible.
+
+        A call held back by its owner's thread limit is picked up when one of that owner's threads finishes.
+        """
         while (found := self._next()) is not None:
             owner, (future, call) = found
             if future.set_running_or_notify_cancel():

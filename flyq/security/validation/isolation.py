@@ -16,13 +16,13 @@ from flyq.security.validation.fair_threads import FairThreads
 from flyq.security.validation.worker import ValidationRequest, ValidationResponse
 
 THREADS = 3
-"""One topic has at most two of them."""
+"""One topic can occupy at most two of these threads."""
 START_SECONDS = 10.0
-"""More for the first batch that a process sees: Python starts, and loads what the rules need."""
+"""Extra time for a new process's first request, to start Python and load the validators."""
 
 
 class ValidationSettings(msgspec.Struct, frozen=True):
-    """`folder`: of schemas and Python files. The limits are for the batches of one partition in one request."""
+    """`folder` holds the schemas and Python files. The limits apply to one partition's batches in one request."""
 
     folder: str = ""
     timeout_ms: int = 1_000
@@ -33,7 +33,7 @@ NO_FILES = ValidationSettings()
 
 
 class Isolation:
-    """As many processes as threads that ask at the same time; they are started when they are needed."""
+    """A pool of validator processes, started on demand: one for each concurrent call of `check`."""
 
     def __init__(self, settings: ValidationSettings = NO_FILES) -> None:
         self._threads = FairThreads(THREADS, "flyq-validate")
@@ -43,11 +43,11 @@ class Isolation:
         self._closed = False
 
     def threads(self, topic: str) -> Executor:
-        """Call `check` there: topics take turns."""
+        """Return the executor on which to call `check` for this topic. Topics are served in round-robin order."""
         return self._threads.of(topic)
 
     def check(self, topic: str, rules: Sequence[str], data: Buffer) -> None:
-        """Blocks. Raises `RejectedByValidator`."""
+        """Validate batches in a worker process. Blocks. Raises `RejectedByValidator`."""
         question = msgspec.msgpack.encode(ValidationRequest(topic, list(rules), bytes(data)))
         seconds = self._settings.timeout_ms / 1000
         helper: Helper | None = None
@@ -68,14 +68,14 @@ class Isolation:
             self._end(helper)
             raise
         if "MemoryError" in answer.message:
-            self._end(helper)  # what it has left in its memory is not known
+            self._end(helper)  # the process's state is unknown after it ran out of memory
         else:
             self._keep(helper)
         if answer.message:
             raise RejectedByValidator(answer.message, answer.details)
 
     def close(self) -> None:
-        """End all processes; those at work end with their work."""
+        """End the idle processes now, and the busy ones when they finish their validation."""
         with self._lock:
             self._closed = True
             idle, self._idle = self._idle, []

@@ -26,8 +26,10 @@ from flyq.records.slices import LazyHeaders, open_slices, whole
 
 
 class ProducedBatch:
-    """One batch as validators see it. `data` is the whole batch; its records are decoded once, when first asked for,
-    and their offsets count from 0 (the log has not given any yet)."""
+    """A batch as validators see it. `data` is the whole encoded batch.
+
+    Records are decoded on first use. Their offsets start at 0, because the log has not assigned any yet.
+    """
 
     def __init__(self, data: Buffer, header: BatchHeader) -> None:
         self.data = data
@@ -43,13 +45,13 @@ class ProducedBatch:
 
 
 Validator: TypeAlias = Callable[[str, ProducedBatch], None]
-"""Gets the topic's name and a batch; raises `RejectedByValidator`."""
+"""Takes a topic name and a batch, and raises `RejectedByValidator` to reject the batch."""
 Find: TypeAlias = Callable[[str], Validator]
-"""The validator of a rule. Raises `InvalidConfig`."""
+"""Returns the validator for a rule. Raises `InvalidConfig`."""
 
 
 def rejected(rule: str, topic: str, record: int, what: str) -> RejectedByValidator:
-    """The refusal of a batch because of one of its records."""
+    """Build the error that rejects a batch because of one of its records."""
     return RejectedByValidator(
         f"{rule}: record {record} of the batch for topic {topic} {what}", {"validator": rule, "record": record}
     )
@@ -94,7 +96,7 @@ def require_header(name: str) -> Validator:
 
 
 def limit_records(size: str) -> Validator:
-    """`record-size:SIZE`: key, value and headers of a record have no more bytes than that together."""
+    """`record-size:SIZE`: a record's key, value and headers total at most SIZE bytes."""
     try:
         most = parse_stored_size(size)
     except ConfigError as error:
@@ -130,10 +132,10 @@ RULES: dict[str, Find] = {
     "header-required": require_header,
     "record-size": limit_records,
 }
-"""By name: what makes a validator of an argument."""
+"""The built-in rules by name. Each value builds a validator from the rule's argument."""
 JSON_SCHEMA, PYTHON = "json-schema", "python"
 FILES: Mapping[str, str] = MappingProxyType({JSON_SCHEMA: ".json", PYTHON: ".py"})
-"""Rules whose argument is the name of a file in the folder `validation.folder` of each broker."""
+"""File extensions of the rules whose argument names a file in each broker's `validation.folder` directory."""
 _FILE_NAME = re.compile(r"[A-Za-z0-9_-]+\Z")
 PLUG_INS = "flyq.validator"
 
@@ -147,8 +149,10 @@ def built_in(rule: str) -> Validator:
 
 
 def check_validator_names(validators: str) -> None:
-    """Raise `InvalidConfig` for a rule that cannot be: asked when a topic is created or altered. Nothing that is not
-    FlyQ's own is loaded for it, so a file may turn out to be missing later; then batches are rejected."""
+    """Raise `InvalidConfig` for an unknown or malformed rule. Called when a topic is created or altered.
+
+    No files or plugins are loaded, so a file may later turn out to be missing. Batches are then rejected.
+    """
     for rule in filter(None, validators.split(",")):
         name, _, argument = rule.partition(":")
         if name in FILES:
@@ -169,7 +173,7 @@ def check_validator_names(validators: str) -> None:
 
 
 class ValidatorChain:
-    """The rules of a topic, in order. `isolated`: it must not run in this process."""
+    """A topic's rules, in order. If `isolated` is set, the chain must run in a worker process."""
 
     def __init__(self, rules: Sequence[str], find: Find = built_in) -> None:
         self.rules = tuple(rules)
@@ -177,8 +181,10 @@ class ValidatorChain:
         self._find = find
 
     def check(self, topic: str, data: Buffer, batches: Iterable[tuple[int, BatchHeader]]) -> None:
-        """Raise the first objection: `RejectedByValidator`, also for a body that cannot be decoded. Costs CPU: call it
-        in a worker."""
+        """Raise `RejectedByValidator` for the first violation, or for a batch that cannot be decoded.
+
+        CPU-intensive: do not call it on the event loop.
+        """
         view = memoryview(data)
         for at, header in batches:
             batch = ProducedBatch(view[at : at + header.size], header)
@@ -189,7 +195,7 @@ class ValidatorChain:
                 self._check_slices(topic, batch)
 
     def _check_slices(self, topic: str, batch: ProducedBatch) -> None:
-        """Built-in rules look at each record on its own, so they can take a batch in slices."""
+        """Validate a batch in slices, which works because built-in rules check each record independently."""
         try:
             with open_slices(batch.data, batch.header) as slices:
                 for header, columns, _ in slices:
@@ -209,13 +215,15 @@ class ValidatorChain:
         except FlyqError as error:
             raise RejectedByValidator(f"{rule}: {error.message}", {"validator": rule}) from None
         except Exception as error:
-            # A plug-in's own mistake must not let a batch through, nor end the request without an answer.
+            # A bug in a plugin must neither let the batch through nor leave the request without a response.
             raise RejectedByValidator(f"{rule} failed: {type(error).__name__}: {error}", {"validator": rule}) from error
 
 
 @lru_cache(maxsize=1024)
 def chain_of(validators: str) -> ValidatorChain | None:
-    """The chain for the value of a topic's `validators` key (rules separated by commas); None when it is empty. Rules
-    are not judged here: an unknown one rejects every batch."""
+    """Return the chain for a topic's comma-separated `validators` setting, or None if it is empty.
+
+    Rules are not checked here: an unknown rule rejects every batch.
+    """
     rules = [rule for rule in validators.split(",") if rule]
     return ValidatorChain(rules) if rules else None

@@ -37,14 +37,14 @@ MAX_FILE_BYTES = MIB
 
 
 class _Loaded(NamedTuple):
-    """`version`: the file's time and size then."""
+    """A validator loaded from a file. `version` is the file's modification time and size when it was loaded."""
 
     version: tuple[int, int]
     validator: Validator
 
 
 class Library:
-    """Finds the validators of all rules. `folder`: of the files; empty = there are none."""
+    """Loads and caches validators of every kind. `folder` holds the validator files, and is empty if not set."""
 
     def __init__(self, folder: str, fs: FileSystem | None = None) -> None:
         self._folder = folder
@@ -53,7 +53,7 @@ class Library:
         self._plug_ins: dict[str, Validator] = {}
 
     def find(self, rule: str) -> Validator:
-        """See `validators.Find`. Raises also whatever loading it raises."""
+        """See `validators.Find`. Errors from loading the validator also propagate."""
         name, _, argument = rule.partition(":")
         if name in FILES:
             return self._file(rule, argument + FILES[name], _schema if name == JSON_SCHEMA else _function)
@@ -84,7 +84,7 @@ class Library:
 
 def _function(rule: str, path: str, content: bytes) -> Validator:
     names: dict[str, Any] = {"__name__": rule, "__file__": path}
-    exec(compile(content, path, "exec"), names)  # the operator's own code, from his own folder
+    exec(compile(content, path, "exec"), names)  # trusted: the operator installed this file
     validate = names.get("validate")
     if not callable(validate):
         raise InvalidConfig(f"{path} has no function validate(topic, record)")
@@ -111,7 +111,7 @@ def _schema(rule: str, path: str, content: bytes) -> Validator:
 
     try:
         schema = jsonschema_rs.validator_for(json.loads(content), retriever=nothing_else, mask="the value")
-    except ValueError as error:  # also the library's own
+    except ValueError as error:  # includes the errors of jsonschema_rs
         pointer = "".join(f"/{part}" for part in getattr(error, "instance_path", ()))
         location = f" (at {pointer})" if pointer else ""
         raise InvalidConfig(f"{path} is not a valid JSON Schema: {str(error).splitlines()[0]}{location}") from None
@@ -142,14 +142,14 @@ class ValidationRequest(msgspec.Struct, array_like=True):
 
 
 class ValidationResponse(msgspec.Struct, array_like=True):
-    """`message` empty = they pass."""
+    """A validation result. `message` is empty if the batches passed."""
 
     message: str = ""
     details: dict[str, Any] = {}
 
 
 def judge(library: Library, data: bytes) -> bytes:
-    """A question as bytes to an answer as bytes."""
+    """Handle an encoded `ValidationRequest` and return the encoded `ValidationResponse`."""
     question = msgspec.msgpack.decode(data, type=ValidationRequest)
     try:
         ValidatorChain(question.rules, library.find).check(question.topic, question.data, iter_headers(question.data))
