@@ -15,18 +15,18 @@ from flyq.host.filesystem import Buffer
 from flyq.model.limits import KIB
 
 PIECE = 64 * KIB
-"""As much as a loop buffers of a socket before it tells its protocol to pause: so much, twice, is behind the TLS."""
+"""The event loop's default socket buffer limit. About twice this much can be buffered below the TLS layer."""
 
 
 def paced(transport: asyncio.Transport) -> PacedTls | None:
-    """Around a transport of TLS, once; None = it is plain text."""
+    """Wrap a TLS transport unless it is already wrapped. Returns None for a plaintext transport."""
     if isinstance(transport, PacedTls):
         return transport
     return None if transport.get_extra_info("sslcontext") is None else PacedTls(transport)
 
 
 class PacedTls(asyncio.Transport):
-    """Around a loop's TLS transport. Its protocol calls `pause` and `resume` when the loop tells it to."""
+    """Wraps a TLS transport. Its protocol must forward `pause_writing` and `resume_writing` to `pause` and `resume`."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
         super().__init__()
@@ -34,12 +34,12 @@ class PacedTls(asyncio.Transport):
         self._waiting: deque[memoryview] = deque()
         self._size = 0
         self.is_full = False
-        """The transport wants no more for now."""
+        """Whether the transport has asked to pause writing."""
         self._ends = False
         transport.set_write_buffer_limits(high=PIECE)
 
     def write(self, data: Buffer) -> None:
-        """Send it when there is room; it must not change until then."""
+        """Send `data` when there is room. It must not be modified until then."""
         if not self._waiting and not self.is_full and len(data) <= PIECE:
             self._transport.write(data)
             return
@@ -72,7 +72,7 @@ class PacedTls(asyncio.Transport):
             self._transport.close()
 
     def get_write_buffer_size(self) -> int:
-        """Bytes that the peer has not taken."""
+        """Return the unsent bytes, including an estimate for the buffer that the event loop does not count."""
         behind = self._transport.get_write_buffer_size()
         return self._size + behind + (PIECE if behind else 0)
 

@@ -16,49 +16,49 @@ from flyq.protocol.budget import ByteBudget
 from flyq.protocol.request import Handler, Peer, Stages
 
 MEASURED_EACH = 17
-"""Of so many requests of an API the stages of one are measured; of the first, too. No power of two: clients that take
-turns would always show the same one."""
+"""Stage timings are sampled for one in this many requests of each API, starting with the first. It is prime, because
+with clients that take turns, a power of two would always sample the same one."""
 
 
 class ResponseBuffer(Protocol):
-    """Whoever may have answers that it has not taken."""
+    """A connection that may hold responses which its client has not read."""
 
     peer: Peer
 
     @property
     def unsent(self) -> int:
-        """Bytes of answers that wait to be sent."""
+        """The bytes of responses that are waiting to be sent."""
         ...
 
     def check_deadlines(self, now: float) -> None:
-        """Close it when its peer is too slow; `now` as the loop tells it."""
+        """Close the connection if it has timed out. `now` is the event loop's time."""
         ...
 
     def abort(self) -> None:
-        """Close it at once."""
+        """Close the connection at once."""
         ...
 
 
 class TrackedConnection(ResponseBuffer, Protocol):
-    """What the registry needs of a connection."""
+    """The connection interface that the registry uses."""
 
     closed: asyncio.Future[None]
-    """Done when the connection is over."""
+    """Done when the connection has closed."""
 
     def shut_down(self) -> None:
-        """Close it when what is under way is answered."""
+        """Close the connection after responding to the requests in flight."""
         ...
 
 
 class SessionPolicy(Protocol):
-    """Who has to say who it is, and whose login is over; `flyq.security.authn.logins.Logins` is the real one."""
+    """Decides whether clients must log in and when sessions end. See `flyq.security.authn.logins.Logins`."""
 
     def asks(self) -> bool:
-        """Must everybody log in?"""
+        """Return whether clients must authenticate."""
         ...
 
     def over(self, session: Session) -> str:
-        """Why; empty = it is not."""
+        """Return why the session is no longer valid, or an empty string if it is."""
         ...
 
     def is_due(self, session: Session) -> bool:
@@ -67,7 +67,7 @@ class SessionPolicy(Protocol):
 
 
 class AnonymousSessionPolicy:
-    """Of a broker that asks nobody."""
+    """The policy of a broker without authentication."""
 
     def asks(self) -> bool:
         return False
@@ -87,11 +87,11 @@ class NamedApi(Protocol):
 
 
 RequestObserver = Callable[[NamedApi, float, int, Stages | None], None]
-"""Told of each finished request: api, seconds since it was received, error code (0 = none), its stages if measured."""
+"""Called for each finished request: API, seconds since receipt, error code (0 for none), and stages if sampled."""
 
 
 def _ignore(api: NamedApi, seconds: float, error: int, stages: Stages | None) -> None:
-    """Nobody watches."""
+    """Do nothing. This is the default `RequestObserver`."""
 
 
 class ConnectionRegistry:
@@ -105,15 +105,15 @@ class ConnectionRegistry:
         self.observe = observe
         self.budget = ByteBudget()
         self.meter: Meter | None = None
-        """None = there are no quotas, and nothing is counted."""
+        """None if there are no quotas, in which case nothing is charged."""
         self.unsent = 0
         self.connections: set[TrackedConnection] = set()
         self.held: set[ResponseBuffer] = set()
-        """Others whose peers do not take their answers now."""
+        """Connections outside `connections`, such as HTTP ones, whose clients are not reading their responses."""
         self.memory_waits = 0
-        """Frames that had to wait for memory, and had it then."""
+        """The number of frames that were granted memory after waiting for it."""
         self.waits = {"memory": 0.0}
-        """Seconds that clients were kept waiting, by what they had used up: memory, or a quota."""
+        """The total seconds that clients have waited, by exhausted limit: memory or a quota."""
         self._unmeasured: dict[str, int] = {}
         self._sweeper: asyncio.TimerHandle | None = None
         self._closing = False
@@ -121,30 +121,32 @@ class ConnectionRegistry:
         self._crowded_since: float | None = None
 
     def answer_allowance(self) -> int:
-        """Bytes that one answer may have now: a share of what is left, so that peers who do not read their answers
-        cannot fill the broker's memory. Never below 64 KiB."""
+        """Return the size limit for a response, which is at least 64 KiB.
+
+        It is a share of the remaining budget, so that clients that do not read cannot fill the broker's memory.
+        """
         return max(64 * limits.KIB, (limits.UNSENT_BYTE_BUDGET - self.unsent) // 3)
 
     def set_limits(self, assembler: FrameAssembler, peer: Peer, *, greeted: bool = True) -> None:
-        """What one request of this peer may hold: a stranger gets little, where strangers have no business."""
+        """Set a connection's request size limits. They are small until its greeting and any required login."""
         known = peer.session is not None or not self._gate.asks()
         assembler.max_metadata = limits.MAX_METADATA if known and greeted else limits.MAX_METADATA_UNAUTHENTICATED
         assembler.max_payload = limits.MAX_PAYLOAD if known else limits.MAX_METADATA_UNAUTHENTICATED
 
     def admit(self, assembler: FrameAssembler, peer: Peer) -> None:
-        """It has greeted, or shown who it is. Raises `QuotaExceeded` when it has too many connections already."""
+        """Update the limits after ApiVersions or a login. Raises `QuotaExceeded` for too many connections."""
         self.set_limits(assembler, peer)
         if self.meter is not None:
             now = asyncio.get_running_loop().time()
             self.meter.check_connections(peer, lambda: [connection.peer for connection in self.connections], now)
 
     def payer(self, peer: Peer) -> ClientQuota:
-        """Whose quotas count for what comes from there. Only while `meter` is set."""
+        """Return the quota to charge for a client. Call it only while `meter` is set."""
         assert self.meter is not None
         return self.meter.payer(peer)
 
     def ended(self, peer: Peer, age: float) -> FlyqError | None:
-        """Why a peer may not stay that has been here for `age` seconds, or None."""
+        """Return an error if the session was revoked, or a required login is overdue after `age` seconds."""
         if peer.session is not None:
             why = self._gate.over(peer.session)
             revoked = why and not self._gate.is_due(peer.session)
@@ -160,8 +162,7 @@ class ConnectionRegistry:
         return peer.session is not None and self._gate.is_due(peer.session)
 
     def stages_of(self, api: NamedApi, received: float) -> Stages | None:
-        """What measures the stages of a request that begins now; None = not this one's. `received` is the stopwatch's
-        time."""
+        """Return a stage timer if the request is sampled, or else None. `received` is a `stopwatch` time."""
         left = self._unmeasured.get(api.name, 0)
         if left:
             self._unmeasured[api.name] = left - 1
@@ -172,12 +173,12 @@ class ConnectionRegistry:
         return stages
 
     def waited(self, seconds: float) -> None:
-        """A frame has the memory that it waited for."""
+        """Record that a frame was granted memory after waiting for `seconds`."""
         self.memory_waits += 1
         self.throttled("memory", seconds)
 
     def throttled(self, limit: str, seconds: float) -> None:
-        """Somebody has used up what `limit` allows, and waits for that long."""
+        """Record that a client waits `seconds` because `limit` is exhausted."""
         self.waits[limit] = self.waits.get(limit, 0.0) + seconds
 
     def add(self, connection: TrackedConnection) -> None:
@@ -185,7 +186,7 @@ class ConnectionRegistry:
         self._begin_sweeping()
 
     def hold(self, holder: ResponseBuffer) -> None:
-        """Look after it until it is taken out of `held`."""
+        """Check the deadlines of `holder` until the caller removes it from `held`."""
         self.held.add(holder)
         self._begin_sweeping()
 
@@ -206,7 +207,7 @@ class ConnectionRegistry:
             done.set_result(None)
 
     async def close(self, timeout: float = 5.0) -> None:
-        """Refuse new requests, let those under way finish within `timeout` seconds, close all."""
+        """Refuse new requests, give those in flight `timeout` seconds to finish, and close all connections."""
         self._closing = True
         if self._sweeper is not None:
             self._sweeper.cancel()
@@ -223,15 +224,18 @@ class ConnectionRegistry:
         return self._closing
 
     def patience(self, now: float, holds_much: bool) -> float:
-        """Seconds for which a frame that has begun may pause. Those who stall with much memory, one behind the other,
-        keep others waiting for one stall timeout and a second each, not for a stall timeout each."""
+        """Return the seconds for which a partly received frame may stall.
+
+        Once frames have been waiting for memory for a whole stall timeout, those that hold much memory get less time.
+        Otherwise a series of stalling clients could block the others for one stall timeout each.
+        """
         most = limits.STALL_TIMEOUT_MS / 1000
         if holds_much and self._crowded_since is not None and now - self._crowded_since >= most:
             return limits.CROWDED_STALL_MS / 1000
         return most
 
     def sweep(self, now: float) -> None:
-        """Close who is too slow; `now` as the loop tells it."""
+        """Close the connections that have timed out. `now` is the event loop's time."""
         if not self.budget.waiting:
             self._crowded_since = None
         elif self._crowded_since is None:
@@ -244,7 +248,7 @@ class ConnectionRegistry:
             self._sweeper = asyncio.get_running_loop().call_later(1.0, self._sweep)
 
     def _sweep(self) -> None:
-        """Once a second, so that no connection needs a timer of its own."""
+        """Sweep once a second, so that connections need no timers of their own."""
         loop = asyncio.get_running_loop()
         self.sweep(loop.time())
         self._sweeper = loop.call_later(1.0, self._sweep) if self.connections or self.held else None

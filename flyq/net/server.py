@@ -48,7 +48,7 @@ from flyq.security.quotas import RATES
 _log = logging.getLogger("flyq.net")
 
 TURN_SECONDS = 0.005
-"""A connection that has piled up requests is served that long, then the others have their turn."""
+"""How long one connection's backlog of requests is served before yielding to other connections."""
 
 _UNTHROTTLED = frozenset((API_VERSIONS.key, AUTHENTICATE.key, GROUP_HEARTBEAT.key))
 _POLICY = ThrottlePolicy(PRODUCE.key, {api.key: RATES for api in APIS.values() if api.key not in _UNTHROTTLED}, True)
@@ -59,11 +59,11 @@ _POLLRDHUP = getattr(select, "POLLRDHUP", 0)
 _Answer: TypeAlias = "Reply | Exception | None"
 
 _MOST = 64 * KIB
-"""They are sent at once from that size on."""
+"""An `Outbox` that holds more than this is sent at once."""
 
 
 class Outbox:
-    """`write` gets their bytes."""
+    """Collects small frames and passes them to `write` together, to save system calls."""
 
     __slots__ = ("_frames", "_loop", "_size", "_write")
 
@@ -74,7 +74,7 @@ class Outbox:
         self._size = 0
 
     def add(self, frame: bytes, more: bool) -> None:
-        """Send it soon. `more`: others may follow, and then somebody calls `send`."""
+        """Queue a frame. With `more`, the caller must call `send`; otherwise a send is scheduled."""
         self._frames.append(frame)
         self._size += len(frame)
         if self._size > _MOST:
@@ -103,17 +103,17 @@ class BaseServerConnection(FrameConnection):
         self._waiting: deque[Frame] = deque()
         self._in_flight = 0
         self._reading = True
-        self._arrived = 0.0  # when the newest frames were here whole, by the stopwatch
-        self._leave_line: Callable[[], None] | None = None
-        self._waits_for_ebb = False
+        self._arrived = 0.0  # the stopwatch time at which the newest frames were complete
+        self._leave_line: Callable[[], None] | None = None  # cancels the wait for memory
+        self._waits_for_ebb = False  # reading is paused until memory use is within the budget
         self._early = memoryview(b"")
         self._deadlines = Deadlines(self.last_received)
         self._unsent = 0
         self._serving = False
         self._failed = False  # the connection is closing
-        self._failure: FlyqError | None = None  # why; only writes get responses from then on
+        self._failure: FlyqError | None = None  # the reason; once set, only writes get responses
         self._draining = False  # closing, but writes with acks=0 are still read and appended
-        self._lingering: asyncio.TimerHandle | None = None  # nothing more can be sent
+        self._lingering: asyncio.TimerHandle | None = None  # once set, nothing more can be sent
         self._eof = False
         self._produce = policy.produce
         self._writes_in_flight = 0
@@ -122,7 +122,7 @@ class BaseServerConnection(FrameConnection):
         self._outbox = Outbox(loop, self._write)
         self._throttle = ConnectionThrottle(registry.payer, peer, registry.budget, self._serve, policy)
 
-    # -- bytes in -----------------------------------------------------------------------------------------
+    # -- receiving ----------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -154,7 +154,7 @@ class BaseServerConnection(FrameConnection):
         self._serve()
 
     def feed(self, early: bytes) -> None:
-        """Bytes that came before the connection was made; what has to wait for memory is taken later."""
+        """Process bytes received before this protocol took over. Any that must wait for memory are kept for later."""
         self._early = memoryview(early)
         self._take_early()
 
@@ -167,15 +167,16 @@ class BaseServerConnection(FrameConnection):
             self.buffer_updated(count)
 
     def eof_received(self) -> bool:
-        """The peer sends no more; it may still read its answers."""
+        """Handle a half-close: the client sends no more, but may still read its responses."""
         self._eof = True
         if not self._in_flight and not self._waiting:
             return False
-        self._failed = True  # closes when the last answer is out
-        return self._transport is None or self._transport.get_extra_info("sslcontext") is None  # TLS has no half
+        self._failed = True  # close after the last response
+        # TLS transports cannot stay half-open.
+        return self._transport is None or self._transport.get_extra_info("sslcontext") is None
 
     def _granted(self) -> None:
-        """The frame has its memory now, and the time that every frame has."""
+        """Continue a frame that was waiting for memory, and restart its timeout."""
         self._leave_line = None
         self._assembler.granted()
         self._deadlines.frame_began = self.last_received = self._loop.time()
@@ -184,16 +185,16 @@ class BaseServerConnection(FrameConnection):
         self._read_or_not()
 
     def _read_or_not(self) -> None:
-        """Read the socket exactly while there is room for what it brings."""
+        """Pause or resume reading, depending on whether there is room for more input."""
         assembler = self._assembler
         if self._eof or (self._failed and not self._draining and self._lingering is None):
             return
         if self._failed and not self._draining:
-            want = True  # to discard it
+            want = True  # the input is discarded
         elif assembler.wanted or self._early:
             want = False
         elif assembler.is_direct:
-            want = True  # brings the rest of one frame, which has its memory: it must not keep that for long
+            want = True  # finish the frame that has reserved memory, so that the memory is released soon
         else:
             want = not (self._waiting or self._writing_paused or self._in_flight >= limits.MAX_PIPELINED_REQUESTS)
             if self._throttle.rests and not self._draining:
@@ -216,7 +217,7 @@ class BaseServerConnection(FrameConnection):
             self._transport.pause_reading()
 
     def _ebb(self) -> None:
-        """The broker's memory is no longer over its budget."""
+        """Resume reading after the broker's memory use has fallen back within its budget."""
         self._waits_for_ebb = False
         self._read_or_not()
 
@@ -266,12 +267,12 @@ class BaseServerConnection(FrameConnection):
         if settled is None or settled.done():
             budget.give(cost)
         else:
-            settled.add_done_callback(lambda _: budget.give(cost))  # answered, but its bytes are still in use
+            settled.add_done_callback(lambda _: budget.give(cost))  # the request's buffer outlives its response
         if self._failed:
             self._close_when_done()
         if not self._serving and (self._waiting or not self._reading):
-            # not from inside a handler's own stack: answers that come one after the other would nest. In a shutdown
-            # what waits is started too: it gets its answer, if only a refusal (B4)
+            # Deferred, because consecutive responses would otherwise recurse inside a handler's stack. Waiting requests
+            # also start during shutdown, so that each gets a response, even if it is an error (B4).
             self._loop.call_soon(self._serve)
 
     def _write(self, data: bytes) -> None:
@@ -296,7 +297,7 @@ class BaseServerConnection(FrameConnection):
         self._close_when_done()
 
     def shut_down(self) -> None:
-        """Close when what is under way is answered; a peer that does not take its answers is not waited for."""
+        """Close after responding to the requests in flight. If the client is not reading, drop the waiting ones."""
         if not self._failed:
             self._stop_receiving(self._registry.is_closing)
         if self._writing_paused:
@@ -364,7 +365,7 @@ class BaseServerConnection(FrameConnection):
         unsent = self.unsent
         self._registry.unsent += unsent - self._unsent
         if self._deadlines.paused_at is not None and unsent < self._unsent:
-            self._deadlines.paused_at = self._loop.time()  # it reads, if slowly
+            self._deadlines.paused_at = self._loop.time()  # the client is reading, although slowly
         self._unsent = unsent
 
     def check_deadlines(self, now: float) -> None:
@@ -384,7 +385,7 @@ class BaseServerConnection(FrameConnection):
         if error := error or self._registry.ended(self.peer, now - deadlines.made):
             self._fail(error)
         elif not self._throttle.is_backlogged(now) and self._registry.must_reauthenticate(self.peer):
-            self._session_expired()  # during a backlog, the reauthentication may be waiting in it
+            self._session_expired()  # not during a backlog, which may contain the reauthentication request
 
     def _session_expired(self) -> None:
         self._fail(AuthenticationFailed("the session has expired: log in again"), trusted=True)
@@ -406,7 +407,7 @@ class BaseServerConnection(FrameConnection):
         self._registry.remove(self)
 
     def _leave(self) -> None:
-        """Wait for memory no longer."""
+        """Cancel the wait for memory."""
         if self._leave_line is not None:
             self._leave_line()
             self._leave_line = None
@@ -450,7 +451,7 @@ class ServerConnection(BaseServerConnection):
             return False
 
     def _serve(self) -> None:
-        """Start waiting frames in order, as far as bounds allow."""
+        """Start waiting frames in order, as flow control and quotas allow."""
         waiting = self._waiting
         self._serving = True
         turn_ends = self._loop.time() + TURN_SECONDS
@@ -470,7 +471,7 @@ class ServerConnection(BaseServerConnection):
                 self._fail(MalformedFrame(f"expected a request or heartbeat, not a frame of kind {kind}"))
                 break
             if waiting and self._loop.time() > turn_ends:
-                self._loop.call_soon(self._serve)  # other connections first
+                self._loop.call_soon(self._serve)  # yield to other connections
                 break
         self._serving = False
         self._outbox.send()
@@ -499,7 +500,7 @@ class ServerConnection(BaseServerConnection):
         except Exception as error:
             self._finish(api, frame, arrived, stages, error)
             if api is AUTHENTICATE or (api is API_VERSIONS and isinstance(error, QuotaExceeded)):
-                self.shut_down()  # each guess costs a connection
+                self.shut_down()  # each password guess costs a new connection
             elif self._throttle.refused_writes > limits.MAX_PIPELINED_REQUESTS:
                 self._fail(BrokerBusy("the client keeps writing although its quota is exceeded"), trusted=True)
             return
@@ -512,7 +513,7 @@ class ServerConnection(BaseServerConnection):
             future.add_done_callback(lambda done: self._finish(api, frame, arrived, stages, outcome(done)))
 
     def _finish(self, api: Api | None, frame: Frame, arrived: float, stages: Stages | None, result: _Answer) -> None:
-        """Answer a request and make room for others."""
+        """Send a request's response, record its metrics and release its memory."""
         header, cost, code = frame.header, frame.cost, 0
         if stages is not None:
             stages.mark("")
@@ -520,7 +521,7 @@ class ServerConnection(BaseServerConnection):
         if type(result) is Reply:
             try:
                 self._send(header, Kind.RESPONSE, result.message, result.payload)
-            except Exception as error:  # a reply that cannot be encoded is our bug, and the caller still gets an answer
+            except Exception as error:  # an unencodable reply is a broker bug, but the client still needs a response
                 code = self._send_error(header, error)
         elif isinstance(result, Exception):
             code = self._send_error(header, result)

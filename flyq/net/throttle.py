@@ -53,7 +53,7 @@ class Meter(Protocol):
         ...
 
     def check_connections(self, peer: Peer, peers: Callable[[], Iterable[Peer]], now: float) -> None:
-        """Raise `QuotaExceeded` if `peer`, together with the other `peers`, exceeds its connection quota."""
+        """Raise `QuotaExceeded` if the client has too many connections. `peers` lists all, including this one."""
         ...
 
 

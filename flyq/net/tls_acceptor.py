@@ -20,20 +20,19 @@ from flyq.net.listen import listen_addresses
 _log = logging.getLogger("flyq.net")
 
 BURST_SECONDS = 0.5
-"""After a quiet time as many connections are taken at once as else in that time."""
+"""After an idle period, a burst may use this many seconds' worth of the rate."""
 LINE = 32
-"""While so many wait for their handshake no more are taken."""
+"""No connections are accepted while this many are queued for their handshake."""
 _PAUSE = 0.1
-"""After the system has refused a connection: for want of file descriptors, mostly."""
+"""The wait after a failed accept, which usually means that file descriptors have run out."""
 _HANDSHAKE_RECORD = b"\x16\x03"
-"""How a client begins; then a byte of the version, and the record's length in two (RFC 8446, 5.1)."""
+"""The start of a ClientHello record. One more version byte and a two-byte length follow (RFC 8446, 5.1)."""
 _RECORD_HEADER = 5
 _MAX_RECORD = 16 * KIB
 
 
 class HandshakeOptions(NamedTuple):
-    """For one connection: the certificate of this moment, who serves it after the handshake, and how many seconds of
-    the event loop a handshake takes."""
+    """One connection's TLS context and protocol factory. `cost` is the event loop time of a handshake, in seconds."""
 
     context: SSLContext
     protocol: Callable[[], asyncio.BaseProtocol]
@@ -44,19 +43,19 @@ Connected = Callable[[], HandshakeOptions]
 
 
 class HandshakeRateLimiter:
-    """When the next one may begin; seconds of any clock that does not go back."""
+    """Spaces events out while allowing a short burst. Times are seconds on a monotonic clock."""
 
     def __init__(self) -> None:
         self._due = 0.0
 
     def take(self, now: float, gap: float) -> float:
-        """For how long to wait before the next, which comes `gap` after this one but for a burst."""
+        """Account for an event that costs `gap` seconds, and return how long to wait."""
         self._due = max(self._due, now - BURST_SECONDS) + gap
         return max(0.0, self._due - now)
 
 
 class TlsAcceptor:
-    """Made by `start_tls_acceptor`. `done`, `failed` and `cut` count handshakes."""
+    """Created by `start_tls_acceptor`. `done`, `failed` and `cut` count completed, failed and evicted handshakes."""
 
     def __init__(self, listening: Sequence[socket.socket], connected: Connected) -> None:
         self.done = 0
@@ -68,20 +67,20 @@ class TlsAcceptor:
         self._shaking: dict[asyncio.Task[None], None] = {}
         self._max_handshakes = descriptor_budget().handshakes
         self._line = asyncio.Lock()
-        """Whose turn it is to shake hands."""
+        """Admits handshakes one at a time, in order."""
         self._in_line = 0
         self._pace = HandshakeRateLimiter()
         self._line_moves = asyncio.Event()
         self._accepting = [self._loop.create_task(self._accept(one), name="flyq-accept") for one in listening]
 
     def close(self) -> None:
-        """Take no more connections, and cut those that are in their handshake. Idempotent."""
+        """Stop accepting, and abort the handshakes in progress. Idempotent."""
         for task in (*self._accepting, *self._shaking):
             task.cancel()
 
     async def _accept(self, listening: socket.socket) -> None:
         pace = HandshakeRateLimiter()
-        with listening:  # closed here: not before the loop has forgotten it
+        with listening:  # closed here, after the event loop has stopped watching it
             while True:
                 while self._in_line >= LINE:
                     self._line_moves.clear()
@@ -111,14 +110,14 @@ class TlsAcceptor:
             await self._loop.connect_accepted_socket(
                 protocol, accepted, ssl=context, ssl_handshake_timeout=HANDSHAKE_TIMEOUT_MS / 1000
             )
-        except OSError as error:  # TLS errors and time-outs are some
+        except OSError as error:  # includes TLS errors and timeouts
             self.failed += 1
             _log.debug("a TLS handshake failed: %s", error)
         else:
             self.done += 1
 
     async def _admitted(self, accepted: socket.socket) -> tuple[SSLContext, Callable[[], asyncio.BaseProtocol]]:
-        """Wait for its hello, and its turn. Raises `TimeoutError`; closes the socket unless it returns."""
+        """Wait for the ClientHello and a turn. Raises `TimeoutError`. Closes the socket on any exception."""
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_MS / 1000):
                 await self._hello(accepted)
@@ -130,7 +129,7 @@ class TlsAcceptor:
         return welcome.context, welcome.protocol
 
     async def _turn(self, cost: float) -> None:
-        """Wait for it: one after the other, with all other events between them."""
+        """Wait in the handshake queue. Handshakes start one at a time, so that other events run between them."""
         self._in_line += 1
         try:
             async with self._line:
@@ -140,8 +139,10 @@ class TlsAcceptor:
             self._line_moves.set()
 
     async def _hello(self, accepted: socket.socket) -> None:
-        """Wait for the first record, as a whole if it is one of TLS: until then a connection costs nothing but its
-        place."""
+        """Wait for the whole first TLS record, or just a header's worth of bytes if the client does not send TLS.
+
+        Until then, a connection uses only its slot.
+        """
         await self._readable(accepted, _RECORD_HEADER)
         start = accepted.recv(_RECORD_HEADER, socket.MSG_PEEK)
         if start.startswith(_HANDSHAKE_RECORD):
@@ -150,7 +151,7 @@ class TlsAcceptor:
         accepted.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
 
     async def _readable(self, accepted: socket.socket, size: int) -> None:
-        """Wait for so many bytes, or the end."""
+        """Wait until `size` bytes can be read or the stream has ended."""
         accepted.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
         came = asyncio.Event()
         self._loop.add_reader(accepted, came.set)
@@ -161,7 +162,7 @@ class TlsAcceptor:
 
 
 async def start_tls_acceptor(host: str, port: int, backlog: int, connected: Connected) -> TlsAcceptor:
-    """Listen on all addresses of `host`, on one port; 0 = any free one. Raises `OSError`."""
+    """Listen on the same port on all addresses of `host`. Port 0 picks a free one. Raises `OSError`."""
     listening: list[socket.socket] = []
     try:
         for address in await listen_addresses(host):
