@@ -21,13 +21,13 @@ KIND_PONG = 4
 KINDS = (KIND_HELLO, KIND_MESSAGE, KIND_PING, KIND_PONG)
 
 SMALL_ROOM = 2_048
-"""Bytes of a reader's room until its peer is known."""
+"""The size of a reader's buffer until its peer is identified."""
 _LARGE = 32 * 1024
-"""A frame of which more than that (or half the room) is missing gets a buffer of its own."""
+"""A frame gets its own buffer if more than this, or more than half the reader's buffer, has yet to arrive."""
 
 
 class Frame(NamedTuple):
-    """A whole frame. The body of a large one is a view of a buffer that nobody else has."""
+    """A complete frame. The body of a large one is a view of a buffer that is not reused."""
 
     kind: int
     body: bytes | memoryview
@@ -38,29 +38,31 @@ def encode_frame(kind: int, body: Buffer = b"") -> bytes:
 
 
 def frame_head(kind: int, size: int) -> bytes:
-    """What stands before a body of `size` bytes."""
+    """Return the header for a body of `size` bytes."""
     return _HEAD.pack(size + 1, kind)
 
 
 class FrameReader:
-    """Bytes in, frames out. `limit` (of kind and body) may be raised between frames. Whoever brings bytes either
-    fills `get_buffer` and says how many came, or calls `add`; then takes frames out until there is none."""
+    """Splits a byte stream into frames. `limit`, the maximum size of kind and body, may be raised between frames.
+
+    Either fill `get_buffer` and call `received`, or call `add`. Then call `next` until it returns None.
+    """
 
     def __init__(self, limit: int, room: int = SMALL_ROOM) -> None:
         self.limit = limit
         self._view = memoryview(bytearray(room))
-        self._start = self._end = 0  # what of the room holds bytes
-        self._body: memoryview | None = None  # a large frame under way ...
-        self._filled = 0  # ... and how much of its body is there
+        self._start = self._end = 0  # the unconsumed range of `_view`
+        self._body: memoryview | None = None  # the body of a large frame that is being received
+        self._filled = 0  # the bytes of `_body` received so far
         self._kind = 0
 
     @property
     def held(self) -> int:
-        """Bytes of a frame that is not complete."""
+        """The number of buffered bytes not yet returned as frames."""
         return self._end - self._start + (self._filled if self._body is not None else 0)
 
     def get_buffer(self) -> memoryview:
-        """Where to put the next bytes; never empty."""
+        """Return a non-empty buffer for the next bytes."""
         body = self._body
         if body is not None and self._filled < len(body):
             return body[self._filled :]
@@ -91,12 +93,12 @@ class FrameReader:
             at += size
 
     def make_room(self, room: int) -> None:
-        """Have that much for small frames."""
+        """Grow the buffer for small frames to at least `room` bytes."""
         if room > len(self._view):
             self._move(memoryview(bytearray(room)))
 
     def next(self) -> Frame | None:
-        """The next whole frame. Raises `FrameTooLarge` or `MalformedFrame`: the link is of no more use."""
+        """Return the next complete frame, or None. After `FrameTooLarge` or `MalformedFrame`, close the link."""
         if self._body is not None:
             return self._next_large(self._body)
         start, held = self._start, self._end - self._start
@@ -117,7 +119,7 @@ class FrameReader:
         return frame
 
     def _begin_large(self, kind: int, size: int) -> None:
-        """The body is received where it stays; what is there of it moves."""
+        """Allocate a large frame's own buffer, and copy the part already received into it."""
         here = self._view[self._start + _HEAD.size : self._end]
         self._kind, self._filled = kind, len(here)
         self._body = memoryview(bytearray(size))

@@ -17,12 +17,14 @@ from flyq.security.tls.identity import Identity
 _log = logging.getLogger("flyq.raft.transport")
 
 LOG_PERIOD = 1.0
-"""At most one line for each kind of refusal in that time: a port scan must not fill a disk."""
+"""Each kind of refusal is logged at most once in this period, so that a port scan cannot fill the disk."""
 
 
 class RefusedError(Exception):
-    """A connection that must not become a link. `broke`: it ended before the peer had said who it is, which is no
-    more than what a peer that ends does."""
+    """A connection was refused and must not become a link.
+
+    `broke` marks a failure that a peer's exit or restart can explain, so it is retried with the normal backoff.
+    """
 
     def __init__(self, refusal: Refusal, reason: str, *, broke: bool = False) -> None:
         super().__init__(reason)
@@ -31,7 +33,7 @@ class RefusedError(Exception):
 
 
 async def identified(link: Link, own: Identity, members: Collection[int]) -> int:
-    """Waits for the handshake; the member that the certificate names. Raises `RefusedError`."""
+    """Wait for the TLS handshake and return the member id in the peer's certificate. Raises `RefusedError`."""
     try:
         identity = await link.secured()
     except TimeoutError:
@@ -52,8 +54,10 @@ async def identified(link: Link, own: Identity, members: Collection[int]) -> int
 
 
 async def heard(link: Link, own: Identity, members: Collection[int], peer: int | None) -> Hello:
-    """The peer's hello, when it is of this cluster and of `peer`. None (no TLS): of any member, the hello alone says
-    who it is. Raises `RefusedError`."""
+    """Wait for the peer's hello, validate it and return it. Raises `RefusedError`.
+
+    The hello must name this cluster and `peer`. If `peer` is None (no TLS), any other member is accepted.
+    """
     try:
         hello = await link.hear_hello()
     except DuplicateNode as error:
@@ -79,14 +83,14 @@ async def heard(link: Link, own: Identity, members: Collection[int], peer: int |
 
 
 class ProbeProtocol(asyncio.Protocol):
-    """A connection that ends as soon as it is made."""
+    """Aborts the connection as soon as it is made. Used to test whether a port is open."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        cast(asyncio.WriteTransport, transport).abort()  # uvloop's is none by inheritance
+        cast(asyncio.WriteTransport, transport).abort()  # uvloop's transports do not inherit from asyncio's
 
 
 class Refusals:
-    """Counts them, and says them unless that was said just now."""
+    """Counts refused connections and logs them at a limited rate."""
 
     def __init__(self, name: str) -> None:
         self.counts: Counter[Refusal] = Counter()
@@ -94,7 +98,7 @@ class Refusals:
         self._next_log: dict[Refusal, float] = {}
 
     def note(self, error: RefusedError, peer: int | None, how: str, now: float) -> None:
-        """`how` the connection was made; `now` in seconds."""
+        """Record a refusal. `how` is "accepted", "dialed" or "connected", for the log. `now` is in seconds."""
         refusal = error.refusal
         self.counts[refusal] += 1
         if now < self._next_log.get(refusal, 0.0):
@@ -108,7 +112,7 @@ class Refusals:
 
 
 def is_loopback(host: str) -> bool:
-    """Does an address to listen on stay inside this machine?"""
+    """Return whether a listen address is reachable only from this machine."""
     if host == "localhost":
         return True
     try:

@@ -33,11 +33,14 @@ from flyq.security.tls.peer_tls import TlsPipe
 T = TypeVar("T")
 
 _CONTROL = 16 * 1024
-"""What may wait in the reserve: acknowledgements and answers get through where there is no room for data."""
+"""The largest message that may use the queue's reserve, so that acks and responses pass when data fills the queue."""
 
 
 class Link(asyncio.BufferedProtocol):
-    """Both ends. The owner awaits `secured`, judges the identity, exchanges hellos, then `open`s the link."""
+    """Either end of a connection.
+
+    The owner awaits `secured`, validates the identity, calls `trust`, exchanges hellos and then calls `open`.
+    """
 
     def __init__(self, settings: LinkSettings, context: ssl.SSLContext | None, *, server: bool) -> None:
         self._loop = asyncio.get_running_loop()
@@ -56,11 +59,11 @@ class Link(asyncio.BufferedProtocol):
         self._on_broken: Callable[[FlyqError], None] | None = None
         self._last_sent = self._last_received = self._loop.time()
         self.silent = True
-        """Not a byte came."""
+        """Whether no bytes have been received yet."""
         self.hello: Hello | None = None
         self.closed: asyncio.Future[None] = self._loop.create_future()
 
-    # -- the loop's calls -----------------------------------------------------------------------------------
+    # -- event loop callbacks -------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -72,7 +75,7 @@ class Link(asyncio.BufferedProtocol):
             self._to_network()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Enciphered bytes go where the loop receives everything to, others where they stay."""
+        """Return the loop's shared buffer for ciphertext, or the frame reader's buffer for plaintext."""
         return self._reader.get_buffer() if self._pipe is None else self._shared
 
     def buffer_updated(self, size: int) -> None:
@@ -86,12 +89,12 @@ class Link(asyncio.BufferedProtocol):
         else:
             self._decipher(self._pipe, self._shared[:size])
         if not self._trusted and self._secured.done():
-            self._read_on(False)  # until the owner has judged the certificate
+            self._read_on(False)  # until the owner has validated the certificate
 
     def _decipher(self, pipe: TlsPipe, data: Buffer) -> None:
         try:
             pipe.feed(data)
-            self._to_network()  # the handshake's part
+            self._to_network()  # handshake messages
             if pipe.established and not self._secured.done():
                 self._secured.set_result(None)
             self._take(pipe)
@@ -105,7 +108,7 @@ class Link(asyncio.BufferedProtocol):
         self._out.resume()
 
     def eof_received(self) -> bool:
-        """The peer is gone: a link is never half open."""
+        """Close the connection. A link is never half-open."""
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -119,16 +122,18 @@ class Link(asyncio.BufferedProtocol):
         if self._heard is not None and not self._heard.done():
             self._heard.cancel()
 
-    # -- making ---------------------------------------------------------------------------------------------
+    # -- setup ----------------------------------------------------------------------------------------------
 
     async def secured(self) -> Identity | None:
-        """Waits for the handshake; whom the peer's certificate names, None without TLS. Raises `OSError`,
-        `TimeoutError` among them."""
+        """Wait for the handshake and return the identity in the peer's certificate, or None if there is none.
+
+        Raises `OSError`, which includes `TimeoutError`.
+        """
         await self._within_handshake_time(self._secured)
         return self._pipe.identity if self._pipe is not None else None
 
     def trust(self) -> None:
-        """The certificate is good: what the peer says may be read from here on."""
+        """Start reading from the peer. Call this only after validating its certificate."""
         self._trusted = True
         self._read_on(True)
         self._go_on()
@@ -137,7 +142,7 @@ class Link(asyncio.BufferedProtocol):
         self._write(encode_frame(KIND_HELLO, encode_hello(hello, self._settings.protocol)))
 
     async def hear_hello(self) -> Hello:
-        """The peer's hello. Raises `OSError`, or a `FlyqError` that says what is wrong."""
+        """Wait for the peer's hello. Raises `OSError`, or a `FlyqError` if the hello is invalid."""
         return await self._within_handshake_time(self._hello)
 
     async def _within_handshake_time(self, future: asyncio.Future[T]) -> T:
@@ -150,21 +155,21 @@ class Link(asyncio.BufferedProtocol):
             raise
 
     def open(self, on_message: Callable[[Any], None], on_broken: Callable[[FlyqError], None]) -> None:
-        """The hello is good: messages may pass. `on_broken` is told when the peer breaks the rules."""
+        """Start delivering messages, after the hello was accepted. `on_broken` is called on a protocol violation."""
         self._reader.limit = self._settings.max_frame
         self._reader.make_room(self._settings.room)
         self._on_message, self._on_broken = on_message, on_broken
         self._read_on(True)
         self._go_on()
 
-    # -- use ------------------------------------------------------------------------------------------------
+    # -- open link ------------------------------------------------------------------------------------------
 
     @property
     def unsent(self) -> int:
         return self._out.unsent
 
     def send(self, parts: Sequence[Buffer], flush: bool = False) -> bool:
-        """Queue a message, given in parts; False: dropped. The parts must not change any more."""
+        """Queue a message, or return False if it is dropped. The parts must not be modified afterwards."""
         size = sum(map(len, parts))
         if self._over:
             return False
@@ -178,8 +183,10 @@ class Link(asyncio.BufferedProtocol):
         return True
 
     def keep_alive(self, *, judge: bool) -> None:
-        """Called a few times a second: send a heartbeat when nothing was sent, give up a link that is silent. With
-        `judge` false the loop was late itself, and what the peer sent may still wait to be read (RF10)."""
+        """Send a heartbeat if idle, or abort if the peer has been silent too long. Call this a few times a second.
+
+        Pass `judge=False` after an event loop stall, when the peer's data may just not have been read yet (RF10).
+        """
         now = self._loop.time()
         if judge and now - self._last_received >= self._settings.dead:
             self.abort()
@@ -187,7 +194,7 @@ class Link(asyncio.BufferedProtocol):
             self._write(encode_frame(KIND_PONG))
 
     async def is_alive(self, timeout: float) -> bool:
-        """Ask the peer for a sign of life."""
+        """Ping the peer and return whether anything arrives within `timeout` seconds."""
         if self.closed.done():
             return False
         if self._heard is None or self._heard.done():
@@ -197,7 +204,7 @@ class Link(asyncio.BufferedProtocol):
         return bool(done) and not self._heard.cancelled()
 
     async def close(self, timeout: float) -> None:
-        """Send what waits, then end; cut off after `timeout` seconds."""
+        """Send the queued data and close, or abort after `timeout` seconds."""
         if self._transport is not None and not self._over:
             self._out.drain()
             if self._pipe is not None and self._pipe.established:
@@ -215,7 +222,7 @@ class Link(asyncio.BufferedProtocol):
     # -- frames ---------------------------------------------------------------------------------------------
 
     def _read_on(self, on: bool) -> None:
-        """What comes while the owner judges is bounded by what one read brings."""
+        """Resume or pause reading. Pausing limits the data buffered during validation to one read."""
         if self._transport is None or self._over or self._transport.is_closing():
             return
         if on:
@@ -224,12 +231,11 @@ class Link(asyncio.BufferedProtocol):
             self._transport.pause_reading()
 
     def _listens(self) -> bool:
-        """May the next frame be looked at? None before the certificate was judged, none behind the hello before that
-        was."""
+        """Return whether the next frame may be parsed: the hello after `trust`, and later frames after `open`."""
         return self._trusted and not self._over and (self._on_message is not None or not self._hello.done())
 
     def _go_on(self) -> None:
-        """The owner has judged: take what has come meanwhile."""
+        """Process the data that arrived while the owner was validating the peer."""
         self._deliver()
         if self._pipe is not None:
             try:
@@ -238,7 +244,7 @@ class Link(asyncio.BufferedProtocol):
                 self._not_secured(error)
 
     def _take(self, pipe: TlsPipe) -> None:
-        """Decipher what has come, as far as it may be looked at. Raises `ssl.SSLError`."""
+        """Decrypt and deliver received data for as long as frames may be parsed. Raises `ssl.SSLError`."""
         while self._listens():
             buffer = self._reader.get_buffer()
             size = pipe.read_into(buffer)
@@ -246,12 +252,12 @@ class Link(asyncio.BufferedProtocol):
             self._deliver()
             if size < len(buffer):
                 break
-        self._to_network()  # an answer of TLS itself
+        self._to_network()  # reading may have produced TLS protocol messages
         if pipe.ended:
             self.abort()
 
     def _deliver(self) -> None:
-        """Hand out whole frames."""
+        """Handle each complete frame."""
         try:
             while self._listens():
                 frame = self._reader.next()
@@ -267,7 +273,7 @@ class Link(asyncio.BufferedProtocol):
                 raise MalformedFrame("the first frame must be a hello")
             self.hello = decode_hello(frame.body, self._settings.protocol)
             self._hello.set_result(self.hello)
-            self._read_on(False)  # until the owner has judged it
+            self._read_on(False)  # until the owner has validated the hello
         elif frame.kind == KIND_MESSAGE:
             self._on_message(frame.body if self._settings.views else bytes(frame.body))
         elif frame.kind == KIND_PING:
@@ -283,19 +289,19 @@ class Link(asyncio.BufferedProtocol):
         self.abort()
 
     def _write(self, data: bytes) -> None:
-        """Frames of one pass of the loop leave in one TLS record and one system call, if they fit."""
+        """Queue a frame. The frames of one loop iteration share a TLS record and a system call if they fit."""
         if not self._over:
             self._last_sent = self._loop.time()
             self._out.put((data,), len(data))
 
     def _to_network(self) -> None:
-        """What TLS itself has to say."""
+        """Send pending TLS protocol messages, such as handshake data and alerts."""
         data = self._pipe.to_network() if self._pipe is not None else b""
         if data and self._transport is not None and not self.closed.done():
             self._transport.write(data)
 
     def _not_secured(self, error: ssl.SSLError) -> None:
-        """No TLS, or not of this cluster: the alert is sent, then the connection ends."""
+        """Handle a TLS error: send the alert and close the connection."""
         self._to_network()
         if not self._secured.done():
             self._secured.set_exception(error)

@@ -14,16 +14,16 @@ from flyq.host.filesystem import Buffer
 from flyq.security.tls.peer_tls import TlsPipe
 
 _SMALL = 32 * 1024
-"""Buffers up to that are joined with their neighbours: a system call costs more than the copy."""
+"""Buffers up to this size are joined with their neighbours, because a system call costs more than the copy."""
 _JOINED = 128 * 1024
 _PIECE = 256 * 1024
-"""Of a large buffer, at once."""
+"""The most of a large buffer that is written at once."""
 _TURN = 1024 * 1024
-"""Bytes sent before others on the loop have their turn."""
+"""The bytes written before yielding to the event loop."""
 
 
 class Outgoing:
-    """The queue of one connection; `pipe` enciphers what leaves."""
+    """The send queue of one connection. `pipe`, if given, encrypts the data."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, pipe: TlsPipe | None) -> None:
         self._loop = loop
@@ -36,7 +36,7 @@ class Outgoing:
 
     def begin(self, transport: asyncio.Transport) -> None:
         self._transport = transport
-        transport.set_write_buffer_limits(high=0)  # so it says when the system takes no more
+        transport.set_write_buffer_limits(high=0)  # pause as soon as the socket is full
 
     @property
     def unsent(self) -> int:
@@ -63,7 +63,7 @@ class Outgoing:
             self._flush()
 
     def drain(self) -> None:
-        """Hand everything to the transport, whatever it copies."""
+        """Pass everything to the transport regardless of flow control, even if it must copy the data."""
         while self._parts and self._transport is not None:
             self._write(self._transport)
 
@@ -94,7 +94,7 @@ class Outgoing:
         return size
 
     def _piece(self) -> Buffer:
-        """What is sent next; small buffers together, large ones in slices."""
+        """Dequeue the next chunk, joining small buffers and slicing large ones."""
         parts = self._parts
         first = parts[0]
         if len(first) > _SMALL:

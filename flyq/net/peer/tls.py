@@ -33,15 +33,15 @@ from flyq.security.tls.peer_tls import PeerTls
 
 DIAL_TIMEOUT = 2.0
 MIN_BACKOFF, REFUSED_BACKOFF = 0.05, 5.0
-"""Seconds between dials: after a loss, and when the peer is not who it should be."""
+"""Seconds before reconnecting: after a lost connection, and after a peer failed validation."""
 CHALLENGE_TIMEOUT = 1.0
-"""A link whose node seems to have started anew must show that it lives by then, or gives way."""
+"""When a second process connects with a node's id, the existing link must respond within this time or be replaced."""
 ANNOUNCE_SECONDS = 3.0
 """Time for a higher id to connect first. If both sides connect at once, both connections may be closed."""
 REMOVAL_SECONDS = 10.0
 """A removed peer keeps its link for this long, so that it can learn of its removal."""
 LATE = 0.2
-"""A timer that late means that the loop stood still."""
+"""A timer that is this late indicates an event loop stall."""
 
 
 class Address(NamedTuple):
@@ -55,7 +55,7 @@ class Address(NamedTuple):
 
 
 class _Incoming(Link):
-    """A link that takes its slot when the connection is made."""
+    """An accepted link, which takes an unauthenticated slot as soon as it is connected."""
 
     def __init__(self, settings: LinkSettings, tls: PeerTls | None, admit: Callable[[_Incoming], None]) -> None:
         super().__init__(settings, tls.server if tls is not None else None, server=True)
@@ -67,9 +67,12 @@ class _Incoming(Link):
 
 
 class TlsTransport:
-    """See `transport.Transport` and the module. `peers` are the other nodes; `listen` port 0 takes a free one. Without
-    `tls` everything is in plain text and the hello alone says who a peer is: on loopback, or with `insecure`.
-    `on_refused` is told when a peer's host says that nobody listens at its address. For `voters`, see `Hello`."""
+    """Implements `transport.Transport` over TCP.
+
+    `peers` are the other nodes. Port 0 in `listen` picks a free port. Without `tls`, traffic is plaintext and the hello
+    alone identifies a peer, which requires a loopback address or `insecure`. `on_refused` is called when all of a
+    peer's addresses refuse the connection. For `voters`, see `Hello`.
+    """
 
     def __init__(
         self,
@@ -114,16 +117,16 @@ class TlsTransport:
 
     @property
     def refused(self) -> Counter[Refusal]:
-        """How many connections were refused for which reason."""
+        """The number of refused connections, by reason."""
         return self._refusals.counts
 
     @property
     def strangers(self) -> int:
-        """Connections that have not shown who they are."""
+        """The number of accepted connections that are not yet authenticated."""
         return len(self._strangers)
 
     async def bind(self) -> None:
-        """Take the port before `start`: peers may know it already. Raises `ConfigError`."""
+        """Bind the port ahead of `start`, because peers may already know it. Raises `ConfigError`."""
         name = self._settings.name
         if self._tls is None and not self._insecure and not is_loopback(self._listen.host):
             raise ConfigError(
@@ -194,7 +197,7 @@ class TlsTransport:
         return self.send_parts(peer, (body,))
 
     def send_parts(self, peer: int, parts: Sequence[Buffer], flush: bool = False) -> bool:
-        """The same for a message in parts, which are not joined and must not change any more."""
+        """Like `send`, for a message in parts. They are not joined and must not be modified afterwards."""
         link = self._links.get(peer)
         return link is not None and link.send(parts, flush)
 
@@ -202,7 +205,7 @@ class TlsTransport:
         return peer in self._links
 
     def disconnect(self, peer: int) -> None:
-        """Break the link, if there is one; `peer_lost` is told later."""
+        """Abort the link, if there is one. `peer_lost` is called later."""
         link = self._links.get(peer)
         if link is not None:
             link.abort()
@@ -214,7 +217,7 @@ class TlsTransport:
     # -- connections ----------------------------------------------------------------------------------------
 
     def _admit(self, link: _Incoming) -> None:
-        """A connection came. The oldest stranger makes room for it."""
+        """Start authenticating a new connection, evicting the oldest unauthenticated one if no slot is free."""
         if self._stopped:
             link.abort()
             return
@@ -225,7 +228,7 @@ class TlsTransport:
         self._spawn(self._answer(link))
 
     async def _answer(self, link: Link) -> None:
-        """The accepting end of a link, from handshake to end."""
+        """Run an accepted connection from its handshake until it closes."""
         peer: int | None = None
         try:
             if self._tls is not None:
@@ -246,7 +249,7 @@ class TlsTransport:
             self._accepted.add(peer)
             await self._run(link, peer, hello)
         except RefusedError as error:
-            if not (link.silent and link.closed.done()):  # somebody who only knocked
+            if not (link.silent and link.closed.done()):  # an empty connection is only a probe
                 self._note(error, peer, "accepted")
         finally:
             self._strangers.pop(link, None)
@@ -281,7 +284,7 @@ class TlsTransport:
             await asyncio.sleep(ANNOUNCE_SECONDS * (0.5 + self._rng.random()))
 
     async def _dial(self, peer: int, first: int) -> bool:
-        """One link to `peer`, until it ends. False: there was none."""
+        """Connect to `peer` and run the link until it closes. Returns False if no TCP connection was made."""
         link = Link(self._settings, self._tls.client if self._tls is not None else None, server=False)
         if not await self._connect(peer, link, first):
             link.abort()
@@ -303,7 +306,7 @@ class TlsTransport:
             link.abort()
 
     async def _connect(self, peer: int, protocol: asyncio.BaseProtocol, first: int = 0) -> bool:
-        """A bare connection; False: there is none."""
+        """Open a TCP connection to one of the peer's addresses, and return whether that succeeded."""
         addresses, refusals = self._peers.get(peer, []), 0
         for address in tuple(addresses):
             try:
@@ -327,7 +330,7 @@ class TlsTransport:
             )
 
     async def _knock_forever(self, peer: int) -> None:
-        """Of a peer that dials: is anybody there, while there is no link (B5)?"""
+        """Probe the port of a peer with a higher id while there is no link, to detect that it has exited (B5)."""
         backoff = MIN_BACKOFF
         while not self._stopped and peer in self._peers:
             if (link := self._links.get(peer)) is not None:
@@ -339,7 +342,7 @@ class TlsTransport:
             backoff = min(backoff * 2, self._settings.max_backoff)
 
     async def _settle_duplicates(self, peer: int, hello: Hello) -> None:
-        """Two lives of one node: the one that is connected keeps its place if it still answers."""
+        """Resolve two processes with one node id: the connected one keeps its link if it still responds."""
         standing = self._links.get(peer)
         if standing is None or standing.hello is None or standing.hello.life == hello.life:
             return
@@ -351,7 +354,7 @@ class TlsTransport:
         standing.abort()
 
     async def _run(self, link: Link, peer: int, hello: Hello) -> None:
-        """A link that stands, until it ends."""
+        """Register an authenticated link and deliver its messages until it closes."""
         if self._stopped or link.closed.done() or peer not in self._peers:
             return
         assert self._receiver is not None

@@ -24,13 +24,13 @@ from flyq.model.limits import (
 )
 
 PROTOCOL_VERSION = 1
-"""Of Raft's messages; raised when frames or messages change so that an older node cannot follow."""
+"""The version of Raft's messages. Increment it for a change that older nodes cannot understand."""
 LIFE_SIZE = 16
 _DUPLICATE = "duplicate"
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """How a link begins, in both directions (RF19). `life` is random and new at every start of a node."""
+    """The first frame in each direction of a link (RF19). `life` is a random process id, new at every start."""
 
     cluster_id: str
     node_id: int
@@ -44,10 +44,10 @@ class Hello(msgspec.Struct, frozen=True):
 
 
 class Refusal(enum.Enum):
-    """Why a connection was refused; the value stands in the log line."""
+    """Why a connection was refused. The value appears in the log."""
 
     TLS = "tls"
-    """No handshake: no certificate of this cluster, other software, or too slow."""
+    """The handshake failed or timed out: the peer has no certificate of this cluster, or is other software."""
     IDENTITY = "identity"
     """The certificate names no node of this cluster, or not the one that was dialed."""
     HELLO = "hello"
@@ -65,27 +65,27 @@ class Refusal(enum.Enum):
 
 
 class Receiver(Protocol):
-    """The node behind a transport. Its methods run on the loop and must not block."""
+    """A node's callbacks for transport events. They run on the event loop and must not block."""
 
     def own_hello(self) -> Hello:
-        """What to say at the start of a link made now."""
+        """Return the hello to send on a new link."""
         ...
 
     def peer_connected(self, peer: int, hello: Hello) -> None:
-        """A link to `peer` stands. It and `peer_lost` take turns."""
+        """Handle a new link. For each peer, this alternates with `peer_lost`."""
         ...
 
     def peer_message(self, peer: int, body: bytes) -> None:
-        """A message came. Raising `FlyqError` means that it is malformed: the link is closed."""
+        """Handle a message. Raise `FlyqError` if it is malformed, which closes the link."""
         ...
 
     def peer_lost(self, peer: int) -> None:
-        """The link to `peer` broke."""
+        """Handle a broken link."""
         ...
 
 
 class Transport(Protocol):
-    """See the module."""
+    """Carries messages between nodes, with the guarantees stated in the module docstring."""
 
     async def start(self, receiver: Receiver) -> None:
         """Listen and dial. Raises `ConfigError` when the address cannot be bound."""
@@ -96,11 +96,11 @@ class Transport(Protocol):
         ...
 
     def send(self, peer: int, body: bytes) -> bool:
-        """Queue a message; False when it is dropped: no link, or too much waits already."""
+        """Queue a message. Returns False if it was dropped because there is no link or the queue is full."""
         ...
 
     def unsent(self, peer: int) -> int:
-        """Bytes that wait to be sent."""
+        """Return the number of bytes queued for `peer`."""
         ...
 
 
@@ -112,7 +112,7 @@ def encode_hello(hello: Hello, protocol: int = PROTOCOL_VERSION) -> bytes:
 
 
 class WrongVersion(InvalidRequest):
-    """A hello of another version of the protocol, or for another port."""
+    """The hello has another protocol version, or is meant for another port."""
 
 
 class DuplicateNode(InvalidRequest):
@@ -120,7 +120,7 @@ class DuplicateNode(InvalidRequest):
 
 
 def decode_hello(body: bytes | memoryview, protocol: int = PROTOCOL_VERSION) -> Hello:
-    """Raises `MalformedCbor`, `WrongVersion`, `DuplicateNode` or `InvalidRequest`."""
+    """Decode and validate a hello. Raises `MalformedCbor`, `WrongVersion`, `DuplicateNode` or `InvalidRequest`."""
     fields: Any = decode(body, max_depth=2)
     if not isinstance(fields, list) or not fields or type(fields[0]) is not int:
         raise InvalidRequest("a hello must be a list that starts with the protocol version")
@@ -148,30 +148,30 @@ def decode_hello(body: bytes | memoryview, protocol: int = PROTOCOL_VERSION) -> 
 
 
 class LinkSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Of one transport. Sizes are bytes, times seconds."""
+    """The settings of one transport. Sizes are in bytes and times in seconds."""
 
     name: str
-    """Which port it is, in errors and log lines."""
+    """The port's name in errors and logs."""
     protocol: int
-    """What both hellos must say: which port it is and which version of its messages."""
+    """The number that both hellos must carry. It identifies the port and the version of its messages."""
     max_frame: int
-    """The largest frame that a peer may send, counted with the byte that says what it is."""
+    """The largest frame that a peer may send, including its kind byte."""
     max_unsent: int
-    """Of what waits to be sent to one peer; a message beyond it is dropped, as a network would (RF15)."""
+    """The send queue limit per peer. Further messages are dropped, as by a lossy network (RF15)."""
     reserve: int = 0
-    """More room, for messages of at most 16 KiB."""
+    """Extra send queue room for messages of at most 16 KiB."""
     handshake: float = RAFT_HANDSHAKE_TIMEOUT_MS / 1000
-    """TLS must be through by then, and the hello within as much again."""
+    """The timeout for the TLS handshake, and then again for the hello."""
     idle: float = RAFT_LINK_IDLE_MS / 1000
-    """A side that sent nothing for that long sends a heartbeat."""
+    """A side that has sent nothing for this long sends a heartbeat."""
     dead: float = RAFT_LINK_TIMEOUT_MS / 1000
-    """A link from which nothing came for that long is over."""
+    """A link that has received nothing for this long is closed."""
     max_backoff: float = 0.5
-    """Between two dials of a peer that does not answer, on average."""
+    """The longest backoff between attempts to connect to an unresponsive peer, before jitter."""
     room: int = 64 * 1024
-    """What a link receives small frames into."""
+    """The size of a link's receive buffer for small frames."""
     views: bool = False
-    """Bodies of large frames are handed on as views of a buffer of their own, not as bytes."""
+    """Whether large messages are delivered as memoryviews of their own buffer instead of being copied to bytes."""
 
 
 RAFT = LinkSettings(name="Raft", protocol=1, max_frame=MAX_RAFT_FRAME, max_unsent=MAX_RAFT_UNSENT)
