@@ -24,7 +24,7 @@ def reuse_freed_memory() -> None:
     global _done
     if not _done:
         _done = True
-        bytes(_SIZE)  # zero pages of the system, none of which is touched
+        bytes(_SIZE)  # allocated and freed without touching any page
 
 
 def use_one_heap() -> None:

@@ -92,7 +92,7 @@ def _stop_watchdog(watchdog: subprocess.Popen[bytes]) -> None:
 
 
 def last_lines(path: str, count: int) -> list[str]:
-    """The end of a text file, at most 64 KiB of it; nothing when there is no such file."""
+    """Return the last `count` lines within the final 64 KiB of a file, or an empty list if it does not exist."""
     try:
         with open(path, "rb") as file:
             size = file.seek(0, os.SEEK_END)

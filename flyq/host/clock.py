@@ -7,18 +7,18 @@ from functools import partial
 from typing import Protocol
 
 stopwatch = time.perf_counter
-"""Seconds for measuring what takes microseconds: an event loop's own time may be a millisecond old (uvloop)."""
+"""A precise timer, in seconds, for short durations. The event loop's time can be a millisecond old under uvloop."""
 
 
 class Clock(Protocol):
-    """Two times: one for people and records, one for measuring."""
+    """Wall-clock time for timestamps, and monotonic time for durations."""
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970, UTC; may jump."""
+        """Return the milliseconds since the Unix epoch. The value may jump."""
         ...
 
     def monotonic(self) -> float:
-        """Seconds from an unknown start; never goes back and counts suspend (CLOCK_BOOTTIME where there is one)."""
+        """Return seconds from an arbitrary start. Never decreases; includes suspend where CLOCK_BOOTTIME exists."""
         ...
 
 

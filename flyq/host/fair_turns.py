@@ -21,7 +21,7 @@ _turn = _Turn()
 
 
 def give_way() -> None:
-    """A rest, when this thread had none for `TURN_SECONDS`."""
+    """Sleep briefly if this thread has not done so for `TURN_SECONDS`."""
     now = time.perf_counter()
     if now >= _turn.ends:
         time.sleep(_REST_SECONDS)

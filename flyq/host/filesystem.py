@@ -22,22 +22,22 @@ Buffer: TypeAlias = bytes | bytearray | memoryview
 
 
 class DiskUsage(NamedTuple):
-    """Bytes of the filesystem that holds a path."""
+    """The size and free space of a file system, in bytes."""
 
     total: int
     free: int
 
 
 NO_ROOM = frozenset((errno.ENOSPC, errno.EDQUOT))
-"""Errors of a disk, or somebody's share of it, that is full: nothing is broken, and a later attempt may succeed."""
+"""The errors for a full disk or quota. The disk is not faulty, so a later attempt may succeed."""
 
 
 class NothingReplaced(OSError):
-    """`write_durably` found no room: the old file stands, and nothing is left of the new one."""
+    """`write_durably` found the disk full. The old file is unchanged, and the temporary file was removed."""
 
 
 class FileTimes(NamedTuple):
-    """Milliseconds since 1970; -1 = the system does not tell."""
+    """Milliseconds since the Unix epoch, or -1 if the system does not report the time."""
 
     created_ms: int
     modified_ms: int
@@ -49,28 +49,30 @@ class File(Protocol):
     path: str
 
     def size(self) -> int:
-        """Bytes in the file now."""
+        """Return the current size in bytes."""
         ...
 
     def pread(self, length: int, offset: int) -> bytearray:
-        """Up to `length` bytes at `offset`; fewer only at the end of the file. May wait for the disk."""
+        """Read `length` bytes at `offset`, or fewer at the end of the file. May block on the disk."""
         ...
 
     def pread_cached(self, length: int, offset: int) -> bytearray | None:
-        """The same, or None when the bytes are not in the page cache (the caller then uses a worker)."""
+        """Like `pread`, but return None if the bytes are not in the page cache. The caller then uses a worker."""
         ...
 
     def append(self, buffers: Sequence[Buffer]) -> int:
-        """Write the buffers one behind the other at the end with one system call; returns the bytes written,
-        which can be fewer than asked (the caller truncates them away, never completes them)."""
+        """Append the buffers with one system call, and return the number of bytes written.
+
+        The write can be short. A log then truncates the partial data instead of writing the rest.
+        """
         ...
 
     def truncate(self, size: int) -> None:
-        """Cut to `size`."""
+        """Truncate the file to `size` bytes."""
         ...
 
     def sync(self) -> None:
-        """Return only when all appended and truncated state is on the disk (fdatasync, or F_FULLFSYNC on macOS)."""
+        """Make all appends and truncations durable (fdatasync, or F_FULLFSYNC on macOS)."""
         ...
 
     def close(self) -> None:
@@ -79,10 +81,10 @@ class File(Protocol):
 
 
 class MappedFile(Protocol):
-    """A read-only map of a file that nobody truncates."""
+    """A read-only memory map. The file must not be truncated while it is mapped."""
 
     def view(self) -> memoryview:
-        """The whole file; valid until `close`."""
+        """Return a view of the whole file, valid until `close`."""
         ...
 
     def close(self) -> None:
@@ -94,19 +96,19 @@ class DirectoryLock(Protocol):
     """Held until `release` or the end of the process."""
 
     def release(self) -> None:
-        """Give the folder free."""
+        """Release the lock."""
         ...
 
 
 class FileSystem(Protocol):
-    """Folders and files below any root. `open_append` creates, `open_read` does not."""
+    """Operations on files and directories."""
 
     def open_append(self, path: str, *, exclusive: bool = False) -> File:
-        """Open for reading and appending, creating an empty file when there is none (`exclusive`: must be none)."""
+        """Open a file for reading and appending, creating it if needed. With `exclusive`, it must not exist."""
         ...
 
     def open_read(self, path: str) -> File:
-        """Open for reading; FileNotFoundError when there is none."""
+        """Open a file for reading. Raises `FileNotFoundError` if it does not exist."""
         ...
 
     def map_read(self, path: str) -> MappedFile:
@@ -114,47 +116,47 @@ class FileSystem(Protocol):
         ...
 
     def read_bytes(self, path: str, *, limit: int = ...) -> bytes:
-        """The whole file; OSError(EFBIG) when it is larger than `limit`."""
+        """Read a whole file. Raises `OSError(EFBIG)` if it is larger than `limit`."""
         ...
 
     def exists(self, path: str) -> bool:
-        """Is there a file or folder?"""
+        """Return whether a file or directory exists at `path`."""
         ...
 
     def file_size(self, path: str) -> int:
-        """Bytes of a file, without opening it."""
+        """Return the size of a file in bytes, without opening it."""
         ...
 
     def file_times(self, path: str) -> FileTimes:
-        """When a file was made, and when it was last written."""
+        """Return the creation and modification times of a file."""
         ...
 
     def list_dir(self, path: str) -> list[str]:
-        """Names in a folder, sorted."""
+        """Return the sorted names in a directory."""
         ...
 
     def is_dir(self, path: str) -> bool:
-        """Is there a folder?"""
+        """Return whether `path` is a directory."""
         ...
 
     def make_dirs(self, path: str) -> None:
-        """Create a folder and its parents; the new names are made durable. Fine when it exists."""
+        """Durably create a directory and its parents, unless they exist."""
         ...
 
     def rename(self, source: str, target: str) -> None:
-        """Atomically give a file or folder another name, replacing a file there."""
+        """Atomically rename a file or directory, replacing any file at `target`."""
         ...
 
     def unlink(self, path: str) -> None:
-        """Remove a file; fine when there is none."""
+        """Remove a file, if it exists."""
         ...
 
     def remove_tree(self, path: str) -> None:
-        """Remove a folder and all in it; fine when there is none. Not atomic: rename it out of the way first."""
+        """Remove a directory and its contents, if it exists. This is not atomic, so rename the directory first."""
         ...
 
     def sync_dir(self, path: str) -> None:
-        """Make the names in a folder durable."""
+        """Make the entries of a directory durable."""
         ...
 
     def sync_all(self, path: str) -> None:
@@ -171,26 +173,30 @@ class FileSystem(Protocol):
         ...
 
     def reserve(self, path: str, size: int) -> None:
-        """Make a file of `size` bytes that take their room on the disk, or lengthen a shorter one to that; what they
-        hold does not matter. OSError(ENOSPC) when there is not that much; a part of it may be there then."""
+        """Create or extend a file so that it occupies `size` bytes of disk space. Its contents are unspecified.
+
+        Raises `OSError(ENOSPC)` if there is not enough space, and may then leave a partial file.
+        """
         ...
 
     def disk_usage(self, path: str) -> DiskUsage:
-        """Size and free bytes."""
+        """Return the size and free space of the file system that contains `path`."""
         ...
 
     def lock_directory(self, path: str) -> DirectoryLock:
-        """Take the folder for this process; `DataFolderLocked` (naming the holder) when another one has it."""
+        """Lock a directory for this process. Raises `DataFolderLocked`, naming the holder, if it is already locked."""
         ...
 
     def boot_identity(self, path: str) -> str:
-        """Changes when page cache may have been lost: kernel boot id and identity of the mount of `path` (B3)."""
+        """Return the boot id and the mount id of `path`, which change when the page cache may have been lost (B3)."""
         ...
 
 
 def write_new(fs: FileSystem, path: str, data: Buffer) -> None:
-    """Make a file of `data`, in place of one that a crash may have left, and force it to the disk; its name is durable
-    after `sync_dir`. After an error a part of it may be there."""
+    """Write and sync a new file, replacing any that a crash left at `path`.
+
+    The caller must call `sync_dir` to make the name durable. An error may leave a partial file.
+    """
     fs.unlink(path)
     file = fs.open_append(path, exclusive=True)
     try:
@@ -202,8 +208,11 @@ def write_new(fs: FileSystem, path: str, data: Buffer) -> None:
 
 
 def write_durably(fs: FileSystem, path: str, data: Buffer) -> None:
-    """Replace `path` with `data`: temp file, fsync, rename, fsync of the folder. After a crash it is old or new. The
-    temporary file goes when it cannot be written: a disk that is full needs the room. Raises `NothingReplaced` then."""
+    """Atomically and durably replace `path` with `data`. A crash leaves either the old or the new file.
+
+    After a failed write or rename the temporary file is removed, to free its space, and a full disk raises
+    `NothingReplaced`.
+    """
     temporary = path + ".tmp"
     try:
         write_new(fs, temporary, data)

@@ -21,7 +21,7 @@ _SIZE = struct.Struct(">Q")
 
 
 class Helper:
-    """One process, used by one thread at a time. After an error it is of no use any more: `end` it."""
+    """A helper process, for one thread at a time. After an error it is unusable, and the caller must call `end`."""
 
     def __init__(self, module: str, arguments: Sequence[str]) -> None:
         """Start `python -m module arguments`, which calls `answer`. Raises `OSError`."""
@@ -43,7 +43,7 @@ class Helper:
         self._socket = ours
 
     def ask(self, question: bytes, seconds: float) -> bytes:
-        """Its answer. Raises `TimeoutError` when there is none in time, `EOFError` or `OSError` when it has ended."""
+        """Return the response to a request. Raises `TimeoutError`, or `EOFError` or `OSError` if the helper exited."""
         deadline = time.monotonic() + seconds
         self._socket.settimeout(seconds)
         self._socket.sendall(_SIZE.pack(len(question)) + question)
@@ -64,7 +64,7 @@ class Helper:
         return bytes(received)
 
     def end(self) -> None:
-        """Kill it, and wait for the end."""
+        """Kill the process and wait for it to exit."""
         self._socket.close()
         with contextlib.suppress(ProcessLookupError):
             self._process.kill()
@@ -72,12 +72,14 @@ class Helper:
 
 
 def answer(handle: Callable[[bytes], bytes], seconds: float, memory: int) -> None:
-    """The helper's side: answer until nobody asks any more. It ends by itself when an answer takes much longer than
-    `seconds`, also when the asking process is gone; an allocation beyond `memory` more bytes than now raises
-    `MemoryError` (on Linux)."""
+    """Serve requests in the helper process until the parent closes the connection.
+
+    The process terminates if a request takes much longer than `seconds`, even if the parent is gone. On Linux,
+    allocating more than `memory` additional bytes raises `MemoryError`.
+    """
     with socket.socket(fileno=os.dup(0)) as asked:
         nothing = os.open(os.devnull, os.O_RDWR)
-        os.dup2(nothing, 0)  # whoever reads the standard input must not read the questions
+        os.dup2(nothing, 0)  # code that reads standard input must not consume requests
         os.close(nothing)
         _limit_memory(memory)
         while True:
@@ -87,7 +89,7 @@ def answer(handle: Callable[[bytes], bytes], seconds: float, memory: int) -> Non
             question = _exactly(asked, _SIZE.unpack(head)[0])
             if question is None:
                 return
-            signal.setitimer(signal.ITIMER_REAL, 2 * seconds + 1)  # the signal's default is the end of the process
+            signal.setitimer(signal.ITIMER_REAL, 2 * seconds + 1)  # by default, SIGALRM terminates the process
             reply = handle(question)
             signal.setitimer(signal.ITIMER_REAL, 0)
             asked.sendall(_SIZE.pack(len(reply)) + reply)
@@ -104,7 +106,7 @@ def _exactly(source: socket.socket, size: int) -> bytes | None:
 
 
 def _limit_memory(more: int) -> None:
-    """Addresses are what the kernel can limit; those that are taken already are none of the work's."""
+    """Limit the address space, which is what the kernel can enforce, to its current size plus `more` bytes."""
     try:
         with open("/proc/self/statm", encoding="ascii") as file:
             taken = int(file.read().split()[0]) * resource.getpagesize()

@@ -1,4 +1,4 @@
-"""Match a user's Python pattern against names that others choose, without letting one name block the process."""
+"""Matches a user's Python regular expression against untrusted names, so that no name can block the process."""
 
 from __future__ import annotations
 

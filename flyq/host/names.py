@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 
 class HostAddress(NamedTuple):
-    """What `socket.socket` and its `connect` take."""
+    """An address family for `socket.socket`, and an address (`place`) for `connect`."""
 
     family: int
     place: tuple[Any, ...]
@@ -26,7 +26,7 @@ _lock = threading.Lock()
 
 
 async def look_up(host: str, port: int) -> list[HostAddress]:
-    """TCP addresses of `host`, a name or an address, best first; at least one. Raises `OSError` (`socket.gaierror`)."""
+    """Return one or more TCP addresses of a host name or IP address, best first. Raises `OSError` (`gaierror`)."""
     try:
         return _ask(host, port, socket.AI_NUMERICHOST)  # never blocks
     except (socket.gaierror, UnicodeError):
@@ -34,15 +34,15 @@ async def look_up(host: str, port: int) -> list[HostAddress]:
 
 
 def _shared(host: str, port: int) -> Future[list[HostAddress]]:
-    """The look-up that is under way, or a new one."""
+    """Return the in-flight lookup for this host and port, starting one if needed."""
     key = (host, port)
     with _lock:
         found = _in_flight.get(key)
         if found is None:
             found = Future()
-            found.set_running_or_notify_cancel()  # who gives up leaves it to the others
+            found.set_running_or_notify_cancel()  # so that one cancelled waiter cannot cancel it for the others
             threading.Thread(target=_work, args=(key, found), name="flyq-names", daemon=True).start()
-            _in_flight[key] = found  # it ends behind the lock
+            _in_flight[key] = found  # safe after the start: the thread needs the lock to remove the entry
         return found
 
 
@@ -61,7 +61,7 @@ def _work(key: tuple[str, int], outcome: Future[list[HostAddress]]) -> None:
 
 
 def _end(key: tuple[str, int]) -> None:
-    """Whoever asks from now on gets a new answer."""
+    """Remove the in-flight entry, so that later callers start a new lookup."""
     with _lock:
         _in_flight.pop(key, None)
 
@@ -72,7 +72,7 @@ def _ask(host: str, port: int, flags: int = 0) -> list[HostAddress]:
 
 
 def _after_fork() -> None:
-    """In the child: no thread works on what was under way."""
+    """Reset the state in a forked child, which does not inherit the lookup threads."""
     global _lock
     _lock = threading.Lock()
     _in_flight.clear()

@@ -156,7 +156,7 @@ class OsDirectoryLock:
 
 
 def write_private(path: str, data: bytes) -> None:
-    """A new file that only its owner may read (0600), durably. Raises `OSError`; FileExistsError when it is there."""
+    """Create and sync a file with mode 0600. Raises `OSError`, including `FileExistsError` if it exists."""
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     with os.fdopen(fd, "wb") as file:
         file.write(data)
@@ -199,7 +199,7 @@ class OsFileSystem:
         return OsMappedFile(path)
 
     def read_bytes(self, path: str, *, limit: int = GIB) -> bytes:
-        # a start reads several small files for each log: a buffered file costs four times as much
+        # Startup reads several small files per log, and a buffered file would cost four times as much.
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             pieces, left = [], limit + 1
@@ -300,8 +300,10 @@ def _boot_id() -> str:
 
 
 def _mount_identity(path: str) -> str:
-    """Identity of the mount of `path` (B3): its unique id, which no later mount gets again; on kernels before 6.8
-    the plain mount id from /proc, which may come back; empty where the system tells neither."""
+    """Return the id of the mount of `path`, or an empty string if the system reports none (B3).
+
+    Since Linux 6.8 the id is never reused. Older kernels provide only the id in /proc, which a later mount may reuse.
+    """
     unique = _unique_mount_id(path)
     if unique is not None:
         return f"mount-{unique}"
@@ -324,7 +326,7 @@ _STATX_MASK_AT, _STATX_BTIME_AT, _STATX_MNT_ID_AT = 0, 80, 144  # struct statx, 
 
 
 def _unique_mount_id(path: str) -> int | None:
-    """statx(2) with STATX_MNT_ID_UNIQUE; None where libc or kernel do not have it."""
+    """Return the unique mount id from statx(2), or None if libc or the kernel does not support it."""
     function = getattr(_libc(), "statx", None)
     if function is None:
         return None
@@ -339,7 +341,7 @@ def _unique_mount_id(path: str) -> int | None:
 
 
 def _created_ms(path: str) -> int:
-    """Of a file, by statx(2); -1 where libc, kernel or filesystem do not tell."""
+    """Return a file's creation time from statx(2), or -1 if libc, the kernel or the file system does not report it."""
     function = getattr(_libc(), "statx", None)
     buffer = ctypes.create_string_buffer(_STATX_BYTES)
     if function is None or function(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, buffer) != 0:
@@ -386,7 +388,7 @@ def _syncfs(path: str) -> bool:
 def _fsync_tree(directory: str) -> None:
     """Call fsync on every file and directory below `directory`."""
     for entry in list(os.scandir(directory)):
-        # Skip what was just removed, and what is not the broker's, such as .Trashes at the root of a volume.
+        # Skip entries that were just removed or are not the broker's, such as .Trashes at the root of a volume.
         with contextlib.suppress(FileNotFoundError, PermissionError):
             if entry.is_dir(follow_symlinks=False):
                 _fsync_tree(entry.path)
@@ -400,7 +402,7 @@ def _fsync_tree(directory: str) -> None:
 
 
 def _allocate(fd: int, size: int) -> None:
-    """Blocks for `size` bytes, by writing them where the system has no call for it."""
+    """Allocate disk blocks for `size` bytes, by writing zeros if `posix_fallocate` is unavailable."""
     allocate = getattr(os, "posix_fallocate", None)
     if allocate is not None:
         allocate(fd, 0, size)

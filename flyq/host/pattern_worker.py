@@ -21,7 +21,7 @@ from flyq.model.regex import OPEN_REPETITION, compile_re2, python_spelling
 NAME_SECONDS = 0.1
 """A name for which `re` needs longer counts as not matching."""
 MAX_NAMES = 2_000
-"""In one request."""
+"""The most names in one request."""
 _COMPILE_SECONDS = 2.0
 _TURN_SECONDS = 0.05
 _RESPONSE_SECONDS = 30.0
@@ -87,7 +87,7 @@ def _match(pattern: str, flags: int | None, names: list[str]) -> Progress:
 
 
 def _compile_kafka(pattern: str) -> Callable[[str], bool]:
-    """Prefer RE2. FlyQ 0.2.0 used `re`, so what only that accepts stays valid."""
+    """Compile with RE2 if possible. FlyQ 0.2.0 used `re`, so patterns that only `re` accepts must stay valid."""
     if OPEN_REPETITION.search(pattern):
         with suppress(ValueError):
             return _compile_python(python_spelling(pattern), 0)

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Iterator
 
 LOWEST, HIGHEST = 20_000, 32_000
-"""Below the ports that the kernel gives to outgoing connections: one of those would be taken while a broker is down."""
+"""Below the ephemeral range, so that an outgoing connection cannot take a broker's port while the broker is down."""
 _TRIES = 50
 _random = random.SystemRandom()  # parallel test workers often seed the global generator identically
 

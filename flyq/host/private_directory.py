@@ -80,7 +80,7 @@ class PrivateDirectory:
 
 
 def append_all(file: OsFile, data: Buffer) -> None:
-    """Continue after a short write, so that its cause is raised."""
+    """Append all of `data`. Continuing after a short write raises the error that caused it."""
     start, rest = file.size(), memoryview(data)
     while rest:
         rest = rest[file.append([rest]) :]

@@ -13,10 +13,10 @@ _ENOUGH_FILES = 65_536
 
 
 def open_files() -> tuple[int, int]:
-    """(descriptors that are open, how many may be); -1 = not known. Blocks shortly."""
+    """Return the number of open descriptors (-1 if unknown) and their limit (-1 if unlimited). Blocks briefly."""
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     try:
-        count = len(os.listdir("/proc/self/fd")) - 1  # the listing's own
+        count = len(os.listdir("/proc/self/fd")) - 1  # exclude the descriptor used for the listing
     except OSError:
         count = -1
     return count, -1 if limit == resource.RLIM_INFINITY else limit
@@ -32,7 +32,7 @@ def raise_open_files_limit() -> None:
 
 
 def resident_bytes() -> int:
-    """Memory that the process has now; -1 = not known."""
+    """Return the resident set size in bytes, or -1 if it is unknown."""
     try:
         with open("/proc/self/statm", encoding="ascii") as file:
             return int(file.read().split()[1]) * resource.getpagesize()
@@ -61,8 +61,7 @@ class _MallInfo(ctypes.Structure):
 
 
 def freed_bytes() -> int:
-    """Memory that was freed and that the C library keeps for what comes next: most of it is resident, none is in use.
-    -1 = not known, as it is without glibc 2.33 or newer."""
+    """Return the bytes of freed, mostly resident memory that glibc keeps for reuse, or -1 without glibc 2.33+."""
     try:
         ask = ctypes.CDLL(None).mallinfo2
     except (OSError, TypeError, AttributeError):
@@ -72,8 +71,7 @@ def freed_bytes() -> int:
 
 
 def numbers() -> dict[str, float]:
-    """This process in the names of Prometheus' client libraries, without `process_`; what the system does not tell is
-    left out. Blocks shortly."""
+    """Return the available process metrics by Prometheus name, without the `process_` prefix. Blocks briefly."""
     times = os.times()
     found: dict[str, float] = {"cpu_seconds_total": times.user + times.system}
     count, limit = open_files()
@@ -94,7 +92,7 @@ def numbers() -> dict[str, float]:
 
 
 def filesystem_of(path: str) -> str:
-    """Type of the filesystem that holds `path` (`ext4`, `tmpfs`, `nfs4` ...); empty = not known."""
+    """Return the type of the file system that contains `path`, such as `ext4`, or an empty string if unknown."""
     real, found, longest = os.path.realpath(path), "", -1
     try:
         with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as file:
@@ -108,11 +106,11 @@ def filesystem_of(path: str) -> str:
             continue
         mount = fields[4].replace("\\040", " ")
         inside = mount == "/" or real == mount or real.startswith(mount + "/")
-        if inside and len(mount) >= longest:  # of two mounts at one place the later one is seen
+        if inside and len(mount) >= longest:  # a later mount at the same path hides the earlier one
             found, longest = after.split()[0], len(mount)
     return found
 
 
 def python_version() -> str:
-    """`CPython 3.11.7`"""
+    """Return the implementation and version, such as `cpython 3.11.7`."""
     return f"{sys.implementation.name} {'.'.join(map(str, sys.version_info[:3]))}"

@@ -8,8 +8,10 @@ import sys
 
 
 def occupy_standard_streams() -> None:
-    """Give each of the three that is closed to the null device: else a socket would get its number, and whoever
-    writes to "standard output" would write into it."""
+    """Open the null device for each closed standard stream.
+
+    Otherwise a socket could get that descriptor number and receive writes meant for the stream.
+    """
     for number in (0, 1, 2):
         try:
             os.fstat(number)
@@ -17,7 +19,7 @@ def occupy_standard_streams() -> None:
             os.open(os.devnull, os.O_RDWR)  # takes the lowest free number, which is this one
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
-            setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - open to the end
+            setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - stays open until exit
 
 
 def configure_output_encoding() -> None:

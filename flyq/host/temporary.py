@@ -13,7 +13,7 @@ from flyq.host.os_filesystem import OsFile, OsFileSystem
 
 @contextmanager
 def temporary_directory(prefix: str) -> Iterator[str]:
-    """A new empty folder whose name begins so; removed at the end of the block, with whatever is in it."""
+    """Create an empty directory named with `prefix`, and remove it and its contents at the end of the block."""
     with tempfile.TemporaryDirectory(prefix=prefix, ignore_cleanup_errors=True) as folder:
         yield folder
 
