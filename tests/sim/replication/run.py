@@ -50,12 +50,13 @@ def run_seed(
     moves: bool | None = False,
     disks: bool | None = False,
     outage: bool | None = False,
+    trap: str | None = None,
 ) -> World:
     """One run, healed at its end. Raises `AssertionError` that says how to replay it. `raft`: real Raft or an ideal
     log, None = by the seed; `compact`: compacted topics (over an ideal log), None = by the seed; `late_acks`: the trap,
     None = by the seed; `evict`: a producer limit that causes evictions; `moves`: reassignments, None = by the seed;
     `disks`: disk reports, and logs emptied before healing, None = by the seed; `outage`: the check of I20, None = by
-    the seed."""
+    the seed; `trap`: a method of `Traps` that catches a replica as it joins the ISR, set repeatedly."""
     shape = random.Random(seed)
     brokers = shape.choice((3, 3, 3, 3, 5, 5, 1))
     late_acks = shape.randrange(LATE_ACKS_EVERY) == 0 if late_acks is None else late_acks
@@ -69,6 +70,9 @@ def run_seed(
     faults = faults_class(world)
     if late_acks:
         faults.often(world.traps.late_acks)
+    if trap:
+        faults.often(faults.false_fence)  # so that replicas leave the ISR and join it again
+        faults.often(getattr(world.traps, trap))
     moves = random.Random(f"moves {seed}").random() < 0.5 if moves is None else moves
     if moves:
         Moves(faults).schedule()
@@ -96,7 +100,7 @@ def run_seed(
             f"replay: python -m tests.sim.replication.run --first {seed} --seeds 1 --steps {steps} "
             f"{'--compact' if compact else '--raft' if raft else '--ideal'} --{'' if late_acks else 'no-'}late-acks"
             f"{' --evict' if evict else ''} --{'' if moves else 'no-'}moves "
-            f"--{'' if disks else 'no-'}disks --{'' if outage else 'no-'}outage"
+            f"--{'' if disks else 'no-'}disks --{'' if outage else 'no-'}outage{f' --trap {trap}' if trap else ''}"
         ) from error
     return world
 
@@ -113,9 +117,10 @@ def main() -> int:
     parser.add_argument("--moves", action=argparse.BooleanOptionalAction, help="reassignments in every seed or in none")
     parser.add_argument("--disks", action=argparse.BooleanOptionalAction, help="disk reports in every seed or in none")
     parser.add_argument("--outage", action=argparse.BooleanOptionalAction, help="an outage in every seed or in none")
+    parser.add_argument("--trap", choices=("late_join", "slow_join"), help="set this trap often")
     options = parser.parse_args()
     logging.disable(logging.WARNING)  # full disks are expected
-    modes = ("raft", "compact", "late_acks", "evict", "moves", "disks", "outage")
+    modes = ("raft", "compact", "late_acks", "evict", "moves", "disks", "outage", "trap")
     chosen = {name: getattr(options, name) for name in modes}
     return run_seeds(options, lambda seed: run_seed(seed, options.steps, **chosen))
 

@@ -44,6 +44,10 @@ class Traps:
         """M3: whoever has joined is cut from its leader and fenced, so that it lags; a copy of the proposal comes."""
         self._set, self._until = "stale", self.world.now + PATIENCE
 
+    def slow_join(self) -> None:
+        """L7: a proposal to add a replica is committed late, and that replica misses the writes in between."""
+        self._set, self._until = "slow", self.world.now + PATIENCE
+
     def proposed(self, node_id: int, command: Command) -> bool:
         """True when the trap has taken the proposal."""
         if not self._set or not isinstance(command, AlterIsr) or self.world.healing:
@@ -58,7 +62,7 @@ class Traps:
             if state is not None and joining is not None:
                 trap, self._set = self._set, ""
                 self.world.counts[f"trap {trap}"] += 1
-                spring = self._late if trap == "late" else self._stale
+                spring = {"late": self._late, "stale": self._stale, "slow": self._slow}[trap]
                 return spring(node_id, command, joining)
         return False
 
@@ -78,6 +82,11 @@ class Traps:
         world.after(0.001, lambda: world.die(node, power=True, back_in=0.02))
         for wait in (0.08, 0.15, 0.3):
             world.after(wait, world.commit, 0, command)
+        return True
+
+    def _slow(self, node_id: int, command: Command, node: Node) -> bool:
+        self._cut({(node_id, node.id)}, 0.0, 0.5)
+        self.world.after(0.3, self.world.commit, 0, command)
         return True
 
     def _cut(self, links: set[tuple[int, int]], after: float, until: float) -> None:
