@@ -74,7 +74,7 @@ class Client:
         self._closed = False
 
     def _cluster_for_heartbeats(self, events: Notifier) -> Cluster:
-        """Another one, with connections of its own: called in the thread that sends heartbeats."""
+        """Create a second `Cluster`, with its own connections. Called in the heartbeat thread."""
         return Cluster(self._bootstrap, self.settings, self._connector, events=events)
 
     async def __aenter__(self) -> Client:

@@ -103,8 +103,7 @@ class CooperativeYield:
             await asyncio.sleep(0)
 
     def _cancel(self, task: asyncio.Task[Any], message: tuple[Any, ...]) -> None:
-        """The task waits for something else, or has ended. Whoever cancelled it may have taken that back, as
-        `asyncio.timeout` does at the end of its block."""
+        """Deliver a deferred cancellation, unless it was withdrawn, as `asyncio.timeout` does when its block ends."""
         self.deferred.discard(task)
         if task.cancelling():
             task.uncancel()  # it is the same cancellation, not another one

@@ -35,7 +35,7 @@ KINDS = (
     "dead_letter",
     "closed",
 )
-"""Every kind of event; docs/guides/client.md says when each comes."""
+"""All event kinds; docs/guides/client.md describes when each is emitted."""
 
 _LOUD = {"unreachable", "metadata_failed", "offset_reset", "log_truncated", "fetch_failed", "corrupt_batch",
          "possible_duplicate", "producer_epoch_raised", "delivery_failed",

@@ -38,7 +38,7 @@ class RebalanceListener:
 
 
 async def call(listener: Any, name: str, partitions: Iterable[TopicPartition]) -> None:
-    """Call one of its methods, if it has it."""
+    """Call the listener's method `name`, if the listener defines it."""
     method = getattr(listener, name, None)
     if method is not None:
         await user_code.call(method, sorted(partitions))

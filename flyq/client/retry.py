@@ -13,8 +13,7 @@ from flyq.model.units import parse_duration_ms
 
 
 class Backoff:
-    """Doubling from `base` to `top` seconds, each time 20 % up or down at random, so that clients that failed
-    together do not come back together. The random source is given."""
+    """Exponential backoff from `base` to `top` seconds, with 20% jitter so that clients do not retry in lockstep."""
 
     __slots__ = ("_base", "_random", "_top")
 

@@ -20,7 +20,7 @@ from flyq.model.limits import (
 from flyq.records.compression import codec_number
 
 ACKS: Mapping[int | str, int] = {0: 0, "0": 0, 1: 1, "1": 1, -1: -1, "-1": -1, "all": -1}
-"""What may be written for acks, and its number on the wire (L6)."""
+"""Maps each accepted spelling of `acks` to its value on the wire (L6)."""
 
 DEFAULT_REQUEST_BYTES = 4 * MIB
 
@@ -96,7 +96,7 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def idempotent(self) -> bool:
-        """Are batches numbered, so that a retry makes no copy (P1)? By default with acks=all."""
+        """Whether batches carry sequence numbers, which prevent duplicates (P1). The default with `acks="all"`."""
         return self.acks_number == -1 if self.enable_idempotence is None else self.enable_idempotence
 
     @property
@@ -128,7 +128,7 @@ class ConsumerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GroupSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Of a consumer's part in a group. Ids are text or bytes; `assignor` empty = the group's."""
+    """Consumer group settings. `instance` is the static membership ID; an empty `assignor` selects the group's."""
 
     group_id: bytes
     instance: bytes | None = None

@@ -14,9 +14,11 @@ class ExecutorFailed(Exception):
 
 
 async def call(function: Callable[..., Any], *args: Any) -> bool:
-    """Call a plain function or a coroutine function. `CancelledError` means that the calling task is cancelled: when
-    only something that the function waited for was, the function has failed (`RuntimeError`). Returns whether
-    the function was asynchronous."""
+    """Call a plain function or a coroutine function, and return whether it was asynchronous.
+
+    `CancelledError` propagates only if the calling task is cancelled. The cancellation of an operation that the
+    function awaited is a failure of the function, and raises `RuntimeError`.
+    """
     try:
         result = function(*args)
         if inspect.isawaitable(result):
