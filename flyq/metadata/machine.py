@@ -30,7 +30,7 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 class MetadataMachine:
-    """See `raft.seam.StateMachine`. `image` is the state after the last applied command."""
+    """Implements `flyq.raft.interfaces.StateMachine`. `image` is the state after the last applied command."""
 
     def __init__(self, cluster_id: str) -> None:
         self.image = MetadataImage(cluster_id)

@@ -10,21 +10,24 @@ from flyq.model.messages.core import Message
 
 SCRAM = "SCRAM-SHA-256"
 SCRAM_PLUS = "SCRAM-SHA-256-PLUS"
-"""The same, bound to the TLS connection."""
+"""SCRAM-SHA-256 with TLS channel binding."""
 
 # -- authenticate (39) ------------------------------------------------------------------------------------
 
 
 class AuthenticateRequest(Message):
-    """One message of the client. `mechanism`: `SCRAM`, or `SCRAM_PLUS`; the same in all messages of a login."""
+    """One SCRAM message from the client. `mechanism` is `SCRAM` or `SCRAM_PLUS`, and must not change during a login."""
 
     mechanism: Annotated[str, Meta(max_length=50)] = SCRAM
     data: Annotated[bytes, Meta(max_length=4096)] = b""
 
 
 class AuthenticateResponse(Message):
-    """One message of the broker. With the last one the client is its `principal`, for `session_ms`; it logs in again
-    before they are over, on the same connection."""
+    """One SCRAM message from the broker.
+
+    The last one authenticates the client as `principal` for `session_ms`. The client must log in again on the same
+    connection before that time is over.
+    """
 
     data: bytes = b""
     principal: str = ""

@@ -10,13 +10,13 @@ from flyq.model.messages.core import Message
 
 
 class DescribeBrokerRequest(Message):
-    """Of the broker that is asked. `metrics`: also its metrics, as Prometheus' text in the payload."""
+    """Describes the receiving broker. With `metrics`, the response's payload has its metrics in Prometheus format."""
 
     metrics: bool = False
 
 
 class LatencyInfo(Message):
-    """Times since the broker started, in microseconds. Quantiles are the bounds of a histogram: at most so long."""
+    """Latencies since the broker started, in microseconds. Quantiles are the upper bounds of histogram buckets."""
 
     count: int = 0
     mean_us: int = 0
@@ -25,8 +25,11 @@ class LatencyInfo(Message):
 
 
 class CertificateInfo(Message):
-    """A certificate that the broker uses. `use`: `peer`, `authority` (both as they were at its start) or `client`: what
-    clients are shown now. `problem` says why the files now on disk cannot be used."""
+    """A certificate that the broker uses.
+
+    `use` is `peer` or `authority`, both as loaded at startup, or `client` for the one now presented to clients.
+    `problem` says why the files now on disk cannot be used.
+    """
 
     use: str
     subject: str
@@ -35,7 +38,7 @@ class CertificateInfo(Message):
 
 
 class ReasonInfo(Message):
-    """Why the broker needs attention: a code of the runbook, and a sentence."""
+    """A reason why the broker needs attention: its code in the runbook, and a description."""
 
     code: str
     text: str
@@ -50,9 +53,15 @@ class ExpiredInfo(Message):
 
 
 class DescribeBrokerResponse(Message):
-    """-1 and empty text = not known. `wall_ms` is the clock when it answers; `level` what it could speak,
-    `feature_level` what the cluster does; `encrypted` says whether its links to other brokers are, `exposed` whether
-    clients of other machines reach it in plain text."""
+    """A broker's description. -1 and empty strings mean unknown.
+
+    Attributes:
+        wall_ms: The broker's clock when it responded.
+        level: The highest feature level that the broker supports.
+        feature_level: The cluster's active feature level.
+        encrypted: Whether its connections to other brokers are encrypted.
+        exposed: Whether clients on other machines can connect without encryption.
+    """
 
     broker_id: int
     cluster_id: str

@@ -30,19 +30,22 @@ Reason = Annotated[str, Meta(max_length=1000)]
 
 
 class DescribeClusterRequest(Message):
-    """Nothing to say: there is one cluster."""
+    """Requests the cluster's brokers and partition counts."""
 
 
 class EndpointInfo(Message):
-    """Where a broker listens for one purpose."""
+    """The address of one of a broker's listeners."""
 
     host: str
     port: int
 
 
 class BrokerDescription(Message):
-    """A registered broker. `host` and `port` are the address as this client should use it; `fenced`: nobody heard it
-    for a session, it leads nothing (M2). `leads`, `replicas`, `in_sync` count partitions."""
+    """A registered broker. `host` and `port` are the address that this client should use.
+
+    A `fenced` broker has missed its heartbeats for a session timeout, and leads nothing (M2). `leads`, `replicas` and
+    `in_sync` count partitions.
+    """
 
     broker_id: int
     host: str
@@ -62,8 +65,10 @@ class BrokerDescription(Message):
 
 
 class DescribeClusterResponse(Message):
-    """As the broker that was asked sees it, at metadata `index`. `controller` leads Raft; the numbers count
-    partitions."""
+    """The cluster as the responding broker sees it, at the metadata's Raft index `index`.
+
+    `controller` is the Raft leader. `partitions` and the fields after it count partitions.
+    """
 
     cluster_id: str
     index: int
@@ -82,8 +87,14 @@ class DescribeClusterResponse(Message):
 
 
 class DescribePartitionsRequest(Message):
-    """Partitions of these topics (None = all) by name and number, in pages: `after` as `next_page`. `led_only`: those
-    that the broker asked leads. `unhealthy_only`: those with a problem."""
+    """Describes partitions in pages, ordered by topic name and partition number.
+
+    Attributes:
+        topics: None means all topics.
+        after: The previous response's `next_page`.
+        led_only: Include only partitions that the receiving broker leads.
+        unhealthy_only: Include only partitions with a problem.
+    """
 
     topics: Names | None = None
     after: Position | None = None
@@ -92,8 +103,10 @@ class DescribePartitionsRequest(Message):
 
 
 class FollowerInfo(Message):
-    """A replica other than the leader, as the leader sees it. `matched`: it holds the leader's records below this
-    offset; -1 = not known. `caught_up_ms`: how long ago it had all that the leader had."""
+    """A follower as its leader sees it. -1 means unknown.
+
+    The follower has the leader's records below the offset `matched`, and was last fully caught up `caught_up_ms` ago.
+    """
 
     broker_id: int
     in_sync: bool = False
@@ -112,8 +125,10 @@ class Problem(Message):
 
 
 class PartitionDescription(Message):
-    """Leadership of a partition, and why it is unhealthy. Only its leader knows the watermarks and how
-    far its followers are; elsewhere these are -1."""
+    """A partition's leader, replicas and problems.
+
+    Only the leader knows the high watermark, the log end and the followers' progress. Other brokers report -1.
+    """
 
     topic: str
     topic_id: int
@@ -142,7 +157,7 @@ class PartitionDescription(Message):
 
 
 class DescribePartitionsResponse(Message):
-    """A page may be empty and have a next one."""
+    """One page of partitions. An empty page need not be the last."""
 
     index: int
     partitions: list[PartitionDescription]
@@ -153,13 +168,13 @@ class DescribePartitionsResponse(Message):
 
 
 class Election(PartitionRef):
-    """`leader_epoch` as it was seen, or -1."""
+    """`leader_epoch` is the epoch that the caller saw, or -1."""
 
     leader_epoch: Epoch = NO_EPOCH
 
 
 class ElectLeadersRequest(Message):
-    """Let the first replica of each partition lead again (M8)."""
+    """Elects the preferred leader, which is the first replica, of each partition (M8)."""
 
     partitions: Annotated[list[Election], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
     timeout_ms: Millis = 30_000
@@ -167,7 +182,7 @@ class ElectLeadersRequest(Message):
 
 
 class ElectionResult(PartitionResult):
-    """Who leads now; `changed` False = it led before (with `validate_only`: whether it would change)."""
+    """The current leader, and whether the request changed it (with `validate_only`, whether it would)."""
 
     leader: int | None = None
     leader_epoch: int = NO_EPOCH
@@ -184,8 +199,10 @@ class ElectLeadersResponse(Message):
 
 
 class RecoverPartitionRequest(PartitionRef):
-    """M5: accept what `broker_id` still has of a partition that nobody may lead; records may be lost. Epochs and the
-    broker's incarnation are those that were looked at: it is done at exactly these or not at all."""
+    """M5: elect `broker_id` for a leaderless partition, and accept the loss of any records that it lacks.
+
+    The epochs and the broker's incarnation are those that the operator saw. The request fails if any has changed.
+    """
 
     leader_epoch: Id = 0
     partition_epoch: Id = 0
@@ -197,7 +214,7 @@ class RecoverPartitionRequest(PartitionRef):
 
 
 class RecoverPartitionResponse(Message):
-    """The leader epoch that begins with it."""
+    """The new leader and its leader epoch."""
 
     leader: int
     leader_epoch: int
@@ -224,18 +241,20 @@ class AcknowledgeLossResponse(Message):
 
 
 class DescribeConfigsRequest(Message):
-    """Cluster-wide values of topic configurations; those of a topic are in `describe_topics`."""
+    """Requests the cluster-wide topic defaults. For one topic's configuration, use `describe_topics`."""
 
 
 class DescribeConfigsResponse(Message):
-    """What a topic has that sets nothing itself; origin `cluster`, `broker` (its configuration file) or `default`."""
+    """The values that topics inherit. Their origin is `cluster`, `broker` (its configuration file) or `default`."""
 
     configs: dict[str, ConfigValue]
 
 
 class AlterConfigsRequest(Message):
-    """Values to set, keys to put back; `expected` names what keys must be set to cluster-wide before (null = not set),
-    or is null: no comparison."""
+    """Sets and removes cluster-wide topic defaults.
+
+    `expected`, if given, holds the required current cluster-wide values, with None for unset.
+    """
 
     set_configs: Configs = field(default_factory=dict)
     remove_configs: Annotated[list[Name], Meta(max_length=100)] = field(default_factory=list)
@@ -245,7 +264,7 @@ class AlterConfigsRequest(Message):
 
 
 class AlterConfigsResponse(Message):
-    """Everything that is set cluster-wide now (with `validate_only`: would be)."""
+    """All cluster-wide values after the change (with `validate_only`, as they would be)."""
 
     configs: dict[str, str]
 
@@ -254,20 +273,28 @@ class AlterConfigsResponse(Message):
 
 
 class DescribeRaftRequest(Message):
-    """Of the broker that is asked."""
+    """Requests the Raft state of the receiving broker."""
 
 
 class VoterInfo(Message):
-    """A voter. `matched`: the last entry that it has, as the leader knows; -1 = not known here."""
+    """A voter or observer. `matched` is the index of its last entry as the leader knows it, or -1 if unknown here."""
 
     node_id: int
     matched: int = -1
 
 
 class DescribeRaftResponse(Message):
-    """`role`: `leader`, `candidate`, `follower` ...; `full` False = it rejoins and does not vote. Indexes of entries:
-    `base` (all before is in the snapshot), `durable`, `last`, `commit`; `applied` is the last command applied.
-    `differs_from`: the brokers whose metadata had another checksum at the same index."""
+    """The Raft state of one broker.
+
+    Attributes:
+        role: Such as `leader`, `candidate` or `follower`.
+        applied: The index of the last applied command.
+        full: False while the broker rejoins the cluster and does not vote.
+        base: The index at which the log starts. Earlier entries are only in the snapshot.
+        durable: The index of the last entry on disk.
+        last: The index of the last entry in the log.
+        differs_from: The brokers whose metadata had another checksum at the same index.
+    """
 
     node_id: int
     role: str
@@ -288,7 +315,7 @@ class DescribeRaftResponse(Message):
 
 
 class TransferRaftRequest(Message):
-    """Asked of the Raft leader: let `target` lead (null = whoever is best)."""
+    """Asks the Raft leader to transfer leadership to `target`, or to the best candidate if None."""
 
     target: Number | None = None
     timeout_ms: Millis = 30_000
@@ -296,7 +323,7 @@ class TransferRaftRequest(Message):
 
 
 class TransferRaftResponse(Message):
-    """Who led, and who leads now (with `validate_only`: would)."""
+    """The previous and the new Raft leader (with `validate_only`, the one that would be chosen)."""
 
     before: int
     leader: int

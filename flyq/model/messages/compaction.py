@@ -16,8 +16,14 @@ Refs = Annotated[list[PartitionRef], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)
 
 
 class DescribeCompactionRequest(Message):
-    """Partitions of these topics (None = all) that have a copy on this broker, in pages: `after` as `next_page`. With
-    `partitions`, these and no others. `compacted_only`: those whose topic is a compacted one."""
+    """Describes the compaction of this broker's replicas, in pages.
+
+    Attributes:
+        topics: None means all topics.
+        after: The previous response's `next_page`.
+        compacted_only: Include only partitions of compacted topics.
+        partitions: If set, only these partitions are described.
+    """
 
     topics: Names | None = None
     after: Position | None = None
@@ -26,8 +32,10 @@ class DescribeCompactionRequest(Message):
 
 
 class HeldBack(Message):
-    """Bytes that no pass may touch now. `reason`: `active-segment`, `above-high-watermark`, `min-compaction-lag`,
-    `not-compacted`."""
+    """Segments that cannot be compacted now, with their size in bytes.
+
+    `reason` is `active-segment`, `above-high-watermark`, `min-compaction-lag` or `not-compacted`.
+    """
 
     reason: str
     size: int
@@ -35,8 +43,10 @@ class HeldBack(Message):
 
 
 class CompactionPass(Message):
-    """A pass; times in ms (wall clock, duration), sizes in bytes. Before and after are those of the segments that were
-    replaced. Of one that is under way `ended_ms` is 0."""
+    """One compaction pass. `ended_ms` is a wall clock time, or 0 while the pass runs.
+
+    The `before` and `after` fields cover only the segments that were replaced. Sizes are in bytes.
+    """
 
     ended_ms: int
     took_ms: int
@@ -52,10 +62,15 @@ class CompactionPass(Message):
 
 
 class CompactionInfo(PartitionResult):
-    """Compaction of one copy. `state`: `running`, `queued`, `failed` (`failure` says why, it is tried again later),
-    `due`, `too-little-dirty`, `clean`, `not-compacted`, or what holds everything dirty back; `reason` says it in a
-    sentence. Sizes in bytes by whole segments: `cleanable_bytes` of the dirty ones may be compacted now. `attempts`
-    counts all, whatever came of them; numbers since the broker started."""
+    """The compaction state of one replica. Sizes are bytes of whole segments, and counters start with the broker.
+
+    Attributes:
+        state: `running`, `queued`, `failed` (see `failure`; it is retried later), `due`, `too-little-dirty`, `clean`,
+            `not-compacted`, or the `HeldBack.reason` that blocks all dirty segments.
+        reason: The state as a sentence.
+        cleanable_bytes: The part of `dirty_bytes` that may be compacted now.
+        attempts: All attempts, whatever their outcome.
+    """
 
     topic: str = ""
     state: str = ""
@@ -85,7 +100,7 @@ class CompactionInfo(PartitionResult):
 
 
 class DescribeCompactionResponse(Message):
-    """`bytes_per_second` bounds what all passes of this broker read and write, 0 = no bound."""
+    """`bytes_per_second` limits the reads and writes of all this broker's passes together; 0 is unlimited."""
 
     partitions: list[CompactionInfo]
     next_page: Position | None = None
@@ -96,15 +111,18 @@ class DescribeCompactionResponse(Message):
 
 
 class RunCompactionRequest(Message):
-    """Compact this broker's copies now, all that may be, whatever their strategy says. Answered at once."""
+    """Compacts everything cleanable in these replicas, regardless of their strategy. The response does not wait."""
 
     partitions: Refs
     validate_only: bool = False
 
 
 class CompactionAccepted(PartitionResult):
-    """`attempt`: it is done when `attempts` in `describe_compaction` is that much; 0 = nothing was begun, and `reason`
-    says why. A pass would read `pass_bytes` in `pass_segments` segments, of which `cleanable_bytes` are dirty."""
+    """The response to a compaction request for one replica.
+
+    The pass is finished when `CompactionInfo.attempts` reaches `attempt`. If that is 0, nothing was started, and
+    `reason` says why. A pass would read `pass_bytes` in `pass_segments` segments, of which `cleanable_bytes` are dirty.
+    """
 
     attempt: int = 0
     state: str = ""

@@ -27,8 +27,8 @@ Names = Annotated[list[Name], Meta(max_length=MAX_TOPICS_PER_REQUEST)]
 Formats = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=16)]
 """The batch formats (magic numbers) that a client reads. The leader converts batches of another format."""
 Typed = str
-"""New names and settings as somebody typed them: who reads them refuses each by itself and says why. Here the frame
-bounds them."""
+"""A new name or setting as the user typed it. Only the frame size bounds it here, so that the handler can reject each
+invalid one individually and say why."""
 Configs = Annotated[dict[Typed, Typed], Meta(max_length=100)]
 
 NO_EPOCH = -1
@@ -48,7 +48,7 @@ class Result(Message):
 
 
 def error_fields(error: FlyqError) -> dict[str, Any]:
-    """`error`, `message`, `details` for a `Result`."""
+    """Return the `error`, `message` and `details` fields of a `Result` that reports `error`."""
     return {"error": error.code, "message": error.message[:4000], "details": error.details or None}
 
 
@@ -78,8 +78,11 @@ class ErrorResponse(Message):
 
 
 class ApiVersionsRequest(Message):
-    """Who is calling; shown in logs and metrics. `forward`: requests for partitions that other brokers lead are passed
-    on (once); a client that goes to leaders itself says False, and is answered NOT_LEADER with the leader's address."""
+    """Identifies the client for logs and metrics.
+
+    With `forward`, the broker forwards requests, for one hop, to the leaders of their partitions. A client that
+    connects to the leaders itself sends False, and gets `NotLeader` with the leader's address instead.
+    """
 
     client_id: Name = ""
     client_version: Name = ""
@@ -87,7 +90,7 @@ class ApiVersionsRequest(Message):
 
 
 class ApiRange(Message):
-    """Versions of one API that the broker speaks, both ends included."""
+    """The inclusive range of versions of one API that the broker supports."""
 
     key: int
     min_version: int
@@ -96,7 +99,7 @@ class ApiRange(Message):
 
 
 class ApiVersionsResponse(Message):
-    """What the broker speaks, who it is, and the sizes that it takes."""
+    """The broker's supported APIs, identity and frame size limits."""
 
     apis: list[ApiRange]
     broker_version: str
@@ -110,7 +113,7 @@ class ApiVersionsResponse(Message):
 
 
 class MetadataRequest(Message):
-    """Topics by name; None = all, in pages: `after` is the `next_page` of the answer before."""
+    """Requests topics by name, or all topics in pages if None. `after` is the previous response's `next_page`."""
 
     topics: Names | None = None
     after: Name = ""
@@ -126,7 +129,7 @@ class BrokerInfo(Message):
 
 
 class PartitionInfo(Message):
-    """Leadership of a partition; leader None = nobody leads it now, and `why` says for what reason."""
+    """A partition's leader and replicas. If `leader` is None, `why` explains why there is none."""
 
     partition: int
     leader: int | None
@@ -141,7 +144,7 @@ class PartitionInfo(Message):
 
 
 class TopicInfo(Result):
-    """A topic, or why there is none of this name. `partitioner` and `max_message_bytes` are what a producer needs."""
+    """A topic, or the error for its name. `partitioner` and `max_message_bytes` are for producers."""
 
     name: str = ""
     topic_id: int = 0
@@ -165,7 +168,7 @@ class MetadataResponse(Message):
 
 
 class NewTopic(Message):
-    """`replication_factor` 0 = the cluster's default."""
+    """A topic to create. A `replication_factor` of 0 means the cluster's default."""
 
     name: Typed
     partitions: Annotated[int, Meta(ge=-(2**31), lt=2**31)] = 1
@@ -174,7 +177,7 @@ class NewTopic(Message):
 
 
 class CreateTopicsRequest(Message):
-    """Answered when every new partition can be written, or the time is over."""
+    """Creates topics. The broker responds when every new partition accepts writes, or at the timeout."""
 
     topics: Annotated[list[NewTopic], Meta(max_length=MAX_TOPICS_PER_REQUEST)]
     timeout_ms: Millis = 30_000
@@ -182,7 +185,7 @@ class CreateTopicsRequest(Message):
 
 
 class TopicResult(Result):
-    """What became of one topic."""
+    """The result for one topic."""
 
     name: str = ""
     topic_id: int = 0
@@ -190,13 +193,13 @@ class TopicResult(Result):
 
 
 class TopicsResponse(Message):
-    """Of create, delete and alter: one result per topic asked, in that order."""
+    """The response to a create, delete or alter request: one result per topic, in request order."""
 
     topics: list[TopicResult]
 
 
 class DeleteTopicsRequest(Message):
-    """Answered when no broker serves the topics any more. A topic in `ids` is deleted only if it has that id."""
+    """Deletes topics, and responds when no broker serves them. A topic in `ids` is deleted only if it has that id."""
 
     topics: Names
     timeout_ms: Millis = 30_000
@@ -204,7 +207,7 @@ class DeleteTopicsRequest(Message):
 
 
 class TopicAlteration(Message):
-    """Values to set, keys to put back to their default, a larger number of partitions (0 = as it is)."""
+    """Values to set, keys to reset to their default, and a higher partition count (0 for no change)."""
 
     name: Typed
     set_configs: Configs = field(default_factory=dict)
@@ -213,7 +216,7 @@ class TopicAlteration(Message):
 
 
 class AlterTopicsRequest(Message):
-    """Each topic is changed whole or not at all."""
+    """Changes topics. Each topic is changed completely or not at all."""
 
     topics: Annotated[list[TopicAlteration], Meta(max_length=MAX_TOPICS_PER_REQUEST)]
     timeout_ms: Millis = 30_000
@@ -221,7 +224,7 @@ class AlterTopicsRequest(Message):
 
 
 class DescribeTopicsRequest(Message):
-    """As MetadataRequest."""
+    """Selects and pages topics like `MetadataRequest`."""
 
     topics: Names | None = None
     after: Name = ""
@@ -235,7 +238,7 @@ class ConfigValue(Message):
 
 
 class TopicDescription(Result):
-    """All that is known of a topic."""
+    """A topic with its effective configuration and its partitions."""
 
     name: str = ""
     topic_id: int = 0
@@ -245,7 +248,7 @@ class TopicDescription(Result):
 
 
 class DescribeTopicsResponse(Message):
-    """In pages, as MetadataResponse."""
+    """Paged like `MetadataResponse`."""
 
     topics: list[TopicDescription]
     next_page: str = ""
@@ -255,8 +258,10 @@ class DescribeTopicsResponse(Message):
 
 
 class ProducePartition(PartitionRef):
-    """`size` bytes of the payload, in the order of the list, are this partition's batches. `resume`: a producer
-    that the partition does not know may start at any sequence (P6)."""
+    """One partition's batches, which are the next `size` bytes of the payload, in list order.
+
+    With `resume`, a producer that the partition does not know may start at any sequence (P6).
+    """
 
     size: Size = 0
     leader_epoch: Epoch = NO_EPOCH
@@ -264,8 +269,10 @@ class ProducePartition(PartitionRef):
 
 
 class ProduceRequest(Message):
-    """acks: 0 = no answer at all, 1 = written by the leader, -1 = all in-sync replicas (L6). `format` is the magic
-    number of every batch."""
+    """Appends batches. `format` is the magic number of all of them.
+
+    `acks` is 0 for no response, 1 to wait for the leader's write, or -1 to wait for all in-sync replicas (L6).
+    """
 
     partitions: Annotated[list[ProducePartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
     acks: Annotated[int, Meta(ge=-1, le=1)] = -1
@@ -274,9 +281,14 @@ class ProduceRequest(Message):
 
 
 class ProduceResult(PartitionResult):
-    """Offset of the first record, and of the record behind the last. `offsets`: of each batch's first record, when the
-    batches do not follow one another because some were in the log before (P3). `append_times`: of each batch, with
-    `message.timestamp.type=LogAppendTime`; -1 if unknown."""
+    """The offsets that one partition assigned.
+
+    Attributes:
+        base_offset: The offset of the first record.
+        next_offset: The offset after the last record.
+        offsets: Each batch's base offset, if the batches are not contiguous because some were already in the log (P3).
+        append_times: Each batch's timestamp, or -1 if unknown, with `message.timestamp.type=LogAppendTime`.
+    """
 
     base_offset: int = -1
     next_offset: int = -1
@@ -298,8 +310,11 @@ ONE_BATCH = 1
 
 
 class FetchPartition(PartitionRef):
-    """From `offset` on, up to `max_bytes`. `last_epoch` is the epoch of the last record read (C3). Without
-    one, `position_epoch` is a leader epoch in which `offset` was valid."""
+    """Reads up to `max_bytes` from `offset`.
+
+    `last_epoch` is the leader epoch of the last record read, for truncation detection (C3). If there is no such record,
+    `position_epoch` is a leader epoch in which `offset` was valid.
+    """
 
     offset: Id = 0
     max_bytes: Size = 1 << 20
@@ -313,9 +328,11 @@ class KafkaFetchPartition(FetchPartition):
 
 
 class FetchRequest(Message):
-    """Answered when `min_bytes` are there, or after `max_wait_ms`, or at once when a partition has an error. Batches
-    are whole: only the first in the response may exceed a `max_bytes`. `backwards`: at once what comes right before
-    each `offset`, as far back as there is room, oldest first."""
+    """Reads batches. The broker responds once `min_bytes` are available, after `max_wait_ms`, or on a partition error.
+
+    Batches are never split, and only the first in the response may exceed a `max_bytes`. With `backwards`, the broker
+    responds at once with as many batches directly before each `offset` as fit, oldest first.
+    """
 
     partitions: Annotated[list[FetchPartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
     max_wait_ms: Millis = 500
@@ -326,8 +343,11 @@ class FetchRequest(Message):
 
 
 class FetchResult(PartitionResult):
-    """`size` bytes of the payload, in the order of the list. The first batch may start before the asked offset.
-    `lease` False = the leader cannot show that it still leads (L9): ask others for newer metadata."""
+    """One partition's batches, which are the next `size` bytes of the payload, in list order.
+
+    The first batch may start before the requested offset. If `lease` is False, the leader cannot prove that it still
+    leads (L9), and the client should ask other brokers for newer metadata.
+    """
 
     size: int = 0
     high_watermark: int = -1
@@ -348,7 +368,7 @@ AT_LATEST = -1
 AT_LOG_END = -3
 AT_MAX_TIMESTAMP = -4
 AT_EPOCH_END = -5
-"""`at` below zero; from zero on it is a timestamp: the first record that is not older."""
+"""Special values of `OffsetQuery.at`. Any other value is a timestamp, and selects the first record at or after it."""
 
 
 class OffsetQuery(PartitionRef):
@@ -361,14 +381,19 @@ class OffsetQuery(PartitionRef):
 
 
 class ListOffsetsRequest(Message):
-    """Several partitions at once."""
+    """Looks up offsets in several partitions."""
 
     partitions: Annotated[list[OffsetQuery], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
 
 
 class OffsetResult(PartitionResult):
-    """offset -1 = no record is that new; `timestamp` is that record's, -1 where none was asked. `record_epoch` is the
-    leader epoch that wrote the offset, or for AT_EPOCH_END the one that ends there."""
+    """The offset that was found.
+
+    Attributes:
+        offset: -1 if no record is at or after the requested timestamp.
+        timestamp: The record's timestamp, or -1 if the query was not about timestamps.
+        record_epoch: The leader epoch that wrote the offset or, for AT_EPOCH_END, the one that ends there.
+    """
 
     offset: int = -1
     timestamp: int = -1
@@ -386,8 +411,14 @@ class ListOffsetsResponse(Message):
 
 
 class DescribeLogsRequest(Message):
-    """Partitions of these topics (None = all) on this broker, in pages of partitions: `after` as `next_page`. With
-    `partitions`, these and no others. `details`: what only the disk knows of segments, too."""
+    """Describes this broker's logs, in pages of partitions.
+
+    Attributes:
+        topics: None means all topics.
+        after: The previous response's `next_page`.
+        partitions: If set, only these partitions are described.
+        details: Also return the segment properties that must be read from disk.
+    """
 
     topics: Names | None = None
     after: Annotated[list[Any], Meta(max_length=2)] | None = None
@@ -397,8 +428,11 @@ class DescribeLogsRequest(Message):
 
 
 class SegmentInfo(Message):
-    """One segment file. Timestamps are the largest of its records, -1 when empty. `stale`: indexed by another strategy
-    than the topic has now. What stands behind that is told with `details`; -1 = not known."""
+    """One segment file. `max_timestamp` is -1 if it is empty.
+
+    `stale` means that it was indexed with a strategy other than the topic's current one. The fields after `stale` are
+    set only if `details` was requested, and -1 means unknown.
+    """
 
     base_offset: int
     next_offset: int
@@ -418,8 +452,11 @@ class SegmentInfo(Message):
 
 
 class LogInfo(PartitionResult):
-    """State of a partition's log. Density is index entries per MiB and per 1,000 records; staleness is what is
-    written but not yet indexed. Compaction has seen everything below `compacted_to`."""
+    """The state of a partition's log.
+
+    `index_stale_bytes` and `index_stale_segments` count data that is written but not yet indexed. Compaction has
+    processed all offsets below `compacted_to`.
+    """
 
     topic: str = ""
     leader_epoch: int = NO_EPOCH
@@ -442,7 +479,7 @@ class LogInfo(PartitionResult):
 
 
 class DescribeLogsResponse(Message):
-    """In pages. `health`: why this broker needs attention; empty = healthy."""
+    """One page of logs. `health` lists the reasons why this broker needs attention, and is empty if it is healthy."""
 
     partitions: list[LogInfo]
     next_page: list[Any] | None = None

@@ -18,14 +18,14 @@ from flyq.model.limits import (
 from flyq.model.messages.core import Epoch, Id, Message, Millis, Name, Number, Result
 
 JOIN, LEAVE, LEAVE_STATIC = 0, -1, -2
-"""Member epochs that ask for something."""
+"""Special member epochs in a heartbeat: join, leave, and leave temporarily as a static member."""
 
 ASSIGNING, AWAITING_RELEASE, ASSIGNED = 1, 2, 3
-"""A member's `progress`: more partitions may follow shortly; the rest is still owned by other members; it has all."""
+"""Values of `progress`: more partitions may follow shortly; other members still own the rest; the member has all."""
 
 GroupId = Annotated[bytes, Meta(min_length=1, max_length=MAX_GROUP_ID)]
 STATIC_PREFIX = b"flyq-static-"
-"""Starts the id of a static member that keeps to `STATIC_LEASE_SECONDS`. Ids are stored, so every coordinator knows."""
+"""The id prefix of a static member that honours `STATIC_LEASE_SECONDS`. Ids are stored, so any coordinator can tell."""
 STATIC_LEASE_SECONDS = 6.0
 """How long after sending an acknowledged heartbeat such a member may deliver records (O4). Part of the protocol."""
 
@@ -63,9 +63,15 @@ class Generation(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tru
 
 
 class GroupHeartbeatRequest(Message):
-    """`epoch`: the member's, or one of the three above. `seq` rises with each request of the member. `leader_epoch`:
-    the newest of the coordinator's that it knows (0 = none). `owned`: what it has not released. `topics`: its
-    subscription; None = as before."""
+    """Joins, stays in or leaves a group.
+
+    Attributes:
+        epoch: The member's epoch, or `JOIN`, `LEAVE` or `LEAVE_STATIC`.
+        seq: Increases with each of the member's requests.
+        leader_epoch: The newest coordinator epoch that the member knows, or 0.
+        owned: The partitions that the member has not released.
+        topics: The member's subscription, or None if it is unchanged.
+    """
 
     group: GroupId
     member: MemberId
@@ -80,8 +86,11 @@ class GroupHeartbeatRequest(Message):
 
 
 class GroupHeartbeatResponse(Result):
-    """`seq` is the request's. Without an error: `epoch` and `assigned` are the member's now, `session_ms` counts from
-    when the request was sent, the next heartbeat is due after `heartbeat_ms`."""
+    """The response to the heartbeat with the same `seq`.
+
+    On success, `epoch` and `assigned` are the member's current ones. `session_ms` counts from when the request was
+    sent, and the next heartbeat is due after `heartbeat_ms`.
+    """
 
     seq: Id = 0
     leader_epoch: Epoch = 0

@@ -10,8 +10,10 @@ from flyq.model.messages.core import Id, Message
 
 
 class DescribeHistoryRequest(Message):
-    """Of the broker that is asked. `since_ms`: nothing that is older. `groups`: also how far groups are behind in the
-    partitions that it leads, which costs it some reads."""
+    """Requests the receiving broker's samples and events since `since_ms`.
+
+    With `groups`, it also reports consumer lag in the partitions that it leads, which costs it some log reads.
+    """
 
     since_ms: Id = 0
     samples: bool = True
@@ -20,8 +22,10 @@ class DescribeHistoryRequest(Message):
 
 
 class SampleInfo(Message):
-    """What happened in the `took_ms` before `at_ms`. Times in microseconds: 99 of 100 were at most so long; -1 = there
-    were none. `leader_changes` counts partitions of the whole cluster."""
+    """Metrics for the `took_ms` before `at_ms`.
+
+    A 99th percentile is -1 if nothing was measured. `leader_changes` counts partitions of the whole cluster.
+    """
 
     at_ms: int
     took_ms: int
@@ -37,10 +41,15 @@ class SampleInfo(Message):
 
 
 class EventInfo(Message):
-    """Something that happened. `kind`: `admin` (somebody changed something), `leaders`, `replicas` (in sync or not),
-    `topics`, `deletions` (of records), `brokers`, `slow` (a request). `who`: principal and address, where somebody
-    asked for it. `index`: the metadata command that brought it, the same on every broker; 0 = only this broker
-    knows."""
+    """An event in the broker's history.
+
+    Attributes:
+        kind: `admin` (an administrative change), `leaders`, `replicas` (ISR changes), `topics`, `deletions` (of
+            records), `brokers` or `slow` (a slow request).
+        who: The principal and address of the client, if a request caused the event.
+        index: The Raft index of the metadata command that caused the event, which is the same on every broker. 0 for
+            an event that only this broker knows.
+    """
 
     at_ms: int
     kind: str
@@ -51,8 +60,14 @@ class EventInfo(Message):
 
 
 class GroupTrend(Message):
-    """A group in the partitions that this broker leads and whose end it knows: how many, records behind now, the age of
-    the oldest of them in ms (-1 = not known), and records behind before, the newest last."""
+    """A group's lag in the partitions that this broker leads and whose end offset it knows.
+
+    Attributes:
+        partitions: The number of those partitions.
+        lag: The current lag in records.
+        lag_ms: The age of the oldest of those records, or -1 if unknown.
+        trend: Earlier values of `lag`, oldest first.
+    """
 
     group: bytes
     partitions: int = 0
@@ -62,8 +77,7 @@ class GroupTrend(Message):
 
 
 class DescribeHistoryResponse(Message):
-    """Samples and events with the oldest first. `sample_ms` and `trend_ms` lie between two samples, and two numbers of
-    a trend."""
+    """Samples and events, oldest first. `sample_ms` and `trend_ms` are the intervals of samples and trend values."""
 
     broker_id: int
     sample_ms: int = 0

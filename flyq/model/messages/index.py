@@ -12,11 +12,11 @@ from flyq.model.messages.core import Id, Message, Number, PartitionRef, Partitio
 
 MAX_GAPS = 100
 MAX_GAPS_OF_ALL = 2_000
-"""Gaps of an index, and of all in one answer, that are named; `gap_count` has them all."""
+"""The gaps listed per index (`MAX_GAPS`) and per response. `gap_count` still counts all of them."""
 MAX_INDEXES = 5_000
-"""Of one answer, about: some 400 bytes each."""
+"""The approximate limit of indexes per response, at about 400 bytes each."""
 OFFSETS_AND_TIMES = "offset,time"
-"""`kind` of the two indexes that every log has; that of a secondary index is its field."""
+"""The `kind` of the offset and time indexes that every log has. The kind of a secondary index is its field."""
 
 Kind = Annotated[str, Meta(max_length=MAX_FIELD_TEXT)]
 Refs = Annotated[list[PartitionRef], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
@@ -34,13 +34,16 @@ class IndexGap(Message):
 
 
 class IndexInfo(PartitionResult):
-    """One index of a replica. Density is entries per MiB and per 1,000 records; `stale_*` is what is written but not
-    yet indexed as the configuration asks, `stale_ms` for how long that has been so. `rebuilding` = segments that are
-    still to be built. `built_ms`: wall clock of the last rebuild, -1 = none since the broker started.
+    """One index of a replica.
 
-    Of a secondary index: `entries` are values, `size` is that of its `files`, `memory` what is not in files yet;
-    `failures` records could not be read. Everything below `indexed_to` is indexed. `built_ms` is the last file's, which
-    took `build_ms`."""
+    The `stale_*` fields measure data that is written but not yet indexed as configured, and for how long that has been
+    so. `rebuilding` counts the segments that are still to be built. `built_ms` is the wall clock time of the last
+    rebuild, or -1 if there was none since the broker started.
+
+    For a secondary index, `entries` counts values, `size` is the size of its `files`, `memory` is the part that is not
+    in files yet, and `failures` counts records that could not be read. All offsets below `indexed_to` are indexed.
+    `built_ms` and `build_ms` are when the last file was built, and how long that took.
+    """
 
     topic: str = ""
     kind: str = OFFSETS_AND_TIMES
@@ -67,14 +70,16 @@ class IndexInfo(PartitionResult):
 
 
 class DescribeIndexesRequest(Message):
-    """The indexes of these partitions."""
+    """Describes the indexes of these partitions."""
 
     partitions: Refs
 
 
 class DescribeIndexesResponse(Message):
-    """For each partition asked for, in order, each of its indexes, or one entry with the error. When there are more
-    than `MAX_INDEXES` the last partitions are left out: ask for them again."""
+    """One entry per index of each requested partition, in order, or a single entry with the partition's error.
+
+    Beyond `MAX_INDEXES` entries, the remaining partitions are omitted, and the client must request them again.
+    """
 
     indexes: list[IndexInfo]
 
@@ -83,8 +88,11 @@ class DescribeIndexesResponse(Message):
 
 
 class VerifyIndexesRequest(Message):
-    """Compare the indexes of a partition with its log, from the segment that holds `offset` on, as far as `max_bytes`
-    of log go (one segment at least). Or its secondary index of a field, `kind`, from `offset` on, for some seconds."""
+    """Compares a partition's indexes with its log.
+
+    The offset and time indexes are checked from the segment that holds `offset`, for up to `max_bytes` of log but at
+    least one segment. If `kind` names a field, its secondary index is checked from `offset` for a few seconds.
+    """
 
     topic_id: Id
     partition: Number
@@ -94,7 +102,7 @@ class VerifyIndexesRequest(Message):
 
 
 class VerifyIndexesResponse(Message):
-    """What is wrong, and the offset to go on at; -1 = the end was reached."""
+    """The faults found, and the offset at which to continue, or -1 if the end was reached."""
 
     faults: list[IndexGap]
     next_offset: int = -1
@@ -104,15 +112,17 @@ class VerifyIndexesResponse(Message):
 
 
 class RebuildIndexesRequest(Message):
-    """Build the indexes of all sealed segments of these partitions anew, in the background; and the secondary indexes.
-    `kinds`: only these."""
+    """Rebuilds, in the background, the indexes of these partitions' sealed segments and their secondary indexes.
+
+    If `kinds` is not empty, only those indexes are rebuilt.
+    """
 
     partitions: Refs
     kinds: Annotated[list[Kind], Meta(max_length=MAX_INDEX_FIELDS + 1)] = field(default_factory=list)
 
 
 class RebuildResult(PartitionResult):
-    """So many segments are to be built, and so many secondary indexes."""
+    """The numbers of segments and of secondary indexes that will be rebuilt."""
 
     segments: int = 0
     secondary: int = 0

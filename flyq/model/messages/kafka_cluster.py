@@ -10,7 +10,10 @@ from flyq.model.security import ResourceKind
 
 
 class BrokerResource(ConfigResource):
-    """The cluster's settings and the throttles of one broker, or of `ALL_BROKERS`. Its own have origin `dynamic`."""
+    """The cluster's settings and the throttles of one broker or `ALL_BROKERS`.
+
+    Throttles that are set for the broker itself have the origin `dynamic`.
+    """
 
     broker_id: int
 
@@ -25,7 +28,7 @@ class AlterBrokerConfigsRequest(Message):
 
 
 class ListConfigResourcesRequest(Message):
-    """The cluster stands for its brokers."""
+    """In `kinds`, `CLUSTER` requests the brokers."""
 
     kinds: list[ResourceKind]
 
@@ -41,7 +44,7 @@ class DescribeQuorumRequest(Message):
 
 
 class QuorumMember(Message):
-    """`matched` is its last durable entry. Ages are in milliseconds. -1: not known in this term."""
+    """`matched` is the member's last durable entry. Ages are in milliseconds. -1 means unknown in this term."""
 
     node_id: int
     matched: int = -1
@@ -68,7 +71,7 @@ class NamedPartition(Message):
 
 
 class DescribeProducersRequest(Message):
-    """For replicas on the broker that is asked, whether it leads or follows."""
+    """Describes the producers of replicas on the receiving broker, whether it leads or follows."""
 
     partitions: list[NamedPartition]
 
@@ -86,7 +89,7 @@ class DescribeProducersResponse(Message):
 
 
 class CheckReplicasRequest(Message):
-    """Whether the broker that is asked has these replicas online."""
+    """Asks whether the receiving broker has these replicas online."""
 
     partitions: list[NamedPartition]
 

@@ -95,7 +95,7 @@ class LeaveGroupRequest(Message):
 
 
 class EvictMembersRequest(LeaveGroupRequest):
-    """The same, sent by an administrator and therefore audited."""
+    """A `LeaveGroupRequest` that an administrator sends, and that is therefore audited."""
 
 
 class LeaveGroupResponse(Message):

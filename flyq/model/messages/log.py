@@ -13,20 +13,20 @@ from flyq.model.messages.core import Message, Millis, PartitionRef, PartitionRes
 
 
 class DeleteRecordsPartition(PartitionRef):
-    """Records below `before_offset` go; -1 = all up to the high watermark."""
+    """Deletes the records below `before_offset`. -1 means the high watermark."""
 
     before_offset: Annotated[int, Meta(ge=-1, le=2**63 - 1)] = -1
 
 
 class DeleteRecordsRequest(Message):
-    """Answered when the new log start is durable (L10)."""
+    """Advances log start offsets. The broker responds when they are durable (L10)."""
 
     partitions: Annotated[list[DeleteRecordsPartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
     timeout_ms: Millis = 30_000
 
 
 class DeleteRecordsResult(PartitionResult):
-    """The log start after it."""
+    """The resulting log start offset."""
 
     log_start_offset: int = -1
 

@@ -1,4 +1,4 @@
-"""Finding records by a secondary index (the topic's `index.secondary`)."""
+"""Messages that find records by a secondary index (the topic's `index.secondary`)."""
 
 from __future__ import annotations
 
@@ -10,21 +10,23 @@ from flyq.model.limits import MAX_LOOKUP_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALU
 from flyq.model.messages.core import NO_EPOCH, Epoch, Formats, Message, Name, PartitionRef, PartitionResult
 
 FROM_EDGE = -1
-"""Begin at the log's start, or, newest first, at the high watermark."""
+"""As `start`: begin at the log start offset or, with `newest_first`, at the high watermark."""
 ALL_FOUND = -1
-"""`next` of an answer: everything was looked at."""
+"""As `next`: the search is complete."""
 
 
 class LookupPartition(PartitionRef):
-    """`start`: the first offset wanted, or, newest first, the one behind the last wanted: `next` of the last answer."""
+    """`start` is the first offset to search or, with `newest_first`, the exclusive end. To continue, pass `next`."""
 
     start: Annotated[int, Meta(ge=FROM_EDGE, le=2**63 - 1)] = FROM_EDGE
     leader_epoch: Epoch = NO_EPOCH
 
 
 class LookupRequest(Message):
-    """Records of one partition in which `field` has `value`, or begins with it: at most `limit`, in batches of about
-    `max_bytes` together."""
+    """Finds the records of one partition whose `field` equals `value` or, with `prefix`, starts with it.
+
+    The response has at most `limit` records, in batches of about `max_bytes` in total.
+    """
 
     partitions: Annotated[list[LookupPartition], Meta(min_length=1, max_length=1)]
     field: Name
@@ -37,9 +39,15 @@ class LookupRequest(Message):
 
 
 class LookupResult(PartitionResult):
-    """`offsets` of the records found, in the order wanted; the payload, `size` bytes, has each batch that holds some of
-    them, once, in the same order. `next` is where to go on, -1 = everything was looked at. Everything below
-    `indexed_to` is indexed; `scanned` bytes were read to find these."""
+    """The matching records.
+
+    Attributes:
+        size: Bytes of the payload, which holds each batch with a match once, in the order of `offsets`.
+        offsets: The offsets of the matches, in the requested order.
+        next: The `start` with which to continue, or `ALL_FOUND`.
+        indexed_to: All offsets below this are indexed.
+        scanned: Bytes that were read to find the matches.
+    """
 
     size: int = 0
     offsets: list[int] = field(default_factory=list)
@@ -51,6 +59,6 @@ class LookupResult(PartitionResult):
 
 
 class LookupResponse(Message):
-    """One result."""
+    """The result for the request's single partition."""
 
     partitions: list[LookupResult]

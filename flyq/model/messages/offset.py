@@ -29,13 +29,13 @@ Groups = Annotated[list[GroupId], Meta(max_length=MAX_GROUPS_PER_REQUEST)]
 
 
 class FindCoordinatorRequest(Message):
-    """Any broker answers."""
+    """Finds a group's coordinator. Any broker serves it."""
 
     group: GroupId
 
 
 class FindCoordinatorResponse(Result):
-    """`coordinator` is a broker id (-1 = none now), `leader_epoch` that of the group's offsets partition."""
+    """`coordinator` is a broker id, or -1 if there is none. `leader_epoch` is that of the group's offsets partition."""
 
     coordinator: int = -1
     leader_epoch: Epoch = 0
@@ -45,8 +45,10 @@ class FindCoordinatorResponse(Result):
 
 
 class OffsetCommitPartition(Message):
-    """`offset` is that of the next record to read; `leader_epoch` of the last one read. `previous`: see
-    `OffsetCommitRequest`."""
+    """`offset` is the next offset to read, and `leader_epoch` the epoch of the last record read.
+
+    See `OffsetCommitRequest` for `previous`.
+    """
 
     topic_id: Id
     partition: Number
@@ -57,9 +59,11 @@ class OffsetCommitPartition(Message):
 
 
 class OffsetCommitRequest(Message):
-    """Any broker takes it (commits of a broker share a command). A member gives its epoch; a retry keeps `epoch` and
-    `seq` (O1). Without membership: `epoch` 0, and in each partition `previous`, the `index` that the last fetch or
-    commit told (0 = nothing was committed)."""
+    """Commits offsets (O1). Any broker accepts it, and batches it with other commits into one command.
+
+    A member sends its epoch, and a retry keeps `epoch` and `seq`. A non-member sends `epoch` 0, and sets each
+    partition's `previous` to the `index` that its last offset fetch or commit returned, or 0 if nothing was committed.
+    """
 
     group: GroupId
     member: MemberId
@@ -70,19 +74,19 @@ class OffsetCommitRequest(Message):
 
 
 class OffsetCommitResult(PartitionResult):
-    """`index` names the entry that is committed now (0 = none)."""
+    """`index` is the Raft index of the current committed offset, or 0 if there is none."""
 
     index: Id = 0
 
 
 class OffsetCommitResponse(Message):
-    """One result a partition, in order."""
+    """One result per partition, in order."""
 
     partitions: list[OffsetCommitResult] = field(default_factory=list)
 
 
 class OffsetFetchRequest(Message):
-    """Behind a barrier (O2). `partitions` None = all that the group has committed."""
+    """Reads committed offsets after a Raft barrier (O2). If `partitions` is None, it reads all of the group's."""
 
     group: GroupId
     partitions: Annotated[list[PartitionRef], Meta(max_length=MAX_COMMIT_ENTRIES)] | None = None
@@ -90,8 +94,14 @@ class OffsetFetchRequest(Message):
 
 
 class CommittedPartition(PartitionResult):
-    """`offset` -1 = nothing is committed. `initial`: it is the group's start offset, not a consumer's commit.
-    `rewound`: it was moved back after a loss (O10). `position_epoch`: for the first fetch from it (C3)."""
+    """A group's committed offset in one partition.
+
+    Attributes:
+        offset: -1 if nothing is committed.
+        initial: The offset is the group's start offset, not a consumer's commit.
+        rewound: The offset was moved back after a data loss (O10).
+        position_epoch: The value to send in the first fetch from this offset (C3).
+    """
 
     offset: int = NO_OFFSET
     leader_epoch: Epoch = -1
@@ -104,7 +114,7 @@ class CommittedPartition(PartitionResult):
 
 
 class OffsetFetchResponse(Message):
-    """In the order asked for, or of topic ids and partitions."""
+    """In request order or, if all partitions were requested, ordered by topic id and partition."""
 
     partitions: list[CommittedPartition] = field(default_factory=list)
 
@@ -113,7 +123,7 @@ class OffsetFetchResponse(Message):
 
 
 class ListGroupsRequest(Message):
-    """Any broker answers for all groups, in the order of their ids. `after`: the last one of the page before."""
+    """Lists all groups in pages, by id. Any broker serves it. `after` is the last group of the previous page."""
 
     after: bytes = b""
 
@@ -130,15 +140,18 @@ class GroupListing(Message):
 
 
 class ListGroupsResponse(Message):
-    """`more`: ask again with `after` = the last group here."""
+    """One page of groups. If `more` is set, request the next page with the last group as `after`."""
 
     groups: list[GroupListing] = field(default_factory=list)
     more: bool = False
 
 
 class DescribeGroupsRequest(Message):
-    """Any broker answers. `protocol_data`: return classic members' metadata and assignments without decoding them,
-    and the `target` assignment of other members."""
+    """Describes groups. Any broker serves it.
+
+    With `protocol_data`, the response has the undecoded metadata and assignments of classic members, and the `target`
+    assignment of other members.
+    """
 
     groups: Groups
     protocol_data: bool = False
@@ -175,13 +188,13 @@ class GroupInfo(Result):
 
 
 class DescribeGroupsResponse(Message):
-    """In the order asked for."""
+    """One result per group, in request order."""
 
     groups: list[GroupInfo] = field(default_factory=list)
 
 
 class DeleteGroupsRequest(Message):
-    """With all their offsets; only those without members."""
+    """Deletes empty groups with all their offsets."""
 
     groups: Groups
     timeout_ms: Millis = 30_000
@@ -189,19 +202,19 @@ class DeleteGroupsRequest(Message):
 
 
 class GroupResult(Result):
-    """What became of a group."""
+    """The result for one group."""
 
     group: bytes = b""
 
 
 class GroupResults(Message):
-    """In the order asked for."""
+    """One result per group, in request order."""
 
     groups: list[GroupResult] = field(default_factory=list)
 
 
 class RemoveMembersRequest(Message):
-    """To the group's coordinator. `members` empty = all. They hear that they are fenced."""
+    """Asks the group's coordinator to fence and remove members, or all of them if `members` is empty."""
 
     group: GroupId
     members: list[MemberId] = field(default_factory=list)
@@ -209,14 +222,16 @@ class RemoveMembersRequest(Message):
 
 
 class RemoveMembersResponse(Result):
-    """How many are on their way out."""
+    """`removed` is the number of members whose removal has started."""
 
     removed: int = 0
 
 
 class ResetPartition(Message):
-    """`offset` None takes the committed offset away. `expected`: the `index` that was seen (0 = none); None = no
-    comparison."""
+    """One partition of a reset. An `offset` of None deletes the committed offset.
+
+    `expected`, if set, must be the `index` of the current committed offset, or 0 if there is none.
+    """
 
     topic_id: Id
     partition: Number
@@ -227,7 +242,7 @@ class ResetPartition(Message):
 
 
 class ResetOffsetsRequest(Message):
-    """All or nothing; only without members (`GroupNotEmpty`); makes the group."""
+    """Sets offsets atomically, and creates the group if needed. Fails with `GroupHasMembers` unless it is empty."""
 
     group: GroupId
     partitions: Annotated[list[ResetPartition], Meta(min_length=1, max_length=MAX_COMMIT_ENTRIES)]
@@ -236,7 +251,7 @@ class ResetOffsetsRequest(Message):
 
 
 class AlterGroupRequest(Message):
-    """Configuration of a group (assignor, session and heartbeat times)."""
+    """Changes a group's configuration, such as its assignor, session timeout and heartbeat interval."""
 
     group: GroupId
     set_configs: Configs = field(default_factory=dict)

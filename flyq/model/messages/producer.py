@@ -12,14 +12,14 @@ NO_ID = -1
 
 
 class InitProducerIdRequest(Message):
-    """Both -1: a new producer. Else the next epoch of the producer that is at `producer_epoch` (P5)."""
+    """Requests a new producer id if both fields are -1, or else the next epoch of an existing producer (P5)."""
 
     producer_id: Annotated[int, Meta(ge=-1, le=2**62)] = NO_ID
     producer_epoch: Annotated[int, Meta(ge=-1, le=32_767)] = NO_ID
 
 
 class InitProducerIdResponse(Message):
-    """What to stamp into batches from now on; sequences start at 0. Past the last epoch it is another id."""
+    """The id and epoch for all further batches; sequences restart at 0. The id is new if the epochs are exhausted."""
 
     producer_id: int
     producer_epoch: int

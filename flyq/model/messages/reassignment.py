@@ -21,7 +21,7 @@ class ReplicaTarget(PartitionRef):
 
 
 class AlterReassignmentsRequest(Message):
-    """All or nothing. `throttle` is in bytes per second: 0 is unlimited, and None keeps the current one."""
+    """Applies all targets or none. `throttle` is in bytes per second: 0 is unlimited, None keeps the current one."""
 
     partitions: Annotated[list[ReplicaTarget], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
     throttle: Annotated[int, Meta(ge=0, le=2**62)] | None = None

@@ -18,11 +18,11 @@ TokenId = Annotated[str, Meta(max_length=16, pattern=r"^[0-9a-f]{16}\Z")]
 Principal = Annotated[str, Meta(max_length=600)]
 Scopes = Annotated[list[Operation], Meta(max_length=20)]
 MAX_CHANGES = 100
-"""Users, or tokens, that one request changes; each is a command."""
+"""Users or tokens that one request may change. Each change is a separate command."""
 
 
 class Change(StrEnum):
-    """What is done to a user or token."""
+    """The kind of change to a user or token."""
 
     CREATE = "create"
     ALTER = "alter"
@@ -33,13 +33,13 @@ class Change(StrEnum):
 
 
 class DescribeUsersRequest(Message):
-    """In pages, by name: `after` is the `next_page` of the answer before."""
+    """Lists users in pages, by name. `after` is the previous response's `next_page`."""
 
     after: Name = ""
 
 
 class UserInfo(Message):
-    """`password`: it can log in with one."""
+    """A user. `password` is true if it can log in with a password."""
 
     name: str
     password: bool = False
@@ -48,14 +48,14 @@ class UserInfo(Message):
 
 
 class DescribeUsersResponse(Message):
-    """Those that may be described."""
+    """The users that the caller may describe."""
 
     users: list[UserInfo] = field(default_factory=list)
     next_page: str = ""
 
 
 class Scram(Message):
-    """What is kept of a password (RFC 5802 with SHA-256)."""
+    """The stored form of a password (RFC 5802 with SHA-256)."""
 
     salt: Annotated[bytes, Meta(min_length=8, max_length=64)]
     iterations: Annotated[int, Meta(ge=0, lt=2**31)]
@@ -82,7 +82,7 @@ class UserChange(Message):
 
 
 class AlterUsersRequest(Message):
-    """Each is done, or not, by itself."""
+    """Changes users. Each change succeeds or fails independently."""
 
     users: Annotated[list[UserChange], Meta(max_length=MAX_CHANGES)]
     timeout_ms: Millis = 30_000
@@ -90,13 +90,13 @@ class AlterUsersRequest(Message):
 
 
 class UserResult(Result):
-    """What became of one."""
+    """The result for one user."""
 
     name: str = ""
 
 
 class AlterUsersResponse(Message):
-    """In the order asked."""
+    """One result per change, in request order."""
 
     users: list[UserResult] = field(default_factory=list)
 
@@ -105,13 +105,13 @@ class AlterUsersResponse(Message):
 
 
 class DescribeTokensRequest(Message):
-    """In pages, by id."""
+    """Lists tokens in pages, by id."""
 
     after: Name = ""
 
 
 class TokenInfo(Message):
-    """`expires_ms` 0 = never; `scopes` empty = all that the user may."""
+    """A token. It never expires if `expires_ms` is 0, and has all its user's permissions if `scopes` is empty."""
 
     token_id: str
     user: str
@@ -122,14 +122,14 @@ class TokenInfo(Message):
 
 
 class DescribeTokensResponse(Message):
-    """Of users that may be described."""
+    """The tokens of the users that the caller may describe."""
 
     tokens: list[TokenInfo] = field(default_factory=list)
     next_page: str = ""
 
 
 class TokenChange(Message):
-    """Of a token of `user`. What is null stays as it is; a new one needs its `hash`."""
+    """A change to a token of `user`. Fields that are None stay unchanged. A new token needs `hash`."""
 
     change: Change
     user: Name
@@ -141,7 +141,7 @@ class TokenChange(Message):
 
 
 class AlterTokensRequest(Message):
-    """Each is done, or not, by itself."""
+    """Changes tokens. Each change succeeds or fails independently."""
 
     tokens: Annotated[list[TokenChange], Meta(max_length=MAX_CHANGES)]
     timeout_ms: Millis = 30_000
@@ -149,13 +149,13 @@ class AlterTokensRequest(Message):
 
 
 class TokenResult(Result):
-    """What became of one."""
+    """The result for one token."""
 
     token_id: str = ""
 
 
 class AlterTokensResponse(Message):
-    """In the order asked."""
+    """One result per change, in request order."""
 
     tokens: list[TokenResult] = field(default_factory=list)
 
@@ -164,7 +164,7 @@ class AlterTokensResponse(Message):
 
 
 class AclInfo(Message):
-    """One rule; see `flyq.model.security.Acl`."""
+    """One ACL; see `flyq.model.security.Acl`."""
 
     principal: Principal
     operation: Operation
@@ -175,14 +175,14 @@ class AclInfo(Message):
 
 
 class DescribeAclsRequest(Message):
-    """In pages: `after` is the last rule of the answer before. `extended`: include rules that are `Acl.is_extended`."""
+    """Lists ACLs in pages. `after` is the previous page's last ACL. For `extended`, see `Acl.is_extended`."""
 
     after: AclInfo | None = None
     extended: bool = False
 
 
 class DescribeAclsResponse(Message):
-    """`enabled`: rules are enforced. `more`: there are more behind the last one."""
+    """One page of ACLs. `enabled` is true if ACLs are enforced, and `more` if another page follows."""
 
     enabled: bool
     acls: list[AclInfo] = field(default_factory=list)
@@ -193,8 +193,11 @@ Acls = Annotated[list[AclInfo], Meta(max_length=MAX_ACLS_PER_COMMAND)]
 
 
 class AlterAclsRequest(Message):
-    """Rules to take away and to add, in one step. `enabled`: from then on rules are enforced, or not; null = as it is.
-    Who switches it on must be able to do everything afterwards."""
+    """Removes and adds ACLs atomically.
+
+    `enabled` switches enforcement on or off; None leaves it unchanged. A caller that switches it on must have all
+    permissions afterwards.
+    """
 
     add: Acls = field(default_factory=list)
     remove: Acls = field(default_factory=list)
@@ -204,14 +207,14 @@ class AlterAclsRequest(Message):
 
 
 class AlterAclsResponse(Message):
-    """Rules that were not there before, and that were (with `validate_only`: that would be added and removed)."""
+    """The numbers of ACLs that were actually added and removed (with `validate_only`, that would be)."""
 
     added: int = 0
     removed: int = 0
 
 
 class CheckAccessRequest(Message):
-    """May this principal do that?"""
+    """Asks whether a principal may perform an operation on a resource."""
 
     principal: Principal
     operation: Operation
@@ -220,18 +223,18 @@ class CheckAccessRequest(Message):
 
 
 class CheckAccessResponse(Message):
-    """`rule`: the one that decides; null = there is none."""
+    """`rule` is the deciding ACL, if there is one."""
 
     allowed: bool
     reason: str = ""
     rule: AclInfo | None = None
 
 
-# -- describe_quotas (47), alter_quotas (48) --------------------------------------------------------------
+# -- describe_quotas (47), alter_quota (48) ---------------------------------------------------------------
 
 
 class DescribeQuotasRequest(Message):
-    """In pages, by subject."""
+    """Lists quotas in pages, by subject."""
 
     after: Principal = ""
 
@@ -244,14 +247,14 @@ class QuotaInfo(Message):
 
 
 class DescribeQuotasResponse(Message):
-    """All that are set."""
+    """One page of the quotas that are set."""
 
     quotas: list[QuotaInfo] = field(default_factory=list)
     next_page: str = ""
 
 
 class AlterQuotaRequest(Message):
-    """Limits to set and to take away."""
+    """Sets and removes limits of one subject's quota."""
 
     subject: Principal
     set_limits: Annotated[dict[Name, Time], Meta(max_length=50)] = field(default_factory=dict)
@@ -261,6 +264,6 @@ class AlterQuotaRequest(Message):
 
 
 class AlterQuotaResponse(Message):
-    """All limits of the subject now (with `validate_only`: then)."""
+    """All limits of the subject after the change (with `validate_only`, as they would be)."""
 
     limits: dict[str, int] = field(default_factory=dict)
