@@ -50,7 +50,7 @@ class Registry(Generic[T]):
         return sorted(self._known)
 
     def _scan(self) -> None:
-        """Entry points are read once, and only when a name is not built in: it costs some milliseconds."""
+        """Load the entry points once. This takes milliseconds, so `get` does it only for an unknown name."""
         if self._scanned:
             return
         self._scanned = True

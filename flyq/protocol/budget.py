@@ -89,7 +89,7 @@ class ByteBudget:
         return True
 
     def try_take_little(self, size: int) -> bool:
-        """The same for a frame of which most is there: it may use some room beyond the limit, past all who wait."""
+        """Like `try_take` for an almost complete frame, which may skip the queues and go an eighth over the limit."""
         if self.used - self._parked + size > self._most:
             return self.try_take(size)
         self.take(size)
