@@ -85,7 +85,10 @@ class SetMember(msgspec.Struct, frozen=True, tag="set-member", forbid_unknown_fi
 
 
 class RemoveMember(msgspec.Struct, frozen=True, tag="remove-member", forbid_unknown_fields=True, omit_defaults=True):
-    """O4. `away`: a static member left with -2 and may come back: it keeps what it was assigned, and may not commit."""
+    """O4: remove a member.
+
+    With `away`, a static member leaves temporarily: it keeps its partitions, but cannot commit.
+    """
 
     leader_epoch: Epoch
     group: GroupId
