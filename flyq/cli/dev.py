@@ -38,7 +38,7 @@ HOST = "127.0.0.1"
 MARK = "flyq.meta"
 LOCK = ".lock"
 _BEFORE_THE_MARK = {LOCK, "raft"}
-"""What a start that broke off early may leave."""
+"""Entries that an interrupted first start may leave before `MARK` is written."""
 _FILES = {LOCK, MARK, "ballast", "checkpoint", "clean-shutdown", "damaged", "incarnation", "lossy", "manifest"}
 _FILES |= {"manifest.rebuild", "scrubbed", "standalone", "unflushed", ACCEPT_OLDER_FILE, METADATA_INDEX_FILE}
 _FOLDERS = frozenset(("audit", "raft", "set-aside", QUARANTINE))
@@ -95,7 +95,7 @@ def dev(
             broker=BrokerSection(data_dir=folder),
             listen=ListenSection(host=HOST, port=port),
             kafka=KafkaSection(kafka) if kafka_port is None else KafkaSection(True, kafka_port),
-            # a folder that goes away with its broker needs no room to be tidied up
+            # A temporary directory is removed with its broker, so it needs no disk reserve.
             storage=StorageSection() if data_dir is not None else StorageSection(reserve_bytes=0),
             telemetry=TelemetrySection(log_level=log_level),
         )
@@ -127,7 +127,7 @@ async def _create(target: Target, topics: Sequence[tuple[str, int]]) -> None:
 
 
 def _welcome(address: str, kafka: str, folder: str, topic: str, *, temporary: bool) -> None:
-    """The address on a line of its own, for scripts; then three commands to try, and the dashboard."""
+    """Print the address (on its own line, for scripts), three example commands and the dashboard URL."""
     server = "" if address == f"{HOST}:{DEFAULT_PORT}" else f" -b {address}"
     print(f"FlyQ is ready at {address}")
     if kafka:
@@ -151,7 +151,7 @@ def _parse_topic(text: str) -> tuple[str, int]:
 
 @contextlib.contextmanager
 def _data_folder(data_dir: str | None, *, reset: bool, yes: bool) -> Iterator[str]:
-    """The folder to use; a temporary one goes with the end of the block."""
+    """Yield the data directory. A temporary directory is removed when the block exits."""
     if data_dir is None:
         with temporary_directory("flyq-dev-") as folder:
             yield folder
@@ -166,10 +166,9 @@ def _data_folder(data_dir: str | None, *, reset: bool, yes: bool) -> Iterator[st
 
 
 def entries_to_remove(fs: FileSystem, folder: str) -> list[str]:
-    """What FlyQ wrote in a data folder, but for the lock; empty when there is no folder.
+    """List FlyQ's entries in a data directory, except the lock. A missing directory has none.
 
-    Raises `UsageError` for a folder that holds anything else, naming it, because a wrong path must not cost anybody
-    files.
+    Raises `UsageError` if the directory holds anything else, so that a mistyped path cannot delete unrelated files.
     """
     if not fs.exists(folder):
         return []
@@ -191,19 +190,19 @@ def entries_to_remove(fs: FileSystem, folder: str) -> list[str]:
 
 
 def empty_data_directory(fs: FileSystem, folder: str) -> None:
-    """Remove what FlyQ wrote in a data folder that no broker has open; fine when there is none.
+    """Remove FlyQ's entries from a data directory, if it exists.
 
-    Raises as `entries_to_remove`, `DataFolderLocked` when a broker runs on it, `ReadOnlyFolder`.
+    Raises `UsageError` (see `entries_to_remove`), `ReadOnlyFolder`, or `DataFolderLocked` if a broker is using it.
     """
     if not entries_to_remove(fs, folder) and not fs.exists(folder):
         return
     try:
         lock = fs.lock_directory(folder)
         try:
-            for name in entries_to_remove(fs, folder):  # as it is now that nobody else writes
+            for name in entries_to_remove(fs, folder):  # list again under the lock
                 if name != MARK:
                     _remove(fs, f"{folder}/{name}")
-            fs.unlink(f"{folder}/{MARK}")  # last: until then the folder is known as what it is
+            fs.unlink(f"{folder}/{MARK}")  # last, so that an interrupted reset leaves a recognizable directory
         finally:
             lock.release()
     except OSError as error:

@@ -75,7 +75,7 @@ def produce(
         async with target.connect() as client:
             await ensure_topic(client, topic, 1)
             async with client.producer(acks=acks, compression=compression) as producer:
-                await producer.send_many(topic, values[:1])  # connections and metadata are not what is measured
+                await producer.send_many(topic, values[:1])  # warm up connections and metadata before measuring
                 with Progress("produced", enabled=not no_progress, total=count) as progress:
                     left = iter(range(0, count, batch))
 
@@ -162,13 +162,13 @@ def e2e(target: Target, topic: str, count: int, size: int, acks: Acks, form: str
 async def _round_trips(
     producer: Producer, consumer: Consumer, tp: TopicPartition, count: int, value: bytes
 ) -> tuple[list[float], list[float]]:
-    """Seconds from sending to the acknowledgement, and to the consumer's having the record."""
+    """Return each record's acknowledgement latency and end-to-end latency, in seconds."""
     clock = asyncio.get_running_loop().time
     acked: list[float] = []
     seen: list[float] = []
     for _ in range(count):
         waiting = asyncio.ensure_future(consumer.getone())
-        await asyncio.sleep(0)  # the consumer waits before the clock starts
+        await asyncio.sleep(0)  # let the consumer start waiting before the timing begins
         began = clock()
         await producer.send_and_wait(tp.topic, value, partition=tp.partition)
         acked.append(clock() - began)

@@ -41,12 +41,12 @@ _NO_ARGUMENTS: Any = getattr(click.exceptions, "NoArgsIsHelpError", ())
 
 
 class _PipeClosed(Exception):
-    """Whoever read standard output has gone: nothing is wrong, there is only nobody to write to."""
+    """The reader of standard output closed the pipe. This is not an error."""
 
 
 class _Root(LazyGroup):
     def invoke(self, ctx: click.Context) -> Any:
-        """Keep click from making an exit code of a closed pipe."""
+        """Prevent click from turning a closed pipe into a failure exit code."""
         try:
             return super().invoke(ctx)
         except BrokenPipeError:
@@ -91,7 +91,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _main(arguments: Sequence[str]) -> Any:
-    """The command's result. A group without a subcommand prints its help, which is no error."""
+    """Return the command's result. A group without a subcommand prints its help and succeeds."""
     try:
         return root.main(args=list(arguments), prog_name="flyq", standalone_mode=False)
     except _NO_ARGUMENTS as error:
@@ -106,6 +106,6 @@ def _fail(message: str, code: int) -> int:
 
 
 def _silence_stdout() -> None:
-    """Let the interpreter's last flush go nowhere."""
+    """Close standard output so that the interpreter's final flush cannot fail."""
     with contextlib.suppress(OSError, ValueError):
         sys.stdout.close()

@@ -22,8 +22,8 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
 def create_broker(config: BrokerConfig) -> Broker:
-    """A broker, not started, with the process set up for it: logging, open files, allocator, garbage collector."""
-    gc.disable()  # what modules make stays for ever: the collector need not look at it, now or in any later pause
+    """Configure logging, the open file limit, the allocator and the garbage collector; return an unstarted broker."""
+    gc.disable()  # objects created by imports are permanent; freezing them shortens later collection pauses
     try:
         from flyq.app.broker import Broker
         from flyq.telemetry.logs import setup_logging
@@ -39,8 +39,11 @@ def create_broker(config: BrokerConfig) -> Broker:
 
 
 async def serve_until_stopped(broker: Broker, started: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Start the broker, run `started`, and wait. SIGINT and SIGTERM stop it cleanly, a second one ends the process
-    without waiting. Raises what the broker failed to start with, or had to end with (S3), or what `started` raises."""
+    """Start the broker, run `started`, and wait for SIGINT or SIGTERM.
+
+    The first signal stops the broker cleanly; a second ends the process immediately. Raises the broker's startup
+    error, its fatal error (S3), or the error of `started`.
+    """
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
 
@@ -65,7 +68,7 @@ async def serve_until_stopped(broker: Broker, started: Callable[[], Coroutine[An
 
 
 async def _start(broker: Broker, stop: asyncio.Event) -> bool:
-    """False when it was asked to stop before it served: a broker that waits for the others may do so for long."""
+    """Start the broker. Return False if a signal came first: startup may wait a long time for other brokers."""
     starting = asyncio.create_task(broker.start())
     stopped = asyncio.create_task(stop.wait())
     try:
@@ -73,17 +76,17 @@ async def _start(broker: Broker, stop: asyncio.Event) -> bool:
         if starting.done():
             starting.result()
             return True
-        starting.cancel()  # it stops what it has started
+        starting.cancel()  # a cancelled start stops the components it has already started
         await asyncio.gather(starting, return_exceptions=True)
         return False
-    except BrokerUnreachable as error:  # its own address cannot be had: a failure to start, nothing to be reached
+    except BrokerUnreachable as error:  # cannot bind its own address: exit as "failed", not "unreachable"
         raise FlyqError(error.message) from None
     finally:
         stopped.cancel()
 
 
 async def _until_stopped(broker: Broker, stop: asyncio.Event, started: Callable[[], Coroutine[Any, Any, None]]) -> bool:
-    """True when it was asked to stop; raises the broker's failure or that of `started`."""
+    """Return True once a stop is requested. Raises the broker's fatal error or the error of `started`."""
     stopped = asyncio.create_task(stop.wait())
     failed = asyncio.create_task(broker.wait_failed())
     work = asyncio.create_task(started())
@@ -102,6 +105,6 @@ async def _until_stopped(broker: Broker, stop: asyncio.Event, started: Callable[
 
 
 def _restore(loop: asyncio.AbstractEventLoop) -> None:
-    """Signals end the process again, as without a handler."""
+    """Restore default signal handling."""
     for number in SIGNALS:
         loop.remove_signal_handler(number)

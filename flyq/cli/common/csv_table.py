@@ -21,7 +21,7 @@ _UNSAFE = re.compile(r"\A[-=+@' ]| \Z|;")
 
 
 def safe_cell(text: str) -> str:
-    """Write as `\\xNN` the characters of printable text that could start a formula or be taken for padding."""
+    """Escape as `\\xNN` the characters of printable text that could start a formula or be mistaken for padding."""
     return _UNSAFE.sub(lambda match: escaped(match[0]), text)
 
 
@@ -63,7 +63,7 @@ def whole_number(cell: str, column: str) -> int:
 
 
 def _layout(text: str, columns: Sequence[str], required: Sequence[str]) -> tuple[str, int, list[str]]:
-    """The delimiter, the line of the header (0 if there is none) and the column names."""
+    """Detect the delimiter, the header's line number (0 if there is none) and the column names."""
     expected = f"expected a CSV header with the columns {','.join(columns)}"
     for delimiter in _DELIMITERS:
         for index, (line, names) in enumerate(_first_rows(text, delimiter)):

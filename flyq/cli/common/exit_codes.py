@@ -47,7 +47,7 @@ def exit_code_of(error: e.FlyqError) -> int:
 
 
 def exit_code_of_many(results: list[e.FlyqError | None]) -> int:
-    """The code of a command on several items: ok, partly failed, or (when all failed) that of the first error."""
+    """Return `OK` if no item failed, `PARTLY_FAILED` if some did, and the first error's code if all did."""
     failed = [error for error in results if error is not None]
     if not failed:
         return OK

@@ -23,12 +23,12 @@ def id_text(data: bytes) -> str:
 
 
 def id_bytes(text: str) -> bytes:
-    """The id that was typed: `\\xNN` is a byte, everything else itself."""
+    """Parse an ID argument, decoding `\\xNN` escapes."""
     return _ESCAPE.sub(lambda match: bytes([int(match[1], 16)]), text.encode("utf-8", "surrogateescape"))
 
 
 def group_bytes(text: str) -> bytes:
-    """The same, of a group. Raises `UsageError`."""
+    """Parse a group ID argument. Raises `UsageError` for an invalid length."""
     group = id_bytes(text)
     if not 1 <= len(group) <= MAX_GROUP_ID:
         raise UsageError(f"a group ID must have 1 to {MAX_GROUP_ID} bytes, not {len(group)}")
@@ -36,8 +36,7 @@ def group_bytes(text: str) -> bytes:
 
 
 def select_groups(names: Sequence[str], known: Iterable[bytes], *, regex: bool) -> list[bytes]:
-    """The groups asked for: as they are, or all known ones whose text fits one of the expressions. Raises
-    `UsageError`."""
+    """Return the named groups or, with `regex`, the known groups whose displayed ID matches. Raises `UsageError`."""
     if not regex:
         return list(dict.fromkeys(group_bytes(name) for name in names))
     texts = {id_text(group): group for group in known}
@@ -49,7 +48,7 @@ def unknown_group(group: bytes) -> FlyqError:
 
 
 def member_bytes(text: str) -> bytes:
-    """The id of a member as `describe` shows it. Raises `UsageError`."""
+    """Parse a member ID as `describe` displays it. Raises `UsageError`."""
     try:
         member = bytes.fromhex(text)
     except ValueError:

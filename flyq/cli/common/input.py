@@ -18,11 +18,11 @@ from flyq.model.limits import KIB
 
 CHUNK = 256 * KIB
 _AHEAD = 4
-"""Chunks that may wait for the loop."""
+"""Maximum number of chunks read ahead of the event loop."""
 
 
 def open_input(path: str | None) -> io.RawIOBase:
-    """The raw file of `path`, standard input for None or `-`. Raises `UsageError` when it cannot be opened."""
+    """Open `path` unbuffered; None or `-` means standard input. Raises `UsageError` if it cannot be opened."""
     if path is None or path == "-":
         return _raw_stdin()
     try:
@@ -32,7 +32,7 @@ def open_input(path: str | None) -> io.RawIOBase:
 
 
 async def chunks(source: io.RawIOBase) -> AsyncIterator[bytes]:
-    """What `source` gives, as soon as it gives it; closes it, unless it is standard input. Raises `OSError`."""
+    """Yield data as it arrives, then close `source` unless it is standard input. Raises `OSError`."""
     loop = asyncio.get_running_loop()
     queue: asyncio.Queue[bytes | OSError] = asyncio.Queue()
     room = threading.Semaphore(_AHEAD)
@@ -79,5 +79,5 @@ def _next_item(source: io.RawIOBase) -> bytes | OSError:
 
 
 def argument_bytes(text: str) -> bytes:
-    """The bytes that were typed, also when they are no valid text."""
+    """Return the original bytes of a command-line argument, even if they are not valid text."""
     return os.fsencode(text)

@@ -41,7 +41,7 @@ headers_option = click.option(
 
 
 def target_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    """-b, --config and --timeout; the command gets them as one argument `target`."""
+    """Add -b, --config and --timeout, and pass them to the command as one `target` argument."""
 
     @click.option(
         "-b",
@@ -63,7 +63,7 @@ def target_options(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def parse_configs(pairs: Iterable[str]) -> dict[str, str]:
-    """`-c key=value` options. Raises `UsageError`."""
+    """Parse `-c key=value` options. Raises `UsageError`."""
     found: dict[str, str] = {}
     for pair in pairs:
         key, separator, value = pair.partition("=")
@@ -77,7 +77,7 @@ def parse_configs(pairs: Iterable[str]) -> dict[str, str]:
 
 
 def parse_topic_configs(pairs: Iterable[str]) -> dict[str, str]:
-    """`-c key=value` options, rewritten so that older brokers read them correctly. Raises `UsageError`."""
+    """Parse `-c key=value` options, rewriting values so that older brokers read them correctly. Raises `UsageError`."""
     from flyq.model.config_input import is_retention_period, rewrite_value
     from flyq.model.units import check_unambiguous
 
@@ -94,7 +94,7 @@ def parse_topic_configs(pairs: Iterable[str]) -> dict[str, str]:
 
 
 def parse_numbers(text: str | None, what: str = "-p") -> list[int] | None:
-    """`0,2,5` or `0-3`; None for None. Raises `UsageError`."""
+    """Parse a list such as `0,2,5` or `0-3`. Raises `UsageError`."""
     if text is None:
         return None
     found: dict[int, None] = {}
@@ -112,7 +112,7 @@ def parse_numbers(text: str | None, what: str = "-p") -> list[int] | None:
 
 
 def matching(names: Sequence[str], known: Iterable[str], *, regex: bool) -> list[str]:
-    """The names asked for: as they are, or all known ones that fit one of the regular expressions."""
+    """Return the distinct `names` or, with `regex`, the known names that match one of them."""
     if not regex:
         return list(dict.fromkeys(names))
     try:
@@ -125,7 +125,7 @@ def matching(names: Sequence[str], known: Iterable[str], *, regex: bool) -> list
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    """Ask on a terminal; elsewhere --yes is needed. Raises `UsageError`, or ends the command."""
+    """Prompt unless `yes` is set, and exit if the user declines. Raises `UsageError` if there is no terminal."""
     if yes:
         return
     if not sys.stdin.isatty():

@@ -27,7 +27,7 @@ FORMATS = (TABLE, JSON)
 
 
 class Column(NamedTuple):
-    """A column of a table: `key` of the row, how to show its value, and whether it is a number (right-aligned)."""
+    """A table column. `key` selects the row's value, `show` formats it, and `number` aligns it to the right."""
 
     title: str
     key: str
@@ -49,7 +49,7 @@ def emit_json(document: Any) -> None:
 
 
 def emit_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[Column]) -> None:
-    """A table without borders; as wide as it needs when standard output is no terminal."""
+    """Print a borderless table, without wrapping if standard output is not a terminal."""
     from rich.console import Console
 
     class Output(Console):
@@ -61,7 +61,7 @@ def emit_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[Column]) -> 
 
 
 def make_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[Column], *, one_line: bool = False) -> Table:
-    """The table; `one_line` cuts what is too wide for the screen, instead of going on below."""
+    """Build a table. `one_line` truncates wide cells instead of wrapping them."""
     from rich.table import Table
     from rich.text import Text
 
@@ -76,14 +76,14 @@ def make_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[Column], *, 
 
 
 def shown(value: Any, show: Callable[[Any], str]) -> str:
-    """A cell's text, made safe for a terminal: topic names and messages may come from elsewhere."""
+    """Format a cell, replacing unprintable characters: topic names and messages are untrusted."""
     if value is None:
         return "-"
     return "".join(c if c.isprintable() else "?" for c in show(value))
 
 
 def to_dict(message: Message) -> dict[str, Any]:
-    """All fields: messages leave those at their default out when they are encoded."""
+    """Convert a message to a dict, including the default-valued fields that encoding omits."""
     return {name: _plain(getattr(message, name)) for name in message.__struct_fields__}
 
 
@@ -94,17 +94,17 @@ def _plain(value: Any) -> Any:
 
 
 def number_list(value: Sequence[int]) -> str:
-    """`1,2,3`"""
+    """Format numbers as `1,2,3`."""
     return ",".join(map(str, value)) or "-"
 
 
 def note(text: str) -> None:
-    """A line for people, on standard error."""
+    """Print a human-readable line on standard error."""
     print(terminal_text(text), file=sys.stderr)
 
 
 def short_seconds(seconds: float) -> str:
-    """Two units at most: `0.3 s`, `12 s`, `4 m 10 s`, `2 h 5 m`, `3 d 4 h`."""
+    """Format a duration with at most two units: `0.3 s`, `12 s`, `4 m 10 s`, `2 h 5 m`, `3 d 4 h`."""
     if seconds < 10:
         return f"{seconds:.1f} s" if seconds else "0 s"
     whole = round(seconds)

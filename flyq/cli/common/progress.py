@@ -12,7 +12,7 @@ _INTERVAL = 0.1
 
 
 class Progress:
-    """Counts records and bytes. Drawing happens at most ten times a second, and only where somebody looks."""
+    """Counts records and bytes, and redraws the progress line on a terminal at most ten times a second."""
 
     def __init__(
         self, what: str, *, enabled: bool = True, total: int | None = None, clock: Clock | None = None
@@ -53,7 +53,7 @@ class Progress:
         return f"{self.records:,}{share} records, {format_size(self.size)}, {self.rates()}"
 
     def rates(self) -> str:
-        """Records and megabytes (10^6 bytes) a second."""
+        """Format records and megabytes (10^6 bytes) per second."""
         return f"{self.records / self.seconds:,.0f} records/s, {self.size / self.seconds / 1e6:,.1f} MB/s"
 
     @staticmethod

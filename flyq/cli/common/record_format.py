@@ -46,8 +46,10 @@ _ON_TERMINAL: dict[str, Formatter] = _TOKENS | {
 
 
 def formatter(text: str, *, terminal: bool = False) -> Formatter:
-    """The function that writes a record, for the value of `-f`. `terminal`: what a record holds is shown there, and not
-    obeyed; what the format itself says is the user's. Raises `UsageError`."""
+    """Return the record formatter for a `-f` value. Raises `UsageError`.
+
+    With `terminal`, control characters from records are escaped; those in the user's format string are kept.
+    """
     if text == "value":
         if not terminal:
             return lambda record: (record.value or b"") + b"\n"
@@ -61,12 +63,12 @@ def formatter(text: str, *, terminal: bool = False) -> Formatter:
 
 
 def parse_tokens(text: str, tokens: Mapping[str, Formatter]) -> list[bytes | Formatter]:
-    """Literal bytes and token functions in order. Raises `UsageError` naming the token that is not known."""
+    """Parse a format string into literal bytes and token formatters. Raises `UsageError` for an unknown token."""
     return [piece if isinstance(piece, bytes) else tokens[piece] for piece in split_tokens(text)]
 
 
 def split_tokens(text: str) -> list[bytes | str]:
-    """Literal bytes and token letters in order; neighbouring literals are one. Raises `UsageError`."""
+    """Split a format string into literal bytes and token letters, merging adjacent literals. Raises `UsageError`."""
     pieces: list[bytes | str] = []
     for match in _PIECE.finditer(text):
         token, escape = match[1], match[2]

@@ -15,7 +15,7 @@ _AS_TEXT = {
     "not there": "does not exist",
     "on its way out": "removal requested",
 }
-"""Results whose JSON value is kept because scripts compare it."""
+"""Text wording for results whose JSON value must not change, because scripts compare it."""
 
 
 def error_document(error: FlyqError | None) -> dict[str, Any] | None:
@@ -33,7 +33,7 @@ class Results:
         self.errors: list[FlyqError | None] = []
 
     def add(self, name: str, result: str, error: FlyqError | None = None, **facts: Any) -> None:
-        """`result` is one word such as `created`; with an error it is `failed`."""
+        """Record an item's `result`, such as `created`. With an error, the result is `failed`."""
         self.errors.append(error)
         self.rows.append(
             {"name": name, "result": "failed" if error else result, **facts, "error": error_document(error)}
@@ -44,7 +44,7 @@ class Results:
         return [{"name": row["name"], "error": row["error"]} for row in self.rows if row["error"] is not None]
 
     def finish(self, form: str) -> int:
-        """Print them, errors on standard error too, and return the exit code."""
+        """Print the results, report errors on standard error, and return the exit code."""
         if form == JSON:
             emit_json({"results": self.rows})
         else:

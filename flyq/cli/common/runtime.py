@@ -47,19 +47,19 @@ def run_async(main: Coroutine[Any, Any, T]) -> T:
 
 
 def quiet_client() -> None:
-    """The client logs nothing: what ends a command is its error, and what else matters the command tells itself."""
+    """Silence the client's logger; commands report errors and warnings themselves."""
     log = logging.getLogger("flyq.client")
     log.propagate = False
     log.addHandler(logging.NullHandler())
 
 
 class Target(NamedTuple):
-    """The broker that a command talks to."""
+    """The connection settings of a command."""
 
     settings: ClientSection
 
     def tls(self) -> SSLContext | None:
-        """None = plain text. Reads the files. Raises `ConfigError`."""
+        """Load the TLS context from its files, or return None for plaintext. Raises `ConfigError`."""
         settings = self.settings
         if not (settings.tls or settings.authority or settings.certificate):
             return None
@@ -69,7 +69,7 @@ class Target(NamedTuple):
 
     @asynccontextmanager
     async def connect(self) -> AsyncIterator[Client]:
-        """A connected client. Raises `BrokerUnreachable` naming what was tried."""
+        """Yield a connected client. Raises `BrokerUnreachable` with the addresses that were tried."""
         from flyq.client.api import connect
 
         quiet_client()
@@ -89,7 +89,7 @@ class Target(NamedTuple):
 
 
 def _tell(event: StateEvent) -> None:
-    """What a user of a command that goes on should know."""
+    """Warn about client events that matter to the user but do not end the command."""
     if event.kind in _TOLD:
         note(f"flyq: warning: {event.message}")
 

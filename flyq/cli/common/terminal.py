@@ -17,17 +17,17 @@ _ON_A_LINE = re.compile(f"[\t\n{_HIDDEN}]")
 
 
 def escaped(character: str) -> str:
-    """Its bytes as `\\xNN`."""
+    """Format a character's UTF-8 bytes as `\\xNN`."""
     return "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
 
 
 def shown_text(data: bytes) -> bytes:
-    """With `\\xNN` for what is not to be obeyed; lines and tabs stay."""
+    """Escape unsafe characters as `\\xNN`, keeping newlines and tabs."""
     return _shown(_IN_TEXT, data)
 
 
 def shown_line(data: bytes) -> bytes:
-    """The same, without lines and tabs of its own."""
+    """Escape unsafe characters, newlines and tabs as `\\xNN`."""
     return _shown(_ON_A_LINE, data)
 
 
@@ -36,12 +36,11 @@ def _shown(hidden: re.Pattern[str], data: bytes) -> bytes:
 
 
 def json_line(document: Any, *, terminal: bool) -> bytes:
-    """A document on one line. JSON escapes only some control characters by itself; with the others it is the same
-    document."""
+    """Encode one line of JSON. On a terminal, also escape the unsafe characters that the encoder leaves as they are."""
     data = msgspec.json.encode(document)
     return (shown_json(data.decode()).encode() if terminal else data) + b"\n"
 
 
 def shown_json(text: str) -> str:
-    """JSON text with `\\uNNNN` for what is not to be obeyed."""
+    """Escape unsafe characters in JSON text as `\\uNNNN`, which does not change its value."""
     return _IN_TEXT.sub(lambda found: f"\\u{ord(found[0]):04x}", text)

@@ -22,8 +22,11 @@ if TYPE_CHECKING:
 async def select_topics(
     client: Client, names: Sequence[str], *, regex: bool, changing: bool = False, none_is_fine: bool = False
 ) -> list[str]:
-    """The topics asked for: as they are named, or all that fit one of the expressions, without FlyQ's own for what is
-    `changing` topics. Raises `UnknownTopic` when none fits, unless that is fine."""
+    """Return the named topics or, with `regex`, the matching ones.
+
+    Commands that modify topics set `changing`, so that patterns skip internal topics. Raises `UnknownTopic` if no
+    topic matches, unless `none_is_fine` is set.
+    """
     if not regex:
         return matching(names, (), regex=False)
     known = [topic.name for topic in await client.admin.list_topics()]
@@ -37,7 +40,7 @@ async def select_topics(
 async def find_partitions(
     client: Client, topics: Sequence[str], numbers: list[int] | None, *, regex: bool, changing: bool = False
 ) -> list[TopicPartition]:
-    """The partitions of topics, as `select_topics` finds these. Raises `UnknownTopic`, `UnknownPartition`."""
+    """Return the partitions of the selected topics (see `select_topics`). Raises `UnknownTopic`, `UnknownPartition`."""
     if regex:
         topics = await select_topics(client, topics, regex=True, changing=changing)
     found = []

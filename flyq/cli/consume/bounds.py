@@ -18,7 +18,7 @@ _Offsets = dict[TopicPartition, int]
 async def find_bounds(
     consumer: Consumer, tps: Sequence[TopicPartition], spec: OffsetSpec, *, until_end: bool
 ) -> tuple[_Offsets, _Offsets]:
-    """Where to start in each partition, and where to stop (none = never). Raises `OffsetOutOfRange`."""
+    """Return the start and stop offsets. No stop offsets means read forever. Raises `OffsetOutOfRange`."""
     low, high = await consumer.beginning_offsets(tps), await consumer.end_offsets(tps)
     if spec.kind is From.OFFSET:
         _check_offset(spec.value, low, high, until_end=until_end)
@@ -39,7 +39,11 @@ async def find_bounds(
 
 
 def _check_offset(offset: int, low: _Offsets, high: _Offsets, *, until_end: bool) -> None:
-    """Raises `OffsetOutOfRange`. Who stops at the end misses nothing in partitions that end before, if others go on."""
+    """Raise `OffsetOutOfRange` if `offset` is outside a partition's log.
+
+    With `until_end`, partitions that end before `offset` are accepted if another partition contains it: they have
+    nothing to read, so no record is missed.
+    """
     outside = [tp for tp in low if not low[tp] <= offset <= high[tp]]
     if until_end and len(outside) < len(low):
         outside = [tp for tp in outside if offset < low[tp]]
@@ -53,12 +57,14 @@ def _check_offset(offset: int, low: _Offsets, high: _Offsets, *, until_end: bool
 
 
 async def _last_records(consumer: Consumer, tp: TopicPartition, count: int, low: int, high: int) -> tuple[int, int]:
-    """The offset of the first of the last `count` records, and the end behind them: compaction leaves fewer records
-    than offsets. What cannot be decoded counts as a record for each offset; whoever reads it is told."""
+    """Return the start and end offsets of the last `count` records, allowing for gaps left by compaction.
+
+    From an undecodable batch backwards, each offset counts as one record; the later read reports the error.
+    """
     start, left = high, count
     try:
         async for record in consumer.backwards(count, tp):
-            high = max(high, record.offset + 1)  # some have come since the end was asked for
+            high = max(high, record.offset + 1)  # records may have arrived since the end offset was fetched
             start, left = record.offset, left - 1
     except (CorruptBatch, CorruptLog, UnsupportedCodec):
         return max(low, start - left), high

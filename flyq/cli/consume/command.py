@@ -54,7 +54,7 @@ _BATCH = 10_000
 
 
 class Job(NamedTuple):
-    """What is wanted, and how it is written."""
+    """The records to consume and their output format."""
 
     topics: Sequence[str]
     regex: bool
@@ -217,7 +217,7 @@ async def _read_in_group(
         async def at_end() -> bool:
             return end is not None and await end.is_reached()
 
-        # all that is handed out is written: it counts as done
+        # No stop offsets: every returned record counts as processed, so none may be dropped.
         await copy_records(client, consumer, job, {}, at_end, counter)
 
 
@@ -229,7 +229,7 @@ async def copy_records(
     at_end: Callable[[], Awaitable[bool]],
     counter: Progress,
 ) -> None:
-    """Write records until the count, or the end. Of partitions with a stop, only those before it."""
+    """Write records until the limit or `at_end`, dropping those at or after their partition's stop offset."""
     left = job.limit
     while not await at_end():
         try:
@@ -259,7 +259,7 @@ async def copy_records(
 
 
 async def _still_reading(consumer: Consumer, stops: dict[TopicPartition, int], reading: set[TopicPartition]) -> bool:
-    """Pause partitions that are where they stop; False when all are."""
+    """Pause partitions that have reached their stop offset. Return False once all have."""
     for tp in [tp for tp in reading if stops[tp] <= 0 or await consumer.position(tp) >= stops[tp]]:
         reading.remove(tp)
         consumer.pause(tp)

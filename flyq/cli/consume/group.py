@@ -23,7 +23,7 @@ _RESET = {From.STORED: None, From.START: "earliest", From.END: "latest"}
 
 
 def check_spec(spec: OffsetSpec) -> None:
-    """A group goes on where it stands. Raises `UsageError` for a start that says otherwise."""
+    """Raise `UsageError` for a start position that would override the group's committed offsets."""
     if spec.kind not in _RESET:
         raise UsageError(
             "with -g, -o takes stored, start or end; use flyq admin groups reset-offsets to change committed offsets"
@@ -40,7 +40,7 @@ def group_consumer(
     chosen: bool,
     commit: bool,
 ) -> Consumer:
-    """A member that shares the topics of `tps`; `chosen`: no member, it reads exactly these partitions."""
+    """Create a group member subscribed to the topics of `tps` or, with `chosen`, assign exactly `tps` manually."""
     topics = [] if chosen else list(dict.fromkeys(tp.topic for tp in tps))
     consumer = client.consumer(
         *topics,
@@ -56,7 +56,7 @@ def group_consumer(
 
 @asynccontextmanager
 async def until_sigterm() -> AsyncIterator[None]:
-    """SIGTERM ends the block as Ctrl-C does: what is done is committed, and the group is left."""
+    """Treat SIGTERM like Ctrl-C, so that the consumer commits its offsets and leaves the group."""
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     told = False
 
@@ -78,15 +78,17 @@ async def until_sigterm() -> AsyncIterator[None]:
 
 
 class GroupEnd:
-    """Is the whole group where the topics ended when the command began? What others read counts by what they have
-    committed."""
+    """Detects when the whole group has reached the end offsets taken at the start of the command.
+
+    Partitions that are not assigned to this consumer are checked by their committed offsets.
+    """
 
     def __init__(self, consumer: Consumer, starts: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]):
         self._consumer = consumer
         self._ends = {tp: end for tp, end in ends.items() if end > starts[tp]}
 
     async def is_reached(self) -> bool:
-        """Asks only about what has not been there before."""
+        """Check the partitions that had not yet reached their end."""
         mine = self._consumer.assignment
         await self._strike([tp for tp in self._ends if tp in mine])
         others = [tp for tp in self._ends if tp not in mine]
@@ -102,4 +104,4 @@ class GroupEnd:
                 if await self._consumer.position(tp) >= self._ends[tp]:
                     del self._ends[tp]
             except UsageError:
-                continue  # it has just gone to another member
+                continue  # the partition was just reassigned to another member

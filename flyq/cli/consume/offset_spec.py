@@ -31,8 +31,7 @@ _NUMBER = re.compile(r"-?[0-9]{1,19}\Z")
 
 
 def parse_offset_spec(text: str, now_ms: int) -> OffsetSpec:
-    """`start`, `end`, `stored`, `N`, `-N` (the last N of each partition), `@TIME`, `@TIME:TIME`. Raises
-    `UsageError`."""
+    """Parse `start`, `end`, `stored`, `N`, `-N` (the last N records), `@TIME` or `@TIME:TIME`. Raises `UsageError`."""
     if text in ("start", "beginning", "earliest"):
         return OffsetSpec(From.START)
     if text in ("end", "latest"):
@@ -48,7 +47,7 @@ def parse_offset_spec(text: str, now_ms: int) -> OffsetSpec:
 
 
 def _time_range(text: str, now_ms: int) -> OffsetSpec:
-    """Times hold colons themselves: the first colon with a time on either side of it is the separator."""
+    """Parse a time or a range. Times contain colons, so split at the first colon with a valid time on both sides."""
     try:
         return OffsetSpec(From.TIME, parse_time_ms(text, now_ms))
     except UsageError as error:
@@ -65,9 +64,11 @@ def _time_range(text: str, now_ms: int) -> OffsetSpec:
 
 
 def start_offset(spec: OffsetSpec, low: int, high: int, at_time: int | None = None) -> int:
-    """The first offset to read from a partition that holds `low` to `high` (exclusive). `at_time` is the offset of
-    the first record that is not older than the asked time, None = there is none. The last N begin no later than at what
-    this says: there they do when no offset is without a record."""
+    """Return the first offset to read from a partition that holds `low` to `high` (exclusive).
+
+    `at_time` is the first offset at or after the requested time, or None if there is none. For the last N records the
+    result is an upper bound, which is exact if the log has no offset gaps.
+    """
     if spec.kind is From.START:
         return low
     if spec.kind is From.END:

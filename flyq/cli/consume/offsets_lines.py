@@ -19,8 +19,10 @@ if TYPE_CHECKING:
 
 
 class OffsetsLines:
-    """With `-f value` a line is the committed offset, with `-f json` the record has it as `committed`; formats with
-    tokens have the bytes. Other topics' records are left as they are."""
+    """A record formatter that decodes `__consumer_offsets` records and leaves other topics to `plain`.
+
+    `-f value` prints the decoded commit, `-f json` adds it as `committed`, and format strings get the raw bytes.
+    """
 
     def __init__(self, form: str, plain: Formatter, *, terminal: bool = False) -> None:
         self._form = form
@@ -29,13 +31,13 @@ class OffsetsLines:
         self._names: dict[int, str] = {}
 
     async def learn(self, client: Client, records: Iterable[ConsumerRecord]) -> None:
-        """Have the names of topics that these records speak of, and that are not known yet."""
+        """Fetch the names of any unknown topic IDs in these records. Call this before `write`."""
         found = [decoded(record) for record in records if record.topic == OFFSETS_TOPIC]
         if any(offset is not None and offset.topic_id not in self._names for offset in found):
             self._names |= {topic.topic_id: topic.name for topic in await client.admin.list_topics()}
             for offset in found:
                 if offset is not None:
-                    self._names.setdefault(offset.topic_id, "")  # deleted: not asked for again
+                    self._names.setdefault(offset.topic_id, "")  # deleted topic: do not look it up again
 
     def write(self, record: ConsumerRecord) -> bytes:
         if record.topic != OFFSETS_TOPIC or self._form not in ("value", "json"):
@@ -48,13 +50,13 @@ class OffsetsLines:
 
 
 def output_lines(form: str) -> OffsetsLines:
-    """Lines for standard output, whatever it is now. Raises `UsageError` for a wrong `-f`."""
+    """Create the formatter for the current standard output. Raises `UsageError` for an invalid `-f`."""
     terminal = sys.stdout.isatty()
     return OffsetsLines(form, formatter(form, terminal=terminal), terminal=terminal)
 
 
 def decoded(record: ConsumerRecord) -> OffsetRecord | None:
-    """None: a record of a newer FlyQ."""
+    """Decode an offset record, or return None for an unknown format, such as that of a newer FlyQ."""
     try:
         return decode_offset_record(record.key, record.value, record.offset)
     except CorruptBatch:
@@ -62,7 +64,7 @@ def decoded(record: ConsumerRecord) -> OffsetRecord | None:
 
 
 def committed_document(offset: OffsetRecord, names: Mapping[int, str]) -> dict[str, Any]:
-    """`offset` null: it was taken away. `topic` null: it is deleted."""
+    """Return a commit as JSON values. `offset` is null for a deleted offset, and `topic` for a deleted topic."""
     shown = offset.as_dict(names.get(offset.topic_id) or None)
     shown["group"] = id_text(offset.group)
     if offset.entry is not None:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from flyq.client.consumer.consumer import Consumer
 
 MOST_LINES = 1_000_000
-"""They are held in memory: they are read newest first, and written oldest first."""
+"""Bounds memory: records are read newest first and written oldest first, so all must be buffered."""
 
 
 @click.command(epilog=EXIT_CODES)
@@ -84,7 +84,7 @@ async def _tail(target: Target, job: Job, lines: int, *, follow: bool) -> None:
 
 
 async def _newest(consumer: Consumer, job: Job, lines: int, tps: Sequence[TopicPartition]) -> list[ConsumerRecord]:
-    """So many of those that are wanted, newest first, however far back they are."""
+    """Return up to `lines` matching records, newest first, searching as far back as necessary."""
     filtered = job.key is not None or bool(job.headers)
     found: list[ConsumerRecord] = []
     async for record in consumer.backwards(sys.maxsize if filtered and lines else lines, *tps):
@@ -108,8 +108,10 @@ async def _follow(
     positions: dict[TopicPartition, int],
     written: Sequence[ConsumerRecord],
 ) -> None:
-    """From where the partitions ended before they were read backwards, or behind what was written of what came since:
-    of each partition that is its newest."""
+    """Print new records from `positions`, the end offsets taken before the backward read.
+
+    That read may have printed records that arrived later, so each partition resumes after its newest written record.
+    """
     for record in written:
         tp = TopicPartition(record.topic, record.partition)
         positions[tp] = max(positions[tp], record.offset + 1)

@@ -26,7 +26,7 @@ ORDERS = (OLDEST, NEWEST)
 
 
 class Where(NamedTuple):
-    """A field as `index.secondary` names it, and the value, or what values begin with."""
+    """An index lookup: a field as named in `index.secondary`, and a value or value prefix."""
 
     field: str
     value: bytes
@@ -35,8 +35,10 @@ class Where(NamedTuple):
 
 
 def parse_where(text: str) -> Where:
-    """`key=V`, `header.NAME=V`, `json.PATH=V`, `cbor.PATH=V`; a `*` at the end: values that begin with V (`\\*` is the
-    character). Raises `UsageError`."""
+    """Parse `key=V`, `header.NAME=V`, `json.PATH=V` or `cbor.PATH=V`. Raises `UsageError`.
+
+    A trailing `*` makes V a prefix; a trailing `\\*` is a literal asterisk.
+    """
     name, equals, value = text.partition("=")
     kind, dot, rest = name.partition(".")
     try:
@@ -63,7 +65,7 @@ async def write_found(
     limit: int | None,
     counter: Progress,
 ) -> None:
-    """Write what is found, in the order asked, topic after topic, until the limit."""
+    """Write up to `limit` matching records in the requested order, one topic at a time."""
     left = limit
     for topic in dict.fromkeys(tp.topic for tp in tps):
         numbers = [tp.partition for tp in tps if tp.topic == topic]
