@@ -19,15 +19,15 @@ from flyq.protocol import apis
 from flyq.records.header import BatchHeader, iter_headers
 
 _FIRST_BYTES = 64 * KIB
-"""Most people want a few records; each further fetch asks for twice as much."""
+"""The size of the first fetch, small because most callers want few records. Each further fetch doubles it."""
 
 
 class _BackwardReader:
-    """One partition on its way down; offsets from `end` on have been handed out."""
+    """Reads one partition from `end` (exclusive) down to `start`."""
 
     def __init__(self, cluster: Cluster, settings: ConsumerSettings, tp: TopicPartition, start: int, end: int) -> None:
         self.tp = tp
-        self.records: list[ConsumerRecord] = []  # oldest first: the next to hand out is the last
+        self.records: list[ConsumerRecord] = []  # oldest first, consumed from the end
         self._cluster = cluster
         self._settings = settings
         self._start = start
@@ -35,7 +35,7 @@ class _BackwardReader:
         self._bytes = min(_FIRST_BYTES, settings.max_partition_fetch_bytes)
 
     async def fill(self) -> bool:
-        """Have a record at hand. False = the start of the log is reached."""
+        """Fetch until a record is buffered. Return False at the start of the log."""
         settings = self._settings
         while not self.records and self._end > self._start:
             payload = await self._fetch()
@@ -49,7 +49,7 @@ class _BackwardReader:
         return bool(self.records)
 
     def _batches(self, payload: memoryview) -> list[tuple[memoryview, BatchHeader]]:
-        """They follow each other up to the end. Raises `CorruptBatch`."""
+        """Split a response into batches. Raises `CorruptBatch` unless they are contiguous and reach `_end`."""
         found = [(payload[at : at + header.size], header) for at, header in iter_headers(payload)]
         follow = all(one.next_offset == after.base_offset for (_, one), (_, after) in pairwise(found))
         if not follow or not found[-1][1].base_offset < self._end <= found[-1][1].next_offset:
@@ -75,8 +75,10 @@ class _BackwardReader:
 async def read_backwards(
     cluster: Cluster, settings: ConsumerSettings, tps: Sequence[TopicPartition], count: int
 ) -> AsyncIterator[ConsumerRecord]:
-    """The last `count` records of these partitions, newest first: within a partition by offset, between them by
-    timestamp. Raises `CorruptBatch` and what fetching raises."""
+    """Yield the last `count` records, newest first: by offset within a partition, by timestamp across partitions.
+
+    Raises `CorruptBatch`, and any error of the offset lookups or fetches.
+    """
     ends = await list_offsets(cluster, dict.fromkeys(tps, AT_LATEST))
     first_error(ends)
     starts = await list_offsets(cluster, dict.fromkeys(tps, AT_EARLIEST))

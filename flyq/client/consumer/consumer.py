@@ -1,7 +1,7 @@
 """The consumer API: assignment, positions and record iteration.
 
-A `Fetcher` prefetches batches. Partitions take turns to have some decoded, and records are returned without suspending
-for each one. The position advances when a record is returned.
+A `Fetcher` prefetches batches. Partitions take turns having their batches decoded, and records are returned without
+suspending for each one. The position advances when a record is returned.
 
 Between two records the application may seek or pause, another call may continue the batch, or the topic may be
 recreated. Code that has awaited or yielded must therefore check `Chunk.is_valid` before it sets a position.
@@ -98,7 +98,7 @@ class Consumer(Generic[K, V]):
         self._fetcher: Fetcher | None = None
         self._chunk: Chunk | None = None
         self._found = PollBuffer()
-        """By the call under way."""
+        """The records collected by the poll in progress."""
         self._asking = False
         self._yield_at = 0.0
         self._turn_records = 1
@@ -107,7 +107,7 @@ class Consumer(Generic[K, V]):
         self._closed = False
         self._loop = asyncio.get_running_loop()
 
-    # -- life ---------------------------------------------------------------------------------------------
+    # -- lifecycle ----------------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Consumer[K, V]:
         await self.start()
@@ -312,7 +312,7 @@ class Consumer(Generic[K, V]):
         for state in self._states(partitions):
             state.paused = True
             if self._is_partly_consumed(state):
-                fetcher.state.read_again(state)  # the rest of the batch
+                fetcher.state.read_again(state)  # refetch the rest of the batch
         fetcher.changed()
 
     @checked
@@ -423,7 +423,7 @@ class Consumer(Generic[K, V]):
             return skipped
         for tp, state in fetcher.state.partitions.items():
             if state.ready or self._is_partly_consumed(state):
-                continue  # its turn has not come
+                continue  # the application has not reached the error yet
             if isinstance(state.error, (CorruptBatch, CorruptLog, UnsupportedCodec)):
                 offset = fetcher.state.skip(state)
                 if offset >= 0:
@@ -667,12 +667,14 @@ class Consumer(Generic[K, V]):
     def _batch(self, found: _Records) -> ConsumerBatch[K, V]:
         return ConsumerBatch([record for records in found.values() for record in records])
 
-    # -- how records are got ------------------------------------------------------------------------------
+    # -- collecting and decoding records ------------------------------------------------------------------
 
     async def _gather(self, found: PollBuffer, limit: int, deadline: float | None, *, only_first: bool) -> None:
-        """Add records to `found` until it holds `limit` or the deadline is over (`only_first`: it is over with the
-        first). A cancelled call takes nothing: the positions go back. An error waits until what came before it was
-        handed out."""
+        """Add records to `found` until it holds `limit` or the deadline passes.
+
+        With `only_first`, wait only for the first record. Cancellation restores the positions. An error is raised only
+        if `found` is empty, so that the records before it are returned first.
+        """
         limit = int(min(limit, sys.maxsize))  # the setting may be a float
         if self._fetcher is not None:  # every partition gets a share of the result
             self._turn_records = max(1, min(limit // (len(self._fetcher.state.partitions) or 1), _MAX_TURN_RECORDS))
@@ -701,18 +703,20 @@ class Consumer(Generic[K, V]):
         self._fetcher.changed()
 
     def _give_back(self, tp: TopicPartition, offset: int) -> None:
-        """The records from `offset` on were returned, but never reached the application."""
+        """Rewind to `offset`, because the records from there on were returned but never reached the application."""
         if tp in self.assignment:
             self.seek(tp, offset)
 
     def _is_partly_consumed(self, state: PartitionState) -> bool:
-        """Has a part of a batch of this partition been handed out, and the rest not?"""
+        """Whether the current chunk belongs to this partition and still has records to return."""
         chunk = self._chunk
         return chunk is not None and chunk.state is state and chunk.is_valid and chunk.at < len(chunk.records)
 
     async def _next_chunk(self, deadline: float | None) -> Chunk | None:
-        """The batch under way, or the next one with records to hand out; None = the deadline (0 = do not wait)
-        passed first. Raises the error of a partition whose turn it is."""
+        """Return the current chunk if it has records left, or else decode the next one.
+
+        Returns None once the deadline has passed; 0 does not wait. Raises a partition's error when its turn comes.
+        """
         chunk = self._chunk
         if chunk is not None and chunk.is_valid:
             if chunk.at < len(chunk.records):
@@ -741,7 +745,7 @@ class Consumer(Generic[K, V]):
             state = fetcher.state.next_ready()
             if state is None:
                 if fetcher.resolver.unplaced():
-                    continue  # that is an error now
+                    continue  # raise the error that `unplaced` has set
                 fetcher.pump()
                 if deadline is not None and deadline <= self._loop.time():
                     return None
@@ -812,7 +816,7 @@ class Consumer(Generic[K, V]):
     def _raise_pending_error(self) -> None:
         """Subclass hook: raise any error that must be reported before more records are returned."""
 
-    # -- small help ---------------------------------------------------------------------------------------
+    # -- helpers ------------------------------------------------------------------------------------------
 
     def _open_fetcher(self) -> Fetcher:
         if self._closed:
@@ -845,7 +849,7 @@ class Consumer(Generic[K, V]):
         await self._resolved([state.tp for state in states])
 
     async def _resolved(self, partitions: Iterable[TopicPartition]) -> None:
-        """Wait until these partitions have a position. Raises what forbids it, or `RequestTimedOut`."""
+        """Wait for the pending offset lookups of these partitions. Raises a lookup's error, or `RequestTimedOut`."""
         fetcher = self._open_fetcher()
         deadline = self._loop.time() + self._cluster.settings.request_timeout_ms / 1000
         while True:

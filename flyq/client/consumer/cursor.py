@@ -1,6 +1,6 @@
 """Iterates over decoded records without updating positions and group offsets for each one.
 
-Whatever reads or changes those first calls `PartitionState.settle`, which stops the cursor and applies its progress.
+Code that reads or changes those first calls `PartitionState.settle`, which stops the cursor and applies its progress.
 The consumer then makes all its checks for the next record and opens another cursor. The cursor itself checks only what
 can change without the event loop: the time, and the view that the heartbeat thread publishes (O3).
 """

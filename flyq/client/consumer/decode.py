@@ -24,14 +24,16 @@ Decoded = tuple[Sequence[ConsumerRecord], int, int]
 _MAX_INLINE = 256 * 1024
 """The most bytes that the event loop decompresses at a time. Larger batches go to a thread."""
 _MIN_COST = 1024
-"""What a batch counts towards `_MAX_INLINE` at least, since each has a fixed cost."""
+"""The minimum that a batch counts towards `_MAX_INLINE`, since each has a fixed cost."""
 
 
 def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompressed: int) -> None:
-    """Refuse a damaged batch, or one that would inflate beyond `max_decompressed` bytes, before anything of that
-    size is allocated. Raises `CorruptBatch` naming the offsets."""
+    """Reject a corrupt batch, or one that would decompress to more than `max_decompressed` bytes.
+
+    Nothing of that size is allocated. Raises `CorruptBatch` with the batch's offsets.
+    """
     if check_crc and (header.magic != MAGIC or computed_crc(batch, 0, header.size) != header.crc):
-        check_batch(batch, 0, len(batch))  # names the error
+        check_batch(batch, 0, len(batch))  # raises the specific error
     if header.codec == NONE or header.record_count == 0:
         return
     where = {"offset": header.base_offset, "last_offset": header.last_offset}
@@ -111,8 +113,10 @@ read_run = compiled_read_run if accelerator.ENABLED else python_read_run
 def to_records(
     topic: str, partition: int, batch: Buffer, header: BatchHeader, from_offset: int
 ) -> list[ConsumerRecord]:
-    """The records of a checked batch from `from_offset` on. Raises `CorruptBatch` and `UnsupportedCodec` naming the
-    offsets."""
+    """Decode the records from `from_offset` on, of a batch that has passed `check`.
+
+    Raises `CorruptBatch` or `UnsupportedCodec` with the batch's offsets.
+    """
     if header.record_count == 0:
         return []
     columns = decode_columns(batch, header)

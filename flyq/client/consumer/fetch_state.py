@@ -27,8 +27,8 @@ from flyq.records.batch_scan import MAX_OFFSET, scan_run
 from flyq.records.header import HEADER_SIZE, BatchHeader, check_bounds, parse_header
 
 FETCHES_PER_BROKER = 3
-"""Requests under way at one broker. One normally covers all partitions; the others are for partitions that become
-ready to be fetched while it waits for data of the rest."""
+"""The most requests in flight to one broker. One normally covers all partitions; the others serve partitions that
+become fetchable while that one waits for data."""
 
 _NEVER = float("inf")
 _RUN_BYTES = MIB
@@ -51,10 +51,17 @@ POLICY = {"earliest": Reset(AT_EARLIEST), "latest": Reset(AT_LATEST), "none": No
 
 
 class PartitionState:
-    """One partition; see the module. `error` is raised to the user when he comes to it, until he seeks or skips;
-    `reset` is a look-up of the position that is to be made. `moves` counts how often it was sent elsewhere
-    (the last time to `moved_to`), `generation` also how often what it had received was dropped to be read again.
-    `was_reset`: the position was reset because it was out of range; the group assignment clears this."""
+    """The position, buffer and fetch state of one partition.
+
+    Attributes:
+        error: Raised when the application reaches it, and again until the application seeks or skips.
+        trouble: The latest retriable error, until a fetch succeeds.
+        reset: The pending offset lookup, if any.
+        moves: The number of seeks and resets. `moved_to` is the target of the latest.
+        generation: Incremented by each move, and whenever the prefetched data is discarded.
+        was_reset: Whether the position was reset after an out-of-range offset, a truncation or a topic's recreation.
+            The group assignment clears it.
+    """
 
     __slots__ = (
         "_position",
@@ -136,7 +143,7 @@ class PartitionState:
         self._position = offset
 
     def move(self, offset: int) -> None:
-        """Go on at `offset`: what was received, asked for or wrong before does not count any more."""
+        """Seek to `offset`, discarding prefetched data, in-flight requests and any error."""
         self.moves += 1
         self.empty = range(0)
         self.position = self.moved_to = offset
@@ -144,7 +151,7 @@ class PartitionState:
         self.read_again()
 
     def read_again(self) -> None:
-        """Go on at `position`, likewise."""
+        """Refetch from `position`, discarding prefetched data, in-flight requests and any error."""
         self.fetch_from = self.position
         if self.last_epoch >= 0:
             self.position_epoch = self.last_epoch
@@ -159,7 +166,7 @@ class PartitionState:
         self.retry_at = 0.0
 
     def look_up(self, reset: Reset) -> None:
-        """Go on at an offset that is still to be asked for."""
+        """Clear the position until `reset` has been resolved to an offset."""
         self.move(-1)
         self.reset = reset
 
@@ -200,8 +207,10 @@ class FetchState:
         self._turns: deque[PartitionState] = deque()
 
     def assign(self, wanted: Iterable[tuple[TopicPartition, int]], reset: Reset | None) -> None:
-        """Take these (partition, topic id) and no others. Those that were assigned keep everything; new ones start
-        with `reset` (None = nowhere until somebody seeks)."""
+        """Replace the assignment with these (partition, topic id) pairs.
+
+        Partitions already assigned keep their state. New ones start at `reset`; with None they need a seek.
+        """
         chosen = dict(wanted)
         for tp in [tp for tp in self.partitions if tp not in chosen]:
             state = self.partitions.pop(tp)
@@ -228,7 +237,7 @@ class FetchState:
         state.move(offset)
 
     def read_again(self, state: PartitionState) -> None:
-        """Forget what was received and not yet handed out: it is asked for again. For one with a position."""
+        """Discard the prefetched data, so that it is fetched again. The partition must have a position."""
         self._clear(state)
         state.read_again()
 
@@ -267,8 +276,11 @@ class FetchState:
         return plans
 
     def _has_place(self, broker: int, states: Sequence[_Routed], leader: Leaders) -> bool:
-        """May a request for these go out? One that would wait for records does not take the last place from a partition
-        that needs it as soon as its buffer has room: they go with the next request."""
+        """Whether a request for these partitions may be sent to the broker now.
+
+        Caught-up partitions would hold the request slot while they wait for records. They therefore leave the last
+        slot to any partition with a full buffer, which needs it as soon as it has room, and join that request.
+        """
         free = FETCHES_PER_BROKER - self._fetches.get(broker, 0)
         if free != 1 or any(state.fetch_from < state.high_watermark for state, _ in states):
             return free > 0
@@ -277,11 +289,11 @@ class FetchState:
         return not any(view is not None and view.leader == broker for view in full)
 
     def _can_give_way(self, excess: int) -> bool:
-        """Would there be room without what the paused partitions hold?"""
+        """Whether discarding the data of paused partitions would make room in the prefetch buffer."""
         return sum(state.buffered for state in self.partitions.values() if state.paused) > excess
 
     def _give_way(self) -> None:
-        """Make room: the largest first, so that few have to be read again."""
+        """Discard the data of paused partitions until there is room, largest first so that few are refetched."""
         paused = [state for state in self.partitions.values() if state.paused and state.buffered]
         for state in sorted(paused, key=lambda state: state.buffered, reverse=True):
             if self.buffered < self._settings.prefetch_bytes:
@@ -322,7 +334,7 @@ class FetchState:
             )
             for state, view in states
         ]  # fmt: skip
-        # the broker fills in order: who was served last time stands at the end next time
+        # The broker fills the response in request order, which `_to_end` rotates.
         request = FetchRequest(partitions, settings.fetch_max_wait_ms, settings.fetch_min_bytes, room)
         return FetchPlan(request, [FetchEntry(state, state.generation) for state, _ in states], trimmed)
 
@@ -334,7 +346,7 @@ class FetchState:
             ticket.state.in_flight += 1
 
     def finished(self, broker: int, plan: FetchPlan) -> None:
-        """It was answered or has failed; to be called before `received` or `failed`."""
+        """Record that a request has completed or failed. Call this before `received` or `failed`."""
         self._fetches[broker] -= 1
         if plan.trimmed:
             self._trimmed.discard(broker)
@@ -343,12 +355,14 @@ class FetchState:
                 state.in_flight -= 1
 
     def received(self, ticket: FetchEntry, result: FetchResult, data: memoryview, frame_size: int) -> bool:
-        """A partition's good answer, a part of an answer of `frame_size` bytes. Batches are cut out; where that
-        fails, `error` stands behind what is whole. Returns False when the answer is of no use any more."""
+        """Buffer one partition's batches from a successful response of `frame_size` bytes.
+
+        A malformed batch sets `error`, which is raised after the batches before it. Returns False for a stale response.
+        """
         state = ticket.state
         if ticket.generation != state.generation:
             return False
-        if result.high_watermark > state.high_watermark:  # I7: a new leader may not know it yet
+        if result.high_watermark > state.high_watermark:  # I7: a new leader may report a lower one at first
             state.high_watermark = result.high_watermark
         state.reported_end = result.high_watermark
         state.log_start = result.log_start_offset
@@ -411,8 +425,7 @@ class FetchState:
         return size
 
     def failed(self, ticket: FetchEntry, error: FlyqError, now: float) -> bool:
-        """A partition's request failed. What may pass is tried again after a while, the rest is the user's.
-        Returns False when the answer is of no use any more."""
+        """Schedule a retry, or keep a non-retriable error for the application. Return False for a stale response."""
         state = ticket.state
         if ticket.generation != state.generation:
             return False
@@ -431,13 +444,13 @@ class FetchState:
         state.retry_at = now + self._backoff.delay(state.attempts)
 
     def next_retry(self, now: float) -> float:
-        """When the next backoff ends; infinity = none is running."""
+        """Return the time at which the next backoff ends, or infinity if there is none."""
         return min((s.retry_at for s in self.partitions.values() if s.retry_at > now), default=_NEVER)
 
-    # -- handing out --------------------------------------------------------------------------------------
+    # -- delivery -----------------------------------------------------------------------------------------
 
     def next_ready(self) -> PartitionState | None:
-        """The partition whose turn it is, of those that have a batch (or an error) to hand out."""
+        """Return the next unpaused partition, in round-robin order, that has a batch or an error to deliver."""
         for skipped, state in enumerate(self._turns, 1):
             if (state.ready or state.error is not None) and not state.paused:
                 self._turns.rotate(-skipped)
@@ -459,7 +472,7 @@ class FetchState:
         )
 
     def damaged(self, state: PartitionState, error: FlyqError, header: BatchHeader) -> None:
-        """A batch that was taken cannot be decoded: its error stays until the user seeks or skips."""
+        """Record that a batch cannot be decoded. The error stays until the application seeks or skips."""
         self._clear(state)
         state.ready.clear()
         state.buffered = state.decoded = 0
@@ -469,7 +482,7 @@ class FetchState:
         state.skip_to = max(header.next_offset, state.position + 1)
 
     def skip(self, state: PartitionState) -> int:
-        """Go on behind the damage. Returns the offset; -1 = there is none to go behind."""
+        """Seek past the corrupt data. Return the new position, or -1 if there is nothing to skip."""
         if not isinstance(state.error, FlyqError) or state.skip_to < 0:
             return -1
         target = state.skip_to
@@ -480,6 +493,6 @@ class FetchState:
         self.buffered -= state.buffered
 
     def _to_end(self, state: PartitionState) -> None:
-        """Whoever got data goes behind the others in requests, so that a full answer starves nobody."""
+        """Move a partition that got data to the end of the request order, so that full responses starve no others."""
         if self.partitions.get(state.tp) is state:
             self.partitions[state.tp] = self.partitions.pop(state.tp)

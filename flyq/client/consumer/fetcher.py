@@ -51,7 +51,7 @@ class _Fetch:
     given_up: bool = False
 
     def epochs(self) -> Iterator[tuple[PartitionState, int]]:
-        """Its partitions that still want it, and the leader epoch that was asked."""
+        """Yield each partition whose generation is unchanged, with the leader epoch in the request."""
         for ticket, asked in zip(self.plan.tickets, self.plan.request.partitions, strict=True):
             if ticket.generation == ticket.state.generation:
                 yield ticket.state, asked.leader_epoch
@@ -68,12 +68,12 @@ class Fetcher:
         self._loop = asyncio.get_running_loop()
         self._fetches: dict[_Fetch, None] = {}
         self._timer: asyncio.Handle | None = None
-        self._timer_at = _NEVER  # uvloop's handles do not tell it
+        self._timer_at = _NEVER  # uvloop's timer handles do not expose their deadline
         self._waiters: list[asyncio.Future[None]] = []
         self._seeking: dict[PartitionState, int] = {}
-        """Those whose leader failed, and its epoch."""
+        """Partitions that wait for a new leader, with the leader epoch that failed."""
         self._opening: dict[PartitionState, int] = {}
-        """Those that wait for a connection, and to which broker."""
+        """Partitions that wait for a connection, with the broker's id."""
         self._behind = NewLeaderBackoff()
         self._told_at = -_TELL_SECONDS
         self._closed = False
@@ -115,7 +115,7 @@ class Fetcher:
     # -- waiting ------------------------------------------------------------------------------------------
 
     async def wait(self, deadline: float | None) -> bool:
-        """Wait until something has come or changed. False = the deadline passed first."""
+        """Wait for a response or a state change. Return False if the deadline passes first."""
         future: asyncio.Future[None] = self._loop.create_future()
         self._waiters.append(future)
         try:
@@ -138,7 +138,7 @@ class Fetcher:
                 future.set_result(None)
 
     def changed(self) -> None:
-        """The user has moved, paused or assigned: see what is to be done now."""
+        """Start the lookups and fetches needed after a seek, pause, resume or assignment, and wake the waiters."""
         if any(state.reset is not None for state in self.state.partitions.values()):
             self.resolver.soon()
         self.pump()
@@ -179,10 +179,10 @@ class Fetcher:
         why = topic.no_leader(state.tp.partition) if topic is not None else f"{state.tp} has no leader"
         self._put_off(state, NotLeader(why), now, None, view.leader_epoch if view is not None else -1)
 
-    # -- leaders that fail --------------------------------------------------------------------------------
+    # -- leader failures ----------------------------------------------------------------------------------
 
     def _suspect(self, now: float) -> None:
-        """Ask others about brokers that leave a fetch unanswered for longer than it may wait."""
+        """Report the leaders of overdue fetches to `LeaderWatch`, which asks other brokers about them."""
         for fetch in [f for f in self._fetches if f.suspect_at <= now]:
             fetch.suspect_at = _NEVER
             for state, epoch in fetch.epochs():
@@ -190,7 +190,7 @@ class Fetcher:
             self._give_up_moved(fetch)
 
     def _seek(self, state: PartitionState, broker: int | None, epoch: int, error: FlyqError) -> None:
-        """The partition is put off because of its leader: go on as soon as another is known."""
+        """After a leadership error, retry the partition as soon as a newer leader is known."""
         if not is_leadership(error) or self._closed:
             return
         if self._watch.has_newer(state.tp, epoch):
@@ -200,7 +200,7 @@ class Fetcher:
             self._watch.lost(state.tp, broker, epoch, self._leader_found)
 
     def _leader_found(self) -> None:
-        """Metadata names newer leaders."""
+        """Resume the partitions for which the metadata now names a newer leader."""
         if self._closed:
             return
         for state, epoch in list(self._seeking.items()):
@@ -215,20 +215,23 @@ class Fetcher:
         self.pump()
 
     def _give_up_moved(self, fetch: _Fetch) -> None:
-        """Ask the new leaders, whatever the old one may still answer."""
+        """Abandon the fetch if any of its partitions has a newer leader. A late response is ignored."""
         if not any(self._watch.has_newer(state.tp, epoch) for state, epoch in fetch.epochs()):
             return
         del self._fetches[fetch]
         fetch.given_up = True
         self.state.finished(fetch.broker, fetch.plan)
         if fetch.connection.last_received < fetch.sent_at:
-            fetch.connection.abort()  # nothing at all came: it would only keep others waiting
+            fetch.connection.abort()  # a silent connection would only stall other requests
 
     def _leader(self, tp: TopicPartition) -> PartitionView | None:
         return self._cluster.cache.leader(tp.topic, tp.partition)
 
     def _set_timer(self, now: float) -> None:
-        """A timer that is set for an earlier time stays: it costs one look, a cancelled one stays in the loop."""
+        """Set the timer for the next retry or deadline.
+
+        An earlier timer is kept: it costs one extra `pump`, whereas cancelled timers pile up in the event loop.
+        """
         deadline = min((min(fetch.deadline, fetch.suspect_at) for fetch in self._fetches), default=_NEVER)
         at = min(self.state.next_retry(now), deadline)
         if self._timer is not None:
@@ -240,7 +243,7 @@ class Fetcher:
             self._timer, self._timer_at = self._loop.call_at(at, self._fired), at
 
     def _fired(self) -> None:
-        """The timer is used up, also when the loop has rounded it to a moment before its time."""
+        """Clear the timer before pumping, since the event loop may round its deadline and fire it slightly early."""
         self._timer = None
         self.pump()
 
@@ -253,7 +256,7 @@ class Fetcher:
         answer.add_done_callback(functools.partial(self._answered, fetch))
 
     def _open(self, broker: int, tickets: list[FetchEntry]) -> None:
-        """Connect first; until then these partitions wait."""
+        """Connect to the broker, and hold back these partitions until the attempt ends."""
         for ticket in tickets:
             state = ticket.state
             state.retry_at = _NEVER
@@ -270,7 +273,7 @@ class Fetcher:
         now = self._loop.time()
         for state, generation in tickets:
             if self._opening.get(state) != broker:
-                continue  # it has gone elsewhere
+                continue  # the partition has a new leader
             del self._opening[state]
             epoch = self._seeking.pop(state, -1)
             if state.generation != generation:
@@ -329,7 +332,7 @@ class Fetcher:
                 self._cluster.events.emit(
                     "fetch_recovered", f"resumed fetching {ticket.state.tp}", **ticket.state.where()
                 )
-            if not result.lease:  # L9: it cannot show that it still leads
+            if not result.lease:  # L9: without a lease, the broker may no longer be the leader
                 self._seek(ticket.state, fetch.broker, asked.leader_epoch, LeaseExpired())
             elif self._seeking or self._watch.lost_leaders or self._behind.times:
                 self._behind.times.pop(ticket.state, None)
@@ -367,10 +370,9 @@ class Fetcher:
     def _put_off(
         self, state: PartitionState, error: FlyqError, now: float, broker: int | None = None, epoch: int = -1
     ) -> None:
-        """Try again later, or as soon as there is another leader than `broker` of `epoch`. Told once, not at every
-        attempt."""
+        """Retry after a backoff, or as soon as a leader newer than `epoch` is known. Report only the first failure."""
         if state.trouble is None:
-            quiet = now - self._told_at < _TELL_SECONDS  # a broker that is gone is one line, not one a partition
+            quiet = now - self._told_at < _TELL_SECONDS  # log a lost broker once, not for each partition
             self._told_at = self._told_at if quiet else now
             self._cluster.events.emit(
                 "fetch_failed", f"fetching {state.tp} failed and will be retried: {error.message}", quiet=quiet,

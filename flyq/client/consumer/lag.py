@@ -26,7 +26,7 @@ LAG_TIMEOUT = 30.0
 
 _ANSWER_BYTES = 4 * MIB
 _ALL_BYTES = 64 * MIB
-"""Records come in whole batches: beyond so many bytes the times of further partitions are left unknown."""
+"""The most bytes that one call fetches. Timestamps need whole batches; those not fetched by then stay unknown."""
 _LARGEST_INFLATED = 32 * MIB
 _ROUNDS = 100
 
@@ -48,8 +48,10 @@ class Lag(msgspec.Struct, frozen=True):
 
 
 async def lag_of(cluster: Cluster, positions: Mapping[TopicPartition, int]) -> dict[TopicPartition, Lag]:
-    """The lag of a reader that stands there. A position that is gone from the log counts as the log's start. Raises
-    what hinders asking."""
+    """Return the lag at each position, or raise the first partition's error.
+
+    A position below the log start offset counts as the log start offset.
+    """
     found = await measure_lag(cluster, positions, timeout=LAG_TIMEOUT)
     first_error(found)
     now = SystemClock().wall_ms()
@@ -64,8 +66,11 @@ def _lag(standing: OffsetLag, position: int, now_ms: int) -> Lag:
 
 
 class OffsetLag(msgspec.Struct, frozen=True):
-    """Of an offset in a partition that has `start` to `end` (exclusive). `lag` counts offsets, `waiting_ms` is the
-    timestamp of the first record at or behind the offset: None at the end, or where it cannot be told."""
+    """The lag of an offset in a partition whose log spans `start` to `end` (exclusive).
+
+    `lag` counts offsets. `waiting_ms` is the timestamp of the first record at or after the offset, or None at the end
+    of the log or if it is unknown.
+    """
 
     start: int
     end: int
@@ -76,8 +81,11 @@ class OffsetLag(msgspec.Struct, frozen=True):
 async def measure_lag(
     cluster: Cluster, offsets: Mapping[TopicPartition, int], *, timeout: float, times: bool = True
 ) -> dict[TopicPartition, OffsetLag | FlyqError]:
-    """The standing of each offset, or why it cannot be told. An offset that has gone from the log counts as the
-    log's start. `timeout` in seconds; `times` False leaves `waiting_ms` out."""
+    """Return the lag of each offset, or the partition's error.
+
+    An offset below the log start offset counts as the log start offset. `timeout` is in seconds. With `times=False`,
+    `waiting_ms` is not looked up.
+    """
     look = _LagQuery(cluster, offsets, times)
     deadline = asyncio.get_running_loop().time() + timeout
     left = list(offsets)
@@ -96,7 +104,7 @@ async def measure_lag(
 
 
 class _LagQuery:
-    """The rounds of one call: each asks for one batch of every partition that is not told yet."""
+    """The state of one `measure_lag` call. Each round fetches one batch from every unresolved partition."""
 
     def __init__(self, cluster: Cluster, offsets: Mapping[TopicPartition, int], times: bool) -> None:
         self.found: dict[TopicPartition, OffsetLag | FlyqError] = {}
@@ -108,11 +116,11 @@ class _LagQuery:
         self._open = set(offsets)
 
     def goes_on(self, tp: TopicPartition) -> bool:
-        """Is something of it to be asked again?"""
+        """Whether the partition needs another round."""
         return tp in self._open
 
     async def ask(self, connection: Connection, led: list[LeaderRef]) -> list[FetchResult]:
-        """One broker about its partitions."""
+        """Fetch from one broker for the partitions that it leads."""
         parts = [FetchPartition(x.topic_id, x.tp.partition, self._at[x.tp], 1, x.leader_epoch) for x in led]
         request = FetchRequest(parts, 0, 1, _ANSWER_BYTES if self._times else 1)
         answer, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)
@@ -135,7 +143,7 @@ class _LagQuery:
             return
         self.found[tp] = known
         if not data:
-            return  # the answer was full: its turn comes
+            return  # the response was full; a later round fetches this partition
         self.progress = True
         waiting, behind = _first(tp, data, offset)
         if waiting is None and behind >= result.high_watermark:  # compaction has removed all the rest
@@ -145,7 +153,7 @@ class _LagQuery:
         self._at[tp] = behind
 
     def failed(self, tp: TopicPartition, error: FlyqError) -> None:
-        """An offset that is not in the log has a standing too."""
+        """Record a partition's error. An out-of-range offset still yields a lag, from the range in the error."""
         details = error.details or {}
         if not isinstance(error, OffsetOutOfRange) or not {"start", "end"} <= set(details):
             self._done(tp, error)
@@ -165,8 +173,10 @@ class _LagQuery:
 
 
 def _first(tp: TopicPartition, data: memoryview, offset: int) -> tuple[int | None, int]:
-    """Timestamp of the first record at or behind `offset`, None if these batches have none; where to go on (`offset`
-    itself: nowhere)."""
+    """Return the timestamp of the first record at or after `offset`, and the offset from which to keep searching.
+
+    The timestamp is None if these batches have no such record. The offset is unchanged if they cannot be decoded.
+    """
     behind = offset
     try:
         for position, header in iter_headers(data):

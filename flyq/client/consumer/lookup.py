@@ -32,7 +32,7 @@ from flyq.protocol import apis
 from flyq.records.header import iter_headers
 
 _AT_ONCE = 8
-"""Partitions asked side by side: each may hold a page in memory."""
+"""The number of partitions queried concurrently. Each may hold a page in memory."""
 _BATCH_BYTES = 1 << 20
 
 
@@ -43,7 +43,7 @@ class LookupQuery(msgspec.Struct, frozen=True):
     newest_first: bool
     limit: int | None
     start: dict[int, int]
-    """By partition: the first offset, or, newest first, the one behind it."""
+    """The starting offset by partition: inclusive, or an exclusive upper bound with `newest_first`."""
 
 
 def wanted(
@@ -80,7 +80,7 @@ class _Stream:
         self._done = False
 
     async def fill(self) -> bool:
-        """Have a record at hand. False = there are no more."""
+        """Fetch pages until a record is buffered. Return False if there are no more matches."""
         while not self.records and not self._done:
             result, payload = await self._page()
             if self._end < 0:
@@ -125,8 +125,10 @@ class _Stream:
 async def look_up(
     cluster: Cluster, topic: str, what: LookupQuery, partitions: Iterable[int] | None = None
 ) -> AsyncIterator[ConsumerRecord]:
-    """The records, by timestamp between partitions. Raises `UnknownIndex`, `UnknownTopic`, `UnknownPartition`,
-    `CorruptBatch`, and what no retry helps against."""
+    """Yield the matching records, merged by timestamp across partitions.
+
+    Raises `UnknownIndex`, `UnknownTopic`, `UnknownPartition`, `CorruptBatch`, or any error that retries do not resolve.
+    """
     count = len((await cluster.topic(topic)).partitions)
     numbers = range(count) if partitions is None else sorted(set(partitions))
     for number in (*numbers, *what.start):
@@ -152,7 +154,7 @@ async def look_up(
 
 
 async def _fill(streams: Sequence[_Stream]) -> None:
-    """Some side by side; the first error ends all."""
+    """Fill the streams concurrently. The first error cancels the others and is raised."""
     gate = asyncio.Semaphore(_AT_ONCE)
 
     async def one(stream: _Stream) -> None:

@@ -23,7 +23,7 @@ class Chunk:
 
     @property
     def is_valid(self) -> bool:
-        """Whether the partition still continues here. Also brings `at` up to date."""
+        """Whether the chunk is of the partition's current generation. Also brings `at` up to date."""
         self.state.settle()
         return self.generation == self.state.generation
 
@@ -36,7 +36,7 @@ class Chunk:
 
 
 class _Start:
-    """Where a partition stood before a call took something from it."""
+    """A partition's position before a poll took records from it."""
 
     __slots__ = ("moves", "position", "state", "topic_id")
 
@@ -48,7 +48,7 @@ class _Start:
 
 
 class PollBuffer:
-    """The records that a call has gathered, and where each partition stood before, should the call be cancelled."""
+    """The records that one poll has collected, and the positions to restore if the poll is cancelled."""
 
     __slots__ = ("_starts", "count", "records")
 
@@ -73,7 +73,7 @@ class PollBuffer:
             self.records[tp] = records
 
     def drop(self, tp: TopicPartition) -> None:
-        """The user has gone elsewhere: what comes from before that is not handed out."""
+        """Discard the records collected from a partition, for example after a seek."""
         self._starts.pop(tp, None)
         self.count -= len(self.records.pop(tp, ()))
 
@@ -84,8 +84,7 @@ class PollBuffer:
                 self.drop(tp)
 
     def starts(self) -> Iterator[tuple[PartitionState, int]]:
-        """Partitions that nobody has moved since, and where to go back to. What came before a move stays taken:
-        its place was left on purpose."""
+        """Yield each partition with the position to restore. Those moved since are left out, so that a seek holds."""
         for start in self._starts.values():
             if start.state.moves == start.moves:
                 yield start.state, start.position

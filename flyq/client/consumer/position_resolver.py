@@ -19,19 +19,22 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, OffsetResult
 
-_LOOKUP_SECONDS = 5.0  # a round of look-ups; what has no answer by then is tried again
+_LOOKUP_SECONDS = 5.0  # timeout of one round of offset lookups; unanswered partitions are retried
 
 
 class PositionResolver:
-    """`policy` is where to go when an offset is gone (None = nowhere); `on_change` is called after every round."""
+    """Resolves pending positions and applies metadata changes to the assignment.
+
+    `policy` is the `auto_offset_reset` target, or None to raise errors instead. `on_change` is called after each round.
+    """
 
     def __init__(
         self, cluster: Cluster, state: FetchState, policy: Reset | None, on_change: Callable[[], None]
     ) -> None:
         self.topics: tuple[str, ...] = ()
         self.pinned = False
-        """A group gives partitions of one topic id, and takes them back when the topic is gone: a topic that was made
-        again is another one."""
+        """Whether partitions stay bound to their topic id. A group revokes the partitions of a deleted topic itself,
+        and treats a recreated topic as a new one."""
         self.drops_deleted = False
         """Whether the partitions of a deleted topic are unassigned, instead of raising an error."""
         self.resumes_at_log_start = False
@@ -49,7 +52,7 @@ class PositionResolver:
         self._task.cancel()
 
     def soon(self) -> None:
-        """There are positions to be looked up."""
+        """Wake the background task to look up pending positions."""
         self._work.set()
 
     def refresh(self, topic: str) -> None:
@@ -57,7 +60,7 @@ class PositionResolver:
         self._work.set()
 
     def reset(self, state: PartitionState, reset: Reset, why: str) -> None:
-        """Go on elsewhere, as `auto_offset_reset` says."""
+        """Report an offset reset and schedule the lookup of the new position."""
         to = "the earliest" if reset.at == AT_EARLIEST else "the latest"
         self._cluster.events.emit(
             "offset_reset", f"{why}; resetting to {to} offset", old=state.fetch_from, **state.where()
@@ -67,7 +70,7 @@ class PositionResolver:
         self._work.set()
 
     def out_of_range(self, state: PartitionState, error: OffsetOutOfRange) -> None:
-        """What was received comes first: the records before the gap are good."""
+        """Handle an out-of-range fetch offset. Prefetched records are still valid, and are returned first."""
         why = f"offset {state.fetch_from} is out of range: {error.message}"
         if self._policy is None:
             why += "; seek to a valid offset, or set auto_offset_reset"
@@ -83,7 +86,7 @@ class PositionResolver:
             self.recover(state)
 
     def recover(self, state: PartitionState) -> bool:
-        """The user has come to the partition's error. Does `auto_offset_reset` say how to go on?"""
+        """Apply `auto_offset_reset` once the application reaches the partition's error. Return whether it applied."""
         if self._policy is not None and state.error is not None and "divergence" in state.error.details:
             offset, epoch = state.error.details["divergence"], state.error.details["leader_epoch"]
             self._cluster.events.emit(
@@ -101,8 +104,10 @@ class PositionResolver:
         return True
 
     def unplaced(self) -> bool:
-        """With `auto_offset_reset="none"` a partition without a position is an error of its reader, not silence: True
-        when one got that error now."""
+        """With `auto_offset_reset="none"`, set an error on unpaused partitions that have no position.
+
+        Reading them would otherwise wait forever. Returns whether any error was set.
+        """
         found = False
         for state in self.state.partitions.values() if self._policy is None else ():
             if state.fetch_from < 0 and state.reset is None and state.error is None and not state.paused:
@@ -111,7 +116,7 @@ class PositionResolver:
         return found
 
     async def _maintain(self) -> None:
-        """Refresh metadata and look positions up, whenever there is reason to; and now and then without."""
+        """Refresh metadata and look up positions when woken, and at least every `metadata_max_age_ms`."""
         attempt = 0
         period = self._cluster.settings.metadata_max_age_ms / 1000
         while True:
@@ -119,7 +124,7 @@ class PositionResolver:
                 async with asyncio.timeout(period):
                     await self._work.wait()
             except TimeoutError:
-                pass  # the cluster refreshes by itself; look whether topics have grown
+                pass  # the cluster refreshes its own cache; check it for new partitions
             self._work.clear()
             try:
                 stale, self._stale = self._stale, set()
@@ -129,11 +134,11 @@ class PositionResolver:
                 self._grow()
                 gone = {tp.topic for tp in self.state.partitions if tp.topic not in self._cluster.cache.topics}
                 left = await self._look_up()
-                if gone:  # it may be made again: ask, ever more slowly, until it is
+                if gone:  # poll with backoff, since the topic may be recreated
                     self._stale |= gone
                     left = True
             except FlyqError:
-                left = True  # told by the cluster's event
+                left = True  # the cluster has already emitted an event
                 self._stale |= stale
             attempt = attempt + 1 if left else 0
             self._on_change()
@@ -142,7 +147,7 @@ class PositionResolver:
                 await asyncio.sleep(self._cluster.backoff.delay(attempt))
 
     def _follow(self) -> None:
-        """Take over what the metadata says of the topics: which are made again or gone."""
+        """Handle the topics that the cached metadata shows as deleted or recreated."""
         cache = self._cluster.cache
         if self.drops_deleted:
             kept = [(tp, state.topic_id) for tp, state in self.state.partitions.items() if self._exists(state)]
@@ -159,7 +164,7 @@ class PositionResolver:
                 state.high_watermark = -1
                 self.on_recreated(state)
                 if state.reset is not None:
-                    self.state.look_up(state, state.reset)  # in the new one
+                    self.state.look_up(state, state.reset)  # repeat the lookup in the new topic
                 elif self._policy is None:
                     self.state.move(state, -1)
                     state.error = UnknownTopicId(
@@ -175,7 +180,7 @@ class PositionResolver:
         return view.topic_id == state.topic_id
 
     def _grow(self) -> None:
-        """Partitions that a topic got later are read from their start: nothing in them was missed yet."""
+        """Assign the new partitions of subscribed topics. They start at the beginning, so no record is missed."""
         wanted: dict[TopicPartition, int] = {tp: state.topic_id for tp, state in self.state.partitions.items()}
         new: list[TopicPartition] = []
         for topic in self.topics:
@@ -191,7 +196,7 @@ class PositionResolver:
             self._cluster.events.emit("partitions_added", f"new partitions: {names}", partitions=list(map(str, new)))
 
     async def _look_up(self) -> bool:
-        """Ask for the positions that are to be reset. True = some are still open."""
+        """Look up the offsets of pending resets. Return whether any need another attempt."""
         asked = [
             FetchEntry(state, state.generation) for state in self.state.partitions.values() if state.reset is not None
         ]
@@ -200,17 +205,17 @@ class PositionResolver:
             return False
         answers = await list_offsets(self._cluster, at, timeout=_LOOKUP_SECONDS)
         ends = [tp for tp, a in answers.items() if isinstance(a, OffsetResult) and a.offset < 0]
-        if ends:  # nothing is that new: go on at the end
+        if ends:  # no record at or after the timestamp: continue at the end
             answers |= await list_offsets(self._cluster, dict.fromkeys(ends, AT_LATEST), timeout=_LOOKUP_SECONDS)
             # A record written between the two requests would be skipped.
             again = await list_offsets(self._cluster, {tp: at[tp] for tp in ends}, timeout=_LOOKUP_SECONDS)
             answers |= {tp: a for tp, a in again.items() if isinstance(a, FlyqError) or a.offset >= 0}
-        self._follow()  # an answer counts only for the topic that was asked
+        self._follow()  # invalidates the responses for topics that were recreated meanwhile
         left = False
         for state, generation in asked:
             tp, answer = state.tp, answers[state.tp]
             if state.generation != generation:
-                left |= state.reset is not None  # the user has moved on meanwhile
+                left |= state.reset is not None  # a seek or reset has superseded this lookup
             elif not isinstance(answer, FlyqError):
                 self.state.move(state, answer.offset)
                 state.position_epoch = answer.leader_epoch
