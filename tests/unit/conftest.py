@@ -1,4 +1,4 @@
-"""Files of these tests lie in memory."""
+"""Give the unit tests an in-memory `tmp_path`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The ready codecs."""
+"""The built-in codecs."""
 
 import uuid
 from dataclasses import dataclass, make_dataclass

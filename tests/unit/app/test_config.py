@@ -1,4 +1,4 @@
-"""Configuration: sources, precedence, origins, and what a person is told when it is wrong."""
+"""Configuration sources, precedence, value origins and error messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `cluster init` makes, and what it refuses to make."""
+"""The files that `cluster init` writes, and the arguments that it rejects."""
 
 from __future__ import annotations
 

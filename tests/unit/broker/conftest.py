@@ -1,4 +1,4 @@
-"""Small fakes of what handlers need."""
+"""Small fakes of the request handlers' dependencies."""
 
 from __future__ import annotations
 

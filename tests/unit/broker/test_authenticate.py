@@ -1,4 +1,4 @@
-"""Logins by password, of the frame protocol and of the page: what may happen between their two halves."""
+"""Password logins over the native protocol and the dashboard: concurrent attempts and password changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cutting requests by leader and joining the answers; the form in which they travel. Pure."""
+"""Splitting requests by leader, merging the responses, and the encoding of forwarded requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who is told what: quotas that come and go, damage that is noted once, changes with all their names."""
+"""Enabling and disabling quotas, and audit events for corruption, denials and changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flyq dev --reset` empties data folders and nothing else."""
+"""`flyq dev --reset` empties data directories and nothing else."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which partition a record goes to. The vectors are a promise: other languages and later versions must agree."""
+"""Partitioners. The test vectors are a contract: other languages and later versions must match them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pauses between attempts."""
+"""Retry backoff, and which errors are retriable."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""S7: on a full disk Raft's leader has the ballast's room for what lets the cluster go on, and for nothing else."""
+"""On a full disk, only proposals that keep the cluster running may use the disk reserve (S7)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Proposals from any broker: who is asked, what is tried again, what the caller is told."""
+"""Proposals from any broker: routing to the Raft leader, retries and errors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Heartbeats and their judge (B5), with a clock that moves when it is told to."""
+"""Broker heartbeats and fencing (B5), with a manual clock."""
 
 from __future__ import annotations
 

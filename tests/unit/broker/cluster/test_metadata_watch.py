@@ -1,4 +1,4 @@
-"""Changes of metadata on their way to the broker's parts."""
+"""Delivery of metadata changes to the broker's components."""
 
 from __future__ import annotations
 

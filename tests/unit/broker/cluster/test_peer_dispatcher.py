@@ -1,4 +1,4 @@
-"""What comes from other brokers, and commands that nobody waits for."""
+"""Dispatch of messages from other brokers, and fire-and-forget commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whose producer ids are: told by the id alone, whatever a broker has seen before."""
+"""The owner of a producer id is verified from the id alone, without stored state."""
 
 from __future__ import annotations
 

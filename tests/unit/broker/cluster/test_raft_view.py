@@ -1,4 +1,4 @@
-"""What operators see of a node of a real Raft group, and leadership given away."""
+"""Raft status for operators and leadership transfer, on a real Raft group."""
 
 from __future__ import annotations
 

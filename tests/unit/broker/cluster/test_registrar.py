@@ -1,4 +1,4 @@
-"""Registering one life (B1) against a scripted consensus."""
+"""Registration of a broker incarnation (B1), against a scripted consensus."""
 
 from __future__ import annotations
 

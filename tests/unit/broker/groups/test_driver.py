@@ -1,4 +1,4 @@
-"""The driver of groups: commits on their way to consensus and back, and who waits when it ends."""
+"""The group driver: batching of offset commits, their outcomes, and pending requests at shutdown."""
 
 from __future__ import annotations
 

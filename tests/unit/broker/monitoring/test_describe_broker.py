@@ -1,4 +1,4 @@
-"""Histograms in a few numbers."""
+"""Histogram summaries in `describe_broker`."""
 
 from __future__ import annotations
 

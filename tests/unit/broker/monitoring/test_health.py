@@ -1,4 +1,4 @@
-"""Health is a pure judgement with reasons."""
+"""The health check is a pure function that reports reasons."""
 
 from __future__ import annotations
 

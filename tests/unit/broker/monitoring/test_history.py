@@ -1,4 +1,4 @@
-"""A broker's short memory: numbers, events, and how groups' lag went."""
+"""A broker's recent history of metrics, events and consumer lag."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lag of groups where this broker leads: what is counted, what is looked up, and how much of it."""
+"""Consumer lag as computed by one broker, and the timestamp lookups that it needs."""
 
 from __future__ import annotations
 

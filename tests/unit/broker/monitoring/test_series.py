@@ -1,4 +1,4 @@
-"""Numbers of partitions as series."""
+"""Partition metrics as time series, per partition or aggregated per topic."""
 
 from __future__ import annotations
 

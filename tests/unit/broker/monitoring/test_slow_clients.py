@@ -1,4 +1,4 @@
-"""Who does not read is closed when others need the memory, and only then."""
+"""Clients that stop reading are disconnected only when response memory runs short."""
 
 from __future__ import annotations
 

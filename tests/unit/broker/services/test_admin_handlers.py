@@ -1,4 +1,4 @@
-"""describe_cluster to transfer_raft over three brokers' metadata: what is told, what is proposed, what is refused."""
+"""Cluster admin handlers on the metadata of three brokers: responses, proposals and rejections."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table of rights, enforced: every API with nobody, a wrong and the right principal."""
+"""Every API enforces its ACLs, for anonymous, unauthorized and authorized principals."""
 
 from __future__ import annotations
 

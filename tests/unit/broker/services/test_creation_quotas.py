@@ -1,4 +1,4 @@
-"""What is counted by number: asked for, refused, given back."""
+"""Quotas on new partitions, producer ids and groups: charging, rejection and refunds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""fetch: at once from memory, later by wake-ups, never by polling, always bounded."""
+"""Fetch responds immediately from memory or waits for a wake-up, never polls, and respects size limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Why a partition is unhealthy (M0-M5), over images that real commands made."""
+"""Reasons for an unhealthy partition (M0-M5), on metadata images built by real commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Producer ids come in blocks, each once, and the next block is asked for early (M6)."""
+"""Producer ids are allocated in blocks and never reused, and the next block is prefetched (M6)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changes of users by commands: what a dry run finds, and leaves."""
+"""Dry runs and feature level checks of security changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Creation is answered when the topic can be written wherever it lies."""
+"""Topic creation responds only when the new partitions accept writes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Errors to exit codes."""
+"""The mapping of errors to exit codes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Progress: counted always, drawn only where somebody looks."""
+"""Progress is always counted, but drawn only on a terminal."""
 
 from __future__ import annotations
 

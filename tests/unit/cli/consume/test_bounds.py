@@ -1,4 +1,4 @@
-"""Where `flyq consume -o` starts and stops, by a consumer that plays a log."""
+"""Start and stop offsets of `flyq consume -o`, with a fake consumer."""
 
 from __future__ import annotations
 

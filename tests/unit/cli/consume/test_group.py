@@ -1,4 +1,4 @@
-"""When `flyq consume -g -e` is at the end."""
+"""How `flyq consume -g -e` detects the end of its partitions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`-o` and the times in it."""
+"""Parsing of the offsets and times given to `-o`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records of `__consumer_offsets` as lines."""
+"""Printing of `__consumer_offsets` records."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `--where` means."""
+"""Parsing of the `--where` option."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Files to records and back, with everything that makes files awkward."""
+"""The demo's conversion of files to records and back, including edge cases."""
 
 from __future__ import annotations
 

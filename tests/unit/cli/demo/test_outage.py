@@ -1,4 +1,4 @@
-"""How long partitions did nothing after a kill."""
+"""Measuring how long partitions were unavailable after a broker was killed."""
 
 from __future__ import annotations
 

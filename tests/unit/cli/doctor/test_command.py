@@ -1,4 +1,4 @@
-"""What doctor finds in facts, and what it packs: pure."""
+"""The findings of `flyq doctor` for given cluster facts, and the contents of its bundle."""
 
 from __future__ import annotations
 

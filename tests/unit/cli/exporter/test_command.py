@@ -1,4 +1,4 @@
-"""What `flyq exporter` makes of a look at a cluster."""
+"""The metrics that `flyq exporter` derives from the cluster's state."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lines in, records out."""
+"""Parsing of input lines into records."""
 
 from __future__ import annotations
 

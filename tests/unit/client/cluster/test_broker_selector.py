@@ -1,4 +1,4 @@
-"""Who is asked first when any broker will do."""
+"""The order in which brokers are tried for a request that any broker can serve."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The next way is begun when one fails or keeps silent; the first that succeeds counts."""
+"""Hedged requests: the next attempt starts when one fails or is slow, and the first success wins."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who is told of new leaders, and when metadata is asked for."""
+"""Notification of leader changes, and the metadata refreshes that detect them."""
 
 from __future__ import annotations
 

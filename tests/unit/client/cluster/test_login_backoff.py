@@ -1,4 +1,4 @@
-"""Whoever is refused comes back later and later."""
+"""Rejected logins are retried with increasing backoff."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The metadata cache never goes back (C1)."""
+"""The metadata cache never reverts to older metadata (C1)."""
 
 from __future__ import annotations
 

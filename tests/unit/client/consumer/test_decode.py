@@ -1,4 +1,4 @@
-"""Batches to records, and what is refused before it costs anything."""
+"""Decoding of batches into records, and early rejection of corrupt or oversized batches."""
 
 from __future__ import annotations
 

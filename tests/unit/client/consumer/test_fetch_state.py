@@ -1,4 +1,4 @@
-"""Where a consumer stands, with time as a number."""
+"""A consumer's fetch positions and requests, with time passed as an argument."""
 
 from __future__ import annotations
 

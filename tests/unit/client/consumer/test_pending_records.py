@@ -1,4 +1,4 @@
-"""What is on its way to the user, and how a call that is cancelled gives it back."""
+"""Decoded records not yet returned to the application, and their restoration when a poll is cancelled."""
 
 from __future__ import annotations
 

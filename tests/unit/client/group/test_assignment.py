@@ -1,4 +1,4 @@
-"""What is in hand, done, and due to be committed."""
+"""Tracking of the returned, processed and committable offsets of assigned partitions."""
 
 from __future__ import annotations
 

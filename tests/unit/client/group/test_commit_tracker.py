@@ -1,4 +1,4 @@
-"""Commits without gaps, against a plain model."""
+"""Commits never pass an unfinished record. Checked against a simple model."""
 
 from __future__ import annotations
 

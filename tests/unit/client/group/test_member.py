@@ -1,4 +1,4 @@
-"""The client's half of membership (O2-O4)."""
+"""The client side of the group membership protocol (O2-O4)."""
 
 from __future__ import annotations
 

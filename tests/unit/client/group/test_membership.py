@@ -1,4 +1,4 @@
-"""A membership between two threads: adoptions have serial numbers, and waiting is polling."""
+"""Group membership shared by two threads: numbered assignments and the poll interval."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Order within lanes, as many at once as there is room for, and nothing forgotten."""
+"""The scheduler keeps order within each lane, respects the concurrency limit and loses no record."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The accumulator by itself, with time as a number."""
+"""The accumulator in isolation, with time passed as an argument."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The outcome of a batch, as its deliveries tell it."""
+"""The outcome of a batch, as reported by its deliveries."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Many records at once, against the same records one by one."""
+"""Sending records in bulk is equivalent to sending them one by one."""
 
 from __future__ import annotations
 

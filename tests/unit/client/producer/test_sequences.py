@@ -1,4 +1,4 @@
-"""Numbers of an idempotent producer's batches: rule by rule, then against a broker that loses what it can (P1-P5)."""
+"""Sequence numbers of an idempotent producer (P1-P5): each rule, then against a lossy broker."""
 
 from __future__ import annotations
 

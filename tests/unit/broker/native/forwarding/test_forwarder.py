@@ -1,4 +1,4 @@
-"""Requests that reach a broker which does not lead their partitions: three brokers in one process, joined by calls."""
+"""Forwarding of requests to partition leaders, with three in-process brokers connected by direct calls."""
 
 from __future__ import annotations
 

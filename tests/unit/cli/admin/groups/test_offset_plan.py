@@ -1,4 +1,4 @@
-"""Where a reset leads."""
+"""Target offsets of an offset reset."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is shown of a group."""
+"""The displayed lag, members and assignments of a group."""
 
 from __future__ import annotations
 
