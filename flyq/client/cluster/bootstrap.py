@@ -20,8 +20,10 @@ class Address(NamedTuple):
 
 
 def parse_bootstrap(bootstrap: str | Sequence[str]) -> tuple[Address, ...]:
-    """`"h1:p1,h2:p2"` or a list of such; the port may be left out, an IPv6 address stands in brackets.
-    Repeated addresses count once. Raises `UsageError`."""
+    """Parse `"h1:p1,h2:p2"`, or a list of such strings, dropping duplicates. Raises `UsageError`.
+
+    The port is optional. An IPv6 address goes in brackets.
+    """
     if not isinstance(bootstrap, str) and not all(isinstance(part, str) for part in bootstrap):
         raise UsageError("bootstrap addresses must be strings such as 'localhost:7171'")
     texts = bootstrap.split(",") if isinstance(bootstrap, str) else [p for text in bootstrap for p in text.split(",")]

@@ -12,11 +12,11 @@ from random import Random
 from flyq.client.cluster.bootstrap import Address
 
 PATIENCE = 0.5
-"""Seconds after which a broker that does not answer is no longer waited for alone."""
+"""Seconds without a response after which a request is also sent to another broker."""
 
 
 class BrokerSelector:
-    """Pure; time is an argument. `random` decides among those that are equal."""
+    """Tracks which brokers are responsive. No I/O; time is an argument, and `random` breaks ties."""
 
     def __init__(self, random: Random, request_seconds: float) -> None:
         self._random = random
@@ -29,11 +29,11 @@ class BrokerSelector:
         self._unanswered.setdefault(broker, now)
 
     def answered(self, broker: int) -> None:
-        """It has answered, or is connected anew."""
+        """Note that the broker has responded or reconnected."""
         self._unanswered.pop(broker, None)
 
     def heard(self, broker: int, at: float) -> None:
-        """Something came from it at that time: perhaps the answer to a question that nobody waits for any more."""
+        """Note that data arrived from the broker at time `at`, perhaps the response to an abandoned request."""
         if self._unanswered.get(broker, at) < at:
             del self._unanswered[broker]
 
@@ -50,7 +50,7 @@ class BrokerSelector:
         return sorted(mixed, key=rank)
 
     def addresses(self, bootstrap: Sequence[Address], known: Iterable[Address]) -> list[Address]:
-        """Addresses that no known broker has."""
+        """Return the bootstrap addresses that belong to no known broker, in random order."""
         taken = set(known)
         left = [address for address in bootstrap if address not in taken]
         self._random.shuffle(left)

@@ -49,14 +49,17 @@ _NEVER = float("inf")
 _MAX_BATCH_SIZE = 11 * MAX_HEADER_PAIRS_PER_BATCH
 """A header counts at least 11 bytes, so a batch of this size is within the limits on headers and records."""
 _PICKY = (RecordTooLarge, InvalidBatch, CorruptBatch, RejectedByValidator, DuplicateSequence)
-"""Answers that one batch of a request brings upon the others."""
+"""Errors that one batch can cause for all of its partition's batches in a request, which are then retried singly."""
 _BROKEN = (OutOfOrderSequence, UnknownProducer, FencedProducer)
-"""The broker does not take this producer's numbers any more; nothing was written."""
+"""Errors meaning that the broker rejects this producer's sequence numbers. Nothing was written."""
 
 
 class Accumulator:
-    """`wake_at` is when `ready` or `expire` may have something for its owner to do; it only falls
-    by itself, and the owner raises it again to `next_wakeup()` once it has looked."""
+    """Buffers records in batches and tracks each batch until it completes.
+
+    `wake_at` is when the owner must next call `ready` and `expire`. The accumulator only moves it earlier; the owner
+    resets it to `next_wakeup()` after each pass.
+    """
 
     __slots__ = (
         "_active", "_backoff", "_batch_size", "_delivery_timeout", "_expire_at", "_finished_bytes", "_linger", "_loop",
@@ -92,7 +95,7 @@ class Accumulator:
         self.codec = codec
         self.compress_later: Callable[[Batch], None] | None = None  # takes full batches
         self._loop = asyncio._get_running_loop()
-        self._active: dict[PartitionQueue, None] = {}  # those with batches, queued or under way
+        self._active: dict[PartitionQueue, None] = {}  # queues with batches waiting or in flight
         self.recreated: dict[TopicQueues, None] = {}  # topics that wait for `reroute`
 
     # -- records in ---------------------------------------------------------------------------------------
@@ -119,8 +122,10 @@ class Accumulator:
         partition: int | None,
         now: float,
     ) -> Batch:
-        """The open batch that holds the record now, as its last. Raises `InvalidRecord`, `RecordTooLarge`,
-        `UsageError` (no such partition) and `BufferFull`; then nothing has changed."""
+        """Append a record, and return the batch in which it is now the last record.
+
+        Raises `InvalidRecord`, `RecordTooLarge`, `UsageError` (no such partition) or `BufferFull` without buffering it.
+        """
         size = record_size(key, value, None)
         encoded, header_size = encode_headers(headers) if headers else (b"", 0)
         return self.append_encoded(topic, key, value, encoded, size + header_size, timestamp, partition, now)
@@ -162,8 +167,10 @@ class Accumulator:
         return batch
 
     def append_value(self, topic: TopicQueues, value: bytes | None, timestamp: int) -> Batch | None:
-        """`append` for a value that comes alone, as most do, and goes where the one before it went, as most do. None:
-        it is not that simple, and nothing has changed."""
+        """Fast path of `append` for a bare value that fits the sticky partition's open batch.
+
+        Returns None, with nothing changed, if the fast path does not apply.
+        """
         queue = topic.run
         if queue is None or type(value) is not bytes or (batch := queue.open) is None or batch.headers:
             return None
@@ -189,7 +196,7 @@ class Accumulator:
             full.ready_at = now
         ready_at = now + self._linger if self.adaptive is None else self.adaptive.ready_at(now, len(self._active))
         batch = Batch(queue.topic.name, queue.partition, ready_at, now + self._delivery_timeout, self._loop)
-        if not queue.in_flight:  # else the answer to what is under way wakes the owner
+        if not queue.in_flight:  # otherwise the response to the request in flight wakes the owner
             wake_at = max(now if full is not None else batch.ready_at, queue.retry_at)
             if wake_at < self.wake_at:
                 self.wake_at = wake_at
@@ -202,7 +209,7 @@ class Accumulator:
         return batch
 
     def check(self, topic: TopicQueues, key: bytes | None, value: bytes | None, headers: HeadersLike | None) -> int:
-        """Bytes of room that the record needs. Raises `InvalidRecord` or `RecordTooLarge`."""
+        """Return the buffer space that the record needs, in bytes. Raises `InvalidRecord` or `RecordTooLarge`."""
         size = size_of(key, value, headers)
         if size + EMPTY_SIZE > self._largest:
             setting = "buffer_memory" if self.buffer_memory < self._max_request else "max_request_bytes"
@@ -269,7 +276,7 @@ class Accumulator:
         return self.sequencer is None or not self.sequencer.blocked(queue)
 
     def next_wakeup(self) -> float:
-        """When `ready` or `expire` may have something; infinity = nothing is waiting."""
+        """Return when `ready` or `expire` may next have work, or infinity if no batch is pending."""
         wakeup = self._expire_at if self._active else _NEVER
         for queue in self._active:
             if not queue.in_flight and queue.batches:
@@ -279,8 +286,10 @@ class Accumulator:
         return wakeup
 
     def take(self, queue: PartitionQueue, room: int, now: float) -> list[Batch]:
-        """Batches of a ready queue, sealed, of together at most `room` bytes, for one request; an empty list when
-        not even the first fits. They are under way until `succeeded` or `failed`."""
+        """Seal and remove up to `room` bytes of batches from a ready queue, for one request.
+
+        Returns an empty list if the first batch does not fit. The batches are in flight until `succeeded` or `failed`.
+        """
         taken: list[Batch] = []
         plain_room = MAX_BATCH_BYTES  # a broker that stores them uncompressed accepts no more
         most = MAX_NUMBERED if self.sequencer is not None else len(queue.batches)
@@ -307,7 +316,7 @@ class Accumulator:
         return taken
 
     def postpone(self, queue: PartitionQueue, error: FlyqError, now: float) -> None:
-        """The queue cannot be sent now (no leader, no connection)."""
+        """Back off a queue that cannot be sent now, for example because it has no leader or connection."""
         queue.last_error = error
         queue.attempts += 1
         queue.retry_at = now + self._backoff.delay(queue.attempts)
@@ -317,8 +326,11 @@ class Accumulator:
     def succeeded(
         self, queue: PartitionQueue, base_offset: int, offsets: Sequence[int] = (), append_times: Sequence[int] = ()
     ) -> None:
-        """The request under way was acknowledged; `base_offset` -1 = without offsets (acks=0). `offsets`: of each
-        batch, if they do not follow one another in the log. `append_times`: of each batch, if the broker set them."""
+        """Complete the queue's batches in flight, which the broker has acknowledged.
+
+        `base_offset` is -1 if the offsets are unknown, as with acks=0. `offsets` has each batch's base offset if the
+        batches are not contiguous in the log, and `append_times` each batch's timestamp if the broker assigned them.
+        """
         batches, queue.in_flight = queue.in_flight, []
         queue.attempts = 0
         queue.retry_at = 0.0
@@ -326,7 +338,7 @@ class Accumulator:
         for at, batch in enumerate(batches):
             if len(offsets) == len(batches):
                 base_offset = offsets[at]
-            if not batch.done:  # else its time was over
+            if not batch.done:  # otherwise it has already expired
                 if len(append_times) == len(batches) and append_times[at] >= 0:
                     batch.replace_timestamps(append_times[at])
                 self._finish(batch, base_offset, None)
@@ -337,15 +349,18 @@ class Accumulator:
     def failed(
         self, queue: PartitionQueue, error: FlyqError, *, unknown: bool, now: float, retry: bool = True
     ) -> list[Batch]:
-        """The request under way failed. `unknown`: it may have been written. Returns the batches that failed for
-        good; the others are back at the front of the queue (none is without `retry`)."""
+        """Handle the failure of the queue's request in flight, and return the batches that failed permanently.
+
+        The other batches return to the front of the queue. `unknown` means that the request may have been written.
+        With `retry=False`, retriable errors are permanent too.
+        """
         if isinstance(error, DuplicateSequence) and len(queue.in_flight) == 1:
             self.succeeded(queue, -1)
             return []
         batches = [batch for batch in queue.in_flight if not batch.done]
-        dropped = [batch for batch in queue.in_flight if batch.done]  # their time was over
+        dropped = [batch for batch in queue.in_flight if batch.done]  # expired while in flight
         for batch in dropped:
-            batch.unknown -= not unknown  # `expire` could not know
+            batch.unknown -= not unknown  # `expire` had to assume an unknown outcome
         queue.in_flight = []
         lost: list[Batch] = []
         broken = None
@@ -368,7 +383,7 @@ class Accumulator:
         else:
             queue.attempts = 0
             for batch in batches:
-                batch.unknown += unknown  # then its numbers are not given to others, see `_mend`
+                batch.unknown += unknown  # if unknown, its sequence numbers are not reused; see `_mend`
                 self._finish(batch, -1, _after_unknown(error) if batch.unknown else error)
             lost = batches
         lost += self._mend(queue, [*dropped, *lost], broken)
@@ -416,7 +431,10 @@ class Accumulator:
                 yield part, UnknownPartition(f"topic {topic.name} was recreated without partition {part.partition}")
 
     def _mend(self, queue: PartitionQueue, dropped: Sequence[Batch], broken: FlyqError | None = None) -> list[Batch]:
-        """See `Sequencer.gave_up`, and `start_over` when the broker has said that the sequence is broken."""
+        """Repair the queue's sequence numbers, and return the batches that had to fail as a result.
+
+        Either batches were `dropped`, or the broker rejected the sequence with the error `broken`.
+        """
         if self.sequencer is None:
             return []
         lost = self.sequencer.start_over(queue, broken) if broken else self.sequencer.gave_up(queue, dropped)
@@ -425,8 +443,10 @@ class Accumulator:
         return lost
 
     def expire(self, now: float) -> list[Batch]:
-        """Fail what could not be delivered in time. A batch under way leaves its request to its fate, and its
-        partition stays occupied until that is known."""
+        """Fail and return the batches whose delivery timeout has passed.
+
+        A request in flight is not cancelled, and its partition sends nothing more until that request completes.
+        """
         late: list[Batch] = []
         if now < self._expire_at:
             return late
@@ -452,7 +472,7 @@ class Accumulator:
         return late
 
     def abandon(self, error: FlyqError) -> list[Batch]:
-        """Fail everything that is not done; the producer closes."""
+        """Fail all incomplete batches, because the producer is closing."""
         lost: list[Batch] = []
         for batch in list(self.unfinished()):
             self._finish(batch, -1, error)
@@ -465,7 +485,7 @@ class Accumulator:
         return lost
 
     def drop_queue(self, queue: PartitionQueue, error: FlyqError) -> list[Batch]:
-        """Fail what waits in a queue whose topic or partition is gone."""
+        """Fail the queue's waiting batches, for example because the topic or partition no longer exists."""
         lost = list(queue.batches)
         queue.batches.clear()
         queue.open = None
@@ -481,7 +501,7 @@ class Accumulator:
         return [batch for queue in waiting for batch in self.drop_queue(queue, error)]
 
     def refuse(self, error: FlyqError) -> list[Batch]:
-        """There is no identity to be had: fail what waits for one."""
+        """Fail the batches that wait for a producer ID or epoch, because none can be obtained."""
         waiting = [queue for queue in self._active if self.sequencer is not None and self.sequencer.blocked(queue)]
         return [batch for queue in waiting for batch in self.drop_queue(queue, error)]
 
@@ -492,12 +512,12 @@ class Accumulator:
 
     @property
     def lacks_identity(self) -> bool:
-        """Something waits for an identity that is not there."""
+        """Whether any batch waits for a new producer ID or epoch."""
         sequencer = self.sequencer
         return sequencer is not None and sequencer.wanted and any(map(sequencer.blocked, self._active))
 
     def skip_linger(self, now: float) -> list[Batch]:
-        """Make all that waits ready (a flush). Returns what is not done."""
+        """Make all waiting batches ready, as for a flush, and return the incomplete batches."""
         for queue in self._active:
             for batch in queue.batches:
                 batch.ready_at = min(batch.ready_at, now)
@@ -505,7 +525,7 @@ class Accumulator:
         return list(self.unfinished())
 
     def unfinished(self) -> Iterator[Batch]:
-        """Batches whose outcome is open, oldest first within a partition."""
+        """Yield the incomplete batches, oldest first within a partition."""
         for queue in self._active:
             yield from (batch for batch in queue.in_flight if not batch.done)
             yield from queue.batches
@@ -539,7 +559,7 @@ def _split_limit(batch: Batch, error: FlyqError) -> int:
 
 
 def _after_unknown(error: FlyqError) -> FlyqError:
-    """A refusal is not the whole truth when an attempt may have been written (P5)."""
+    """Mark an error's outcome as unknown, because an attempt may have written the records (P5)."""
     if error.details.get("outcome") == "unknown":
         return error
     return type(error)(

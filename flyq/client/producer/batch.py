@@ -27,15 +27,15 @@ EMPTY_SIZE = HEADER_SIZE + BODY_OVERHEAD
 
 
 class Batch:
-    """Columns of records for one partition until it is sealed, the outcome of all of them afterwards.
+    """Records for one partition: stored as columns until sealed, and sharing one delivery result.
 
-    `size` is an upper bound of the plain batch in bytes. `ready_at` and `deadline` are monotonic seconds. `unknown`
-    counts the attempts that ended without an answer: each may have put a copy into the log (P5). `alone`: it must
-    travel by itself, because a request with others was refused and nobody knows for whose sake. `identity` and
-    `sequence` are its numbers (P1), -1 = none yet.
+    `size` is an upper bound of the uncompressed size in bytes. `ready_at` and `deadline` are monotonic seconds.
+    `unknown` counts the attempts with an unknown outcome, each of which may have written the batch (P5). `alone` means
+    that the batch is sent without others of its partition, to find out which of them caused a rejection. `identity`
+    (producer ID and epoch) and `sequence` make it idempotent (P1); `sequence` is -1 until assigned.
 
-    Only `values` has an entry for each record. `keys` ends with the last record that has one. Timestamps are kept as
-    runs of records with the same one; `timestamp` is that of the last run, which a further value joins.
+    Only `values` has an entry for each record. `keys` ends with the last record that has one. Timestamps are
+    run-length encoded; `timestamp` is that of the last run.
 
     `headers` has each record's encoded headers, or is empty if no record has any. `explicit` has the start and stop
     indexes, alternating, of the records whose partition the caller chose. If the batch was replaced by others, `moved`
@@ -128,25 +128,25 @@ class Batch:
         self.values.append(value)
 
     def begin_run(self, timestamp: int) -> None:
-        """The next values, at least one, have this timestamp."""
+        """Start a run of records with this timestamp. The caller must then add at least one value."""
         self.timestamp = timestamp
         self._run_starts.append(len(self.values))
         self._run_timestamps.append(timestamp)
 
     def add_keys(self, keys: Sequence[bytes | None]) -> None:
-        """The keys of the next values."""
+        """Add the keys of the values that are added next, padding with None for earlier records without keys."""
         if missing := len(self.values) - len(self.keys):
             self.keys += [None] * missing
         self.keys += keys
 
     def _runs(self, start: int, stop: int) -> tuple[list[int], list[int]]:
-        """Timestamps and lengths of the runs of the records [start, stop)."""
+        """Return the timestamps and lengths of the runs that cover the records [start, stop)."""
         first, end = bisect_right(self._run_starts, start), bisect_left(self._run_starts, stop)
         between = self._run_starts[first:end]
         return self._run_timestamps[first - 1 : end], list(map(sub, [*between, stop], [start, *between]))
 
     def timestamps(self, start: int, stop: int) -> Iterator[int]:
-        """Of the records [start, stop)."""
+        """Return the timestamp of each record in [start, stop)."""
         return chain.from_iterable(map(repeat, *self._runs(start, stop)))
 
     def replace_timestamps(self, append_time: int) -> None:
@@ -154,8 +154,11 @@ class Batch:
         self._run_starts, self._run_timestamps = [0], [append_time]
 
     def seal(self, codec: int, *, checksum: bool = True) -> bytearray:
-        """Encode once; the columns but the timestamps are let go. A codec that makes the batch larger is not used,
-        so that a batch never outgrows `size`. Without `checksum` it gets one together with its numbers."""
+        """Encode the batch on the first call, free all columns except the timestamps, and return the encoded batch.
+
+        Compression is skipped if the result would exceed `size`. With `checksum=False`, the checksum is computed
+        later, when the sequence number is assigned.
+        """
         if self.sealed is None:
             self.count = count = len(self.values)
             stamps = self._run_timestamps
@@ -197,11 +200,11 @@ class Batch:
             part.waiters.append(part_done)
 
     def finish(self, base_offset: int, error: FlyqError | None) -> None:
-        """The outcome is known; whoever waits is told."""
+        """Record the outcome, free the records and notify the waiters."""
         self.base_offset = base_offset
         self.error = None if error is None else _unraised(error)
         self.count = self.count or len(self.values)
-        self.done = True  # last: other threads may look (flyq.sync)
+        self.done = True  # set after the results, because `flyq.sync` reads it from other threads
         self.sealed = None
         if self.values:
             self.keys, self.values, self.headers = [], [], bytearray()
@@ -217,7 +220,7 @@ class Batch:
         return None if self.error is None else _unraised(self.error)
 
     def metadata(self, index: int) -> RecordMetadata:
-        """Of a record of a batch that is done. Raises what the batch ended with."""
+        """Return the metadata of a record in a completed batch, or raise its delivery error."""
         if self.moved:
             return self.moved[index].result()
         error = self.failure(index)
@@ -228,7 +231,7 @@ class Batch:
         return RecordMetadata(self.topic, self.partition, offset, timestamp)
 
     def results(self, start: int, count: int) -> list[RecordMetadata | FlyqError]:
-        """The same for a run of records, with the error in the place of each that it hit."""
+        """Return the metadata or error of each of `count` records, from index `start`."""
         if self.moved:
             return [moved.exception() or moved.result() for moved in self.moved[start : start + count]]
         if self.error is not None:
@@ -295,7 +298,7 @@ class Delivery(msgspec.Struct, gc=False):
 
     def _tell(self, callback: Callable[[Delivery], None]) -> None:
         if not self._batch.done:
-            self.add_done_callback(callback)  # it was moved into its real batch
+            self.add_done_callback(callback)  # the record moved from a placeholder to its real batch
             return
         try:
             callback(self)
@@ -309,15 +312,18 @@ class Delivery(msgspec.Struct, gc=False):
 
 
 def _unraised(error: FlyqError) -> FlyqError:
-    """A copy that no frame hangs on. One that is raised keeps the frames it went through, these the `Delivery`, which
-    the garbage collector does not see, and that its batch: with the error itself, nobody could ever free them."""
+    """Copy an error without its traceback.
+
+    Raising the batch's own error would create a cycle (error, traceback, `Delivery`, batch) that is never collected,
+    because the garbage collector does not track `Delivery`.
+    """
     made = copy.copy(error)
     made.__cause__ = error.__cause__
     return made
 
 
 async def wait_for(batch: Batch) -> None:
-    """Wait until the batch tells its waiters. A future per waiter: one that is cancelled takes no other along."""
+    """Wait until the batch notifies its waiters. Each has its own future, so cancelling one does not affect others."""
     if batch.loop is not None:
         check_loop(batch.loop)
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()

@@ -20,7 +20,7 @@ _MESSAGE = {Message}
 
 
 class Columns(NamedTuple):
-    """Plain records: `keys` None = none has one. `size` is the sum of their `record_size`."""
+    """Records without headers or timestamps. `keys` is None if none has a key; `size` sums their `record_size`."""
 
     keys: Sequence[bytes | None] | None
     values: Sequence[bytes | None]
@@ -40,8 +40,10 @@ def _length(column: Sequence[bytes | None]) -> int:
 
 
 def as_columns(records: Sequence[Any]) -> Columns | None:
-    """The columns of a list of values, of (key, value) pairs, or of messages without headers and timestamps; None
-    for anything else: mixed lists, headers, wrong types."""
+    """Convert a list of values, of (key, value) pairs, or of messages without headers and timestamps to columns.
+
+    Returns None for anything else, such as mixed lists, headers or wrong types.
+    """
     if records and type(records[0]) is tuple and len(records[0]) != 2:
         return None
     kinds = set(map(type, records))
@@ -69,8 +71,10 @@ def sizes_of(columns: Columns) -> list[int]:
 
 
 def spread(topic: TopicQueues, columns: Columns, partition: int | None) -> dict[int, list[int] | None] | None:
-    """Partition -> indices of its records (None = all of them), or None for records without a key that may stay
-    together: those go where the partitioner wants them, batch by batch."""
+    """Map each target partition to the indexes of its records, or to None if it gets all of them.
+
+    Returns None for keyless records with a sticky partitioner, which `extend_sticky` places batch by batch.
+    """
     count = topic.count
     if partition is not None:
         return {partition: None}
@@ -104,8 +108,10 @@ def pick(columns: Columns, indices: list[int]) -> Columns:
 
 
 class _Feed:
-    """Columns on their way into batches: `at` records of together `before` bytes are in. Where each one ends is only
-    reckoned if they do not fit together."""
+    """A cursor that splits columns into batches. So far it has consumed `at` records, totalling `before` bytes.
+
+    Per-record sizes are computed only if the records do not all fit into one batch.
+    """
 
     __slots__ = ("_ends", "at", "before", "columns", "count")
 
@@ -120,7 +126,7 @@ class _Feed:
         return PER_RECORD + len(values[self.at] or b"") + len((keys and keys[self.at]) or b"")
 
     def take(self, room: int) -> Columns:
-        """As many records as fit into `room` bytes, but at least one."""
+        """Consume as many records as fit into `room` bytes, but at least one."""
         keys, values, total = self.columns
         start, before = self.at, self.before
         if total - before <= room:
@@ -136,7 +142,7 @@ class _Feed:
 
 
 def extend(machine: Accumulator, queue: PartitionQueue, columns: Columns, timestamp: int, now: float) -> list[Span]:
-    """Append all records, each of which fits a batch, to the queue, over as many batches as it takes."""
+    """Append all records to the queue, opening batches as needed. Each record must fit into a batch."""
     spans: list[Span] = []
     feed = _Feed(columns)
     while feed.at < feed.count:
@@ -145,7 +151,7 @@ def extend(machine: Accumulator, queue: PartitionQueue, columns: Columns, timest
 
 
 def extend_sticky(machine: Accumulator, topic: TopicQueues, columns: Columns, timestamp: int, now: float) -> list[Span]:
-    """The same for records without a key: whenever a batch is full, the partitioner says where to go on."""
+    """Like `extend`, for keyless records: whenever a batch is full, the partitioner chooses the next partition."""
     spans: list[Span] = []
     feed = _Feed(columns)
     partitioner = topic.partitioner
@@ -178,8 +184,11 @@ def _fill(machine: Accumulator, queue: PartitionQueue, feed: _Feed, timestamp: i
 
 
 def bulk_room(columns: Columns, topic: TopicQueues) -> int:
-    """An upper bound of the buffer that these records take: their bytes, a batch for every partition that they may
-    go to, and the batches that get full (two that follow each other hold more than one limit)."""
+    """Return an upper bound of the buffer space that these records need.
+
+    It allows a batch header for each partition they may go to and for each batch they may fill. Any two consecutive
+    batches together hold more than `batch_limit`, which bounds the number of full batches.
+    """
     full = 2 * columns.size // max(topic.batch_limit - EMPTY_SIZE, 1)
     return columns.size + EMPTY_SIZE * (full + min(len(columns.values), topic.count))
 

@@ -10,7 +10,7 @@ from flyq.client.producer.queues import PartitionQueue
 
 
 def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:
-    """The request under way was acknowledged, without numbers: earlier attempts may have been written too."""
+    """Report possible duplicates when a non-idempotent write succeeds after attempts with an unknown outcome."""
     doubtful = [batch for batch in queue.in_flight if batch.unknown]
     if doubtful:
         records = sum(batch.count for batch in doubtful)
@@ -27,8 +27,11 @@ def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:
 
 
 def report(events: Notifier, lost: Iterable[Batch]) -> None:
-    """These batches have failed. With numbers and an unknown outcome, only the application can make a duplicate now,
-    by sending the records again; it has to know."""
+    """Report failed batches.
+
+    An idempotent batch with an unknown outcome also emits `possible_duplicate`: the application needs to know that
+    resending its records may duplicate them.
+    """
     for batch in lost:
         error = batch.error
         where = batch.topic if batch.partition < 0 else f"{batch.topic}-{batch.partition}"

@@ -20,8 +20,11 @@ _NEVER = float("inf")
 
 
 class Outstanding:
-    """A produce request under way. `queues` are None where its answer is no longer waited for; `suspect_at` is when
-    silence about it begins to mean something."""
+    """A produce request in flight.
+
+    An entry of `queues` is None once the request is abandoned for that partition. If there is no response by
+    `suspect_at`, the broker is suspected of having failed.
+    """
 
     __slots__ = ("broker", "connection", "deadline", "epochs", "queues", "sent_at", "suspect_at")
 
@@ -43,14 +46,14 @@ class Outstanding:
         self.deadline = deadline
 
     def waiting(self) -> Iterator[tuple[int, PartitionQueue, int]]:
-        """(place, queue, epoch) of those whose answer is waited for."""
+        """Yield (index, queue, leader epoch) for each partition that still awaits the response."""
         for at, queue in enumerate(self.queues):
             if queue is not None:
                 yield at, queue, self.epochs[at]
 
 
 class Failover:
-    """Of one producer. `report` is told of batches that failed for good, `resume` is called when leaders were found."""
+    """One per producer. `report` receives permanently failed batches; `resume` is called when new leaders are found."""
 
     def __init__(
         self,
@@ -66,9 +69,9 @@ class Failover:
         self._resume = resume
         self._loop = get_running_loop()
         self._seeking: dict[PartitionQueue, int] = {}
-        """Those whose leader failed, and its epoch."""
+        """Queues whose leader failed, with that leader's epoch."""
         self._opening: dict[PartitionQueue, tuple[int, int]] = {}
-        """Those that wait for a connection: to which broker, and its epoch."""
+        """Queues that wait for a connection, with the broker ID and leader epoch."""
         self._behind = NewLeaderBackoff()
         self._stopped = False
 
@@ -76,7 +79,7 @@ class Failover:
         self._stopped = True
 
     def suspect(self, now: float) -> bool:
-        """Ask others about brokers that have left a request unanswered for a while. Is there another one?"""
+        """Look for new leaders for requests that have passed `suspect_at`. Returns whether there were any."""
         silent = [request for request in self.requests if request.suspect_at <= now]
         for request in silent:
             request.suspect_at = _NEVER
@@ -86,15 +89,17 @@ class Failover:
         return bool(silent)
 
     def crowded(self, queues: Sequence[PartitionQueue], broker: int) -> None:
-        """They wait until the broker has answered others. One that leaves these unanswered is suspect for them too,
-        unless they get their turn soon."""
+        """Note that queues are held back by the broker's in-flight limit.
+
+        If the broker is already suspected, look for new leaders for these queues too, unless they are sent soon.
+        """
         if any(request.broker == broker and request.suspect_at == _NEVER for request in self.requests):
             for queue in queues:
                 epoch = queue.topic.view.partitions[queue.partition].leader_epoch
                 self._watch.lost(queue.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
 
     def seek(self, queue: PartitionQueue, broker: int | None, epoch: int, error: FlyqError) -> None:
-        """The queue was put off because the leader of `epoch` failed it: it goes on as soon as another is known."""
+        """Handle a queue postponed by an error from the leader of `epoch`: retry as soon as a newer leader is known."""
         soon = self._behind.delay(queue, error, epoch)
         if soon is not None:
             queue.retry_at = min(queue.retry_at, self._loop.time() + soon)
@@ -108,32 +113,32 @@ class Failover:
             self._watch.lost(queue.tp, broker, epoch, self._leader_found)
 
     def found(self, queue: PartitionQueue) -> None:
-        """Its leader does what it should."""
+        """Stop looking for a new leader for the queue, because a write succeeded."""
         if self._seeking or self._watch.lost_leaders or self._behind.times:
             self._behind.times.pop(queue, None)
             self._seeking.pop(queue, None)
             self._watch.found(queue.tp, self._leader_found)
 
     def opening(self, queues: Sequence[PartitionQueue], broker: int) -> None:
-        """They wait for a connection; a broker that does not take it is suspect too."""
+        """Note that queues wait for a connection. The broker is suspected if connecting takes too long."""
         for queue in queues:
             epoch = queue.topic.view.partitions[queue.partition].leader_epoch
             self._opening[queue] = (broker, epoch)
             self._watch.lost(queue.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
 
     def opened(self, queues: Sequence[PartitionQueue], broker: int) -> list[tuple[PartitionQueue, int]]:
-        """The connection is there, or cannot be made. Those that still wait for it, with the epoch of their leader."""
+        """Return the queues that still waited for a finished connection attempt, each with its leader epoch."""
         found: list[tuple[PartitionQueue, int]] = []
         for queue in queues:
             waits_for, epoch = self._opening.get(queue, (-1, -1))
-            if waits_for == broker:  # else it has gone elsewhere
+            if waits_for == broker:  # otherwise the queue has moved to another leader
                 del self._opening[queue]
                 self._watch.found(queue.tp, self._leader_found)
                 found.append((queue, epoch))
         return found
 
     def _leader_found(self) -> None:
-        """Metadata names newer leaders."""
+        """Resume the queues for which the metadata now has a newer leader."""
         if self._stopped:
             return
         for queue, (_, epoch) in list(self._opening.items()):
@@ -150,7 +155,7 @@ class Failover:
         self._resume()
 
     def _give_up_moved(self, request: Outstanding, now: float) -> None:
-        """Send what another broker leads by now there, whatever becomes of the request at the old one."""
+        """Abandon the request for partitions that have a newer leader, and retry their batches there."""
         moved = [(at, queue) for at, queue, epoch in request.waiting() if self._watch.has_newer(queue.tp, epoch)]
         if not moved:
             return
@@ -162,4 +167,4 @@ class Failover:
             self._report(self._machine.failed(queue, error, unknown=True, now=now))
             queue.retry_at = 0.0
         if request.connection.last_received < request.sent_at:
-            request.connection.abort()  # nothing at all came: it would only keep others waiting
+            request.connection.abort()  # the connection is unresponsive and would only delay other requests

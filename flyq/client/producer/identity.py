@@ -27,7 +27,7 @@ if hasattr(os, "register_at_fork"):
 
 
 class IdentitySource:
-    """`on_change(error)` is called when the sequencer has another identity (None), or when there is none to be had."""
+    """Fetches producer IDs and epochs. `on_change` is called with None on success, or with a permanent error."""
 
     def __init__(self, cluster: Cluster, sequencer: Sequencer, on_change: Callable[[FlyqError | None], None]) -> None:
         self._cluster = cluster
@@ -37,7 +37,7 @@ class IdentitySource:
         self._task: asyncio.Task[None] | None = None
 
     def fetch_soon(self) -> None:
-        """Get what the sequencer wants, in the background, unless that is under way."""
+        """Start fetching a producer ID or epoch in the background, unless a fetch is already running."""
         if self._task is None:
             self._task = self._cluster.spawn(self._fetch(), "flyq-producer-id")
 
@@ -50,8 +50,10 @@ class IdentitySource:
             _clusters_with_spares.add(self._cluster)
 
     async def _fetch(self) -> None:
-        """Tries for ever what may succeed: records that wait too long fail by themselves. An epoch that was raised
-        without anybody hearing of it harms nobody."""
+        """Fetch an identity, retrying indefinitely; waiting records fail at their own delivery timeout.
+
+        Retrying after an unknown outcome is safe, because raising the epoch an extra time does no harm.
+        """
         attempt = 0
         before = self._sequencer.to_raise
         try:

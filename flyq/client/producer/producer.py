@@ -48,7 +48,7 @@ if TYPE_CHECKING or accelerator.ENABLED:
     from flyq.client.producer import _records
 
 _BULK_CHUNK = 10_000
-"""Records that `send_many` appends before it looks at the buffer again."""
+"""The number of records that `send_many` appends between checks for buffer space."""
 
 _YIELD_INTERVAL = 0.0005
 """Seconds after which `send` lets the loop run once. With the accelerator, this is checked every millisecond."""
@@ -416,7 +416,7 @@ class Producer(Generic[K, V]):
             chunk = records if len(records) <= _BULK_CHUNK else records[start : start + _BULK_CHUNK]
             await self._add_chunk(queues, chunk, range(start, start + len(chunk)), partition, parts)
             if start + len(chunk) < len(records):
-                self._sender.pump_if_due()  # what is full goes out while the rest is taken in
+                self._sender.pump_if_due()  # send full batches while the remaining records are appended
                 await asyncio.sleep(0)
         batches = batches_of(parts)
         if self._machine.adaptive is None or len(batches) <= _FEW_BATCHES:
@@ -436,7 +436,7 @@ class Producer(Generic[K, V]):
         partition: int | None,
         parts: list[Part],
     ) -> None:
-        """Append some records; `parts` gets (their places in the list, their spans or error)."""
+        """Append a chunk of records. `parts` receives their indexes in the input, with their batches or error."""
         machine = self._machine
         columns = bulk.as_columns(chunk)
         if columns is None or not bulk.all_fit(columns, queues.record_limit):
@@ -516,7 +516,7 @@ class Producer(Generic[K, V]):
                 self._sender.arm(self._machine.wake_at)
 
     async def _add_one(self, queues: TopicQueues, record: Any, partition: int | None) -> Batch:
-        """The batch that holds the record now, as its last."""
+        """Append a record, waiting for space, and return the batch in which it is now the last record."""
         message = as_message(record)
         key, value, headers = message.key, message.value, message.headers
         stamp = self._wall_ms() if message.timestamp is None else check_timestamp(message.timestamp)
@@ -564,13 +564,13 @@ class Producer(Generic[K, V]):
             if entry in self._waiting:  # cancelled
                 self._waiting.remove(entry)
             elif not entry[1].cancelled() and entry[1].exception() is None:
-                self._machine.buffered -= size  # the caller takes its room now, before anything else runs
+                self._machine.buffered -= size  # the caller uses its reserved space before any other task runs
             self._loop.call_soon(self._finished)
-        if self._closing:  # since the room was given
+        if self._closing:  # closed after the space was granted
             raise ClientClosed("the producer is closed")
 
     def _finished(self) -> None:
-        """Batches are done: those who wait longest get their room, kept for them until they run."""
+        """Grant free buffer space to waiters in FIFO order. The space stays reserved until each waiter runs."""
         while self._waiting and self._machine.has_room(self._waiting[0][0]):
             size, future = self._waiting.popleft()
             if not future.done():
@@ -651,7 +651,7 @@ class Producer(Generic[K, V]):
 
     @property
     def _has_ended(self) -> bool:
-        """It is closed, and the outcome of everything is known."""
+        """Whether closing has finished, so that every delivery has completed."""
         return self._end is not None and self._end.done()
 
     @property
@@ -683,7 +683,7 @@ async def wait_all(batches: Iterable[Batch]) -> None:
 
 
 def as_message(record: Any) -> Message:
-    """A record of any accepted form. Raises `InvalidRecord`."""
+    """Convert a record in any accepted form to a `Message`. Raises `InvalidRecord`."""
     if isinstance(record, Message):
         return record
     if record is None or type(record) is bytes:

@@ -13,8 +13,11 @@ from flyq.model.ids import TopicPartition
 
 
 class PartitionQueue:
-    """Batches of one partition in order. The last one is `open` while it takes records. The last three belong to
-    `sequences`: the identity and next number of an idempotent producer here; `stale` = they cannot be used further."""
+    """The batches of one partition, in order. The last batch is `open` while it accepts records.
+
+    `Sequencer` manages `identity` (producer ID and epoch), `next_sequence` and `stale`, which means that the sequence
+    cannot continue and must restart under a newer identity.
+    """
 
     __slots__ = (
         "attempts", "batches", "identity", "in_flight", "last_error", "next_sequence", "open", "partition", "retry_at",
@@ -41,10 +44,13 @@ class PartitionQueue:
 
 
 class TopicQueues:
-    """The queues of a topic and how records are spread over them. `run` is where records without keys go on as long
-    as their batch is open and has room; None = the partitioner is asked. `users` counts the calls that hold them while
-    they wait. `used` is set by every request. `retired` holds the queues of a deleted topic of the same name until
-    their records are rerouted; nothing is sent meanwhile, so that newer records cannot overtake them."""
+    """The partition queues and the partitioner of a topic.
+
+    `run` is the sticky queue, which takes keyless records while its batch is open and has room; if it is None, the
+    partitioner chooses. `users` counts the suspended calls that hold this object. `used` is set by every request.
+    `retired` holds the queues of a deleted topic of the same name until their records are rerouted; nothing is sent
+    meanwhile, so that newer records cannot overtake them.
+    """
 
     __slots__ = (
         "batch_limit", "count", "name", "partitioner", "partitioner_name", "queues", "record_limit", "retired", "run",
@@ -79,7 +85,7 @@ class TopicQueues:
 
     @property
     def is_idle(self) -> bool:
-        """Nothing waits or is under way, and nobody is about to add something."""
+        """Whether no batch is waiting or in flight, and no call is about to add records."""
         return not (self.users or self.retired or any(queue.batches or queue.in_flight for queue in self.queues))
 
     def keyless_queue(self, limit: int) -> PartitionQueue:
@@ -92,8 +98,11 @@ class TopicQueues:
         return queue
 
     def move_on(self) -> PartitionQueue:
-        """A run of records without keys has filled its batch (or that was sent, and its partition is idle): the next
-        run goes where the partitioner says. While the partition's last batch is under way, the next one fills."""
+        """Let the partitioner choose the next sticky partition for keyless records, and return its queue.
+
+        Callers switch when the open batch is full, or was sent and is no longer in flight. While a batch is in flight,
+        the same partition's next batch fills.
+        """
         self.run = None
         self.partitioner.new_batch(self.count)
         return self.queues[self.partitioner.for_keyless(self.count)]

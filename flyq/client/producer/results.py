@@ -20,7 +20,7 @@ class Placed(NamedTuple):
 
 SendResult: TypeAlias = RecordMetadata | FlyqError
 Part: TypeAlias = tuple[Sequence[int], list[Span] | Placed | FlyqError]
-"""Places of some records in the list that was sent, with the batches that they went into or why they did not."""
+"""The indexes of some records in the input of `send_many`, with their batches or the error that rejected them."""
 
 
 class SendResults(Sequence[SendResult]):
@@ -79,7 +79,7 @@ class SendResults(Sequence[SendResult]):
             spans = self._parts[0][1]
             if isinstance(spans, Placed):
                 return _result(spans.batches[at], spans.indexes[at])
-            if isinstance(spans, list):  # as for most lists: one look needs no others
+            if isinstance(spans, list):  # the common case: get one result without building the others
                 left = range(self._count)[at]
                 for batch, start, length in spans:
                     if left < length:

@@ -36,13 +36,13 @@ from flyq.model.messages.core import Message, ProducePartition, ProduceRequest, 
 from flyq.protocol import apis
 
 _GRACE = 1.0
-"""Seconds that the client waits longer than it lets the broker wait."""
+"""Seconds that the client waits for a response beyond the timeout that it sends to the broker."""
 _NEVER = float("inf")
 _MAX_UNSENT = 2 * MIB
 
 
 class InFlightRequests:
-    """To one broker. What waits has no other way until somebody lets it go on."""
+    """Counts the requests in flight to one broker. Queues in `waiting` cannot become ready until `resume`."""
 
     __slots__ = ("in_flight", "waiting")
 
@@ -69,7 +69,7 @@ def hold(queues: Sequence[PartitionQueue]) -> None:
 
 
 class Sender:
-    """The sending half of a producer. `due` is when `_pump` is set to run. `on_done` is called after batches ended."""
+    """The sending half of a producer. `due` is when `_pump` runs next. `on_done` is called after batches complete."""
 
     def __init__(
         self, cluster: Cluster, machine: Accumulator, settings: ProducerSettings, on_done: Callable[[], None]
@@ -104,7 +104,7 @@ class Sender:
     # -- when ---------------------------------------------------------------------------------------------
 
     def arm(self, at: float) -> None:
-        """Let `_pump` run at `at` at the latest. A timer that is set for an earlier time stays: it costs one look."""
+        """Schedule `_pump` to run no later than `at`. An earlier timer is kept, which only costs an extra pass."""
         if at >= self.due or self._stopped:
             return
         if at <= self._loop.time():  # the timer is kept, so that a lone record does not have to set a new one
@@ -121,12 +121,12 @@ class Sender:
         self._pump()
 
     def _fired(self) -> None:
-        """The timer is used up, also when the loop has rounded it to a moment before its time."""
+        """Clear the timer and run `_pump`. The loop's rounding may fire the timer slightly early."""
         self._timer, self._timer_at = None, _NEVER
         self._pump()
 
     def pump_if_due(self) -> None:
-        """Send at once what is to be sent now, without a turn of the loop."""
+        """Send ready batches now, without waiting for the next loop iteration."""
         if self._machine.wake_at <= self._loop.time() and not self._stopped:
             self._pump()
 
@@ -136,7 +136,7 @@ class Sender:
             await connection.wait_until_read()
 
     def stop(self, error: FlyqError) -> None:
-        """Send nothing more; all that is not done fails."""
+        """Stop sending, and fail all incomplete batches with `error`."""
         self._stopped = True
         self._cluster.on_replaced.discard(self._cluster_replaced)
         self.topics.stop()
@@ -190,18 +190,18 @@ class Sender:
         self.pump_if_due()
 
     def _resume(self) -> None:
-        """There are newer leaders."""
+        """Resume sending after new leaders were found."""
         self._let_go()
         self._on_done()
         self._pump()
 
     def _let_go(self) -> None:
-        """What waits behind requests that may never be answered looks for its way again."""
+        """Release queues held behind requests that may never complete, so that their leader is looked up again."""
         for broker_requests in self._requests_by_broker.values():
             broker_requests.resume()
 
     def _identified(self, error: FlyqError | None) -> None:
-        """There is an identity to number batches with, or none to be had."""
+        """Resume sending with a new producer ID or epoch, or fail the batches that waited for one."""
         if self._stopped:
             return
         if error is not None:
@@ -214,16 +214,16 @@ class Sender:
         self._on_done()
 
     def _abort_late(self, now: float) -> None:
-        """A connection that leaves a request without an answer for that long is not trusted with more."""
+        """Abort the connections that have a request past its deadline."""
         for request in [r for r in self._requests if r.deadline <= now]:
             request.connection.abort()
-            # the connection's end is told in the next turn of the loop; until then the request is not looked at
+            # The abort is reported in the next loop iteration; ignore the request until then.
             del self._requests[request]
 
     # -- where --------------------------------------------------------------------------------------------
 
     def _by_leader(self, now: float) -> dict[int, list[PartitionQueue]]:
-        """The ready queues by the broker that leads them; the others are put off."""
+        """Group the ready queues by leader, and postpone those without a leader."""
         found: dict[int, list[PartitionQueue]] = {}
         for queue in self._machine.ready(now):
             view = self._leadership(queue)
@@ -238,7 +238,7 @@ class Sender:
         return found
 
     def _leadership(self, queue: PartitionQueue) -> PartitionView | None:
-        """Of a queue's partition; None = there is no such partition (any more) and its records have failed."""
+        """Return the metadata of the queue's partition. If it no longer exists, fail its records and return None."""
         topic = queue.topic
         view = self._cluster.cache.topics.get(topic.name)
         if view is None:
@@ -289,7 +289,7 @@ class Sender:
         at: int,
         now: float,
     ) -> int:
-        """One request with as many queues from `at` on as fit. Returns the first that is left."""
+        """Send one request with as many of `queues[at:]` as fit. Returns the index of the first remaining queue."""
         room = min(self._max_request, connection.hello.max_payload)
         partitions: list[ProducePartition] = []
         payload: list[Buffer] = []
@@ -306,7 +306,7 @@ class Sender:
                 if taken or not queue.batches:
                     if queue.batches:
                         break  # the next request has room for it
-                else:  # cannot be: `append` takes nothing that does not fit a request
+                else:  # should not happen: `append` rejects records that do not fit into a request
                     self._drop(queue, ClientClosed("a batch exceeds the broker's request size limit"))
                 at += 1
                 continue
@@ -344,7 +344,7 @@ class Sender:
         answer.add_done_callback(functools.partial(self._answered, broker_requests, request))
 
     def _open(self, broker_id: int, queues: list[PartitionQueue]) -> None:
-        """Connect first. The queues come back when that has succeeded or failed."""
+        """Connect to the broker, holding the queues until the attempt succeeds or fails."""
         hold(queues)
         self._failover.opening(queues, broker_id)
         task = self._cluster.open_soon(broker_id)
@@ -362,15 +362,15 @@ class Sender:
                 self._failover.seek(queue, broker_id, epoch, error)
         self._pump()
 
-    # -- answers ------------------------------------------------------------------------------------------
+    # -- responses ----------------------------------------------------------------------------------------
 
     def _sent(self, broker_requests: InFlightRequests, request: Outstanding, task: asyncio.Task[None]) -> None:
-        """acks=0: the socket has taken it all, or is gone."""
+        """Complete a request with acks=0, once it is written to the socket or the connection is lost."""
         error = ClientClosed() if task.cancelled() else task.exception()
         for _, queue, _ in request.waiting():
             if error is None:
                 self._machine.succeeded(queue, -1)
-            else:  # what the socket had taken may have arrived, and trying again is not asked for
+            else:  # the data may have arrived, and acks=0 does not retry
                 final = ConnectionLost(f"a request sent with acks=0 failed: {error}", {"outcome": "unknown"})
                 now = self._loop.time()
                 self._report(self._machine.failed(queue, final, unknown=True, now=now, retry=False))
@@ -408,12 +408,12 @@ class Sender:
             if isinstance(error, MetadataError):
                 self._cluster.take_hint(queue.tp, queue.topic_id, error)
             elif isinstance(error, RecordTooLarge) and not self._stopped:
-                self._cluster.refresh_soon((queue.topic.name,))  # max.message.bytes is another by now
+                self._cluster.refresh_soon((queue.topic.name,))  # max.message.bytes has changed
             self._report(self._machine.failed(queue, error, unknown=may_be_written(error), now=now))
             self._failover.seek(queue, request.broker, epoch, error)
 
     def _take_failure(self, request: Outstanding, error: FlyqError) -> None:
-        """The whole request failed."""
+        """Apply the failure of a whole request to each of its partitions."""
         now = self._loop.time()
         for _, queue, epoch in request.waiting():
             self._report(self._machine.failed(queue, error, unknown=may_be_written(error), now=now))

@@ -19,7 +19,7 @@ from flyq.model.errors import DeliveryUnknown, FencedProducer, FlyqError
 from flyq.records.header import stamp_producer
 
 MAX_NUMBERED = 5
-"""Batches of a partition with numbers and without an answer: as many as brokers remember (P3, P4)."""
+"""The limit on a partition's numbered, unacknowledged batches. Brokers remember this many (P3, P4)."""
 _MASK = 2**31 - 1
 _MAX_EPOCH = 2**15 - 1
 
@@ -32,9 +32,12 @@ class Identity(NamedTuple):
 
 
 class Sequencer:
-    """`identity` is the newest one; a partition keeps the one that it began with until it is stale. `wanted`: the
-    owner has to get another identity and bring it to `learned`. One that is `_spent` serves only partitions that have
-    begun with it."""
+    """Assigns sequence numbers to batches.
+
+    `identity` is the newest producer ID and epoch; a partition keeps the identity it started with until it is stale.
+    While `wanted` is set, the owner must fetch a new identity and pass it to `learned`. While `_spent` is set, only
+    partitions that already use the current identity may continue with it.
+    """
 
     def __init__(self) -> None:
         self.identity: Identity | None = None
@@ -43,7 +46,7 @@ class Sequencer:
 
     @property
     def to_raise(self) -> Identity | None:
-        """The identity whose epoch is to be raised; None = a new producer id is to be asked for."""
+        """The identity whose epoch must be raised, or None if a new producer ID is needed."""
         return None if self._spent else self.identity
 
     def learned(self, identity: Identity) -> None:
@@ -63,18 +66,20 @@ class Sequencer:
         return Identity(identity.producer_id, identity.epoch + 1)
 
     def forgot(self) -> None:
-        """Partitions were forgotten, and with them their next numbers: should they come back they may not begin at 0
-        under this identity, so no partition begins under it any more."""
+        """Require a new producer ID for new partitions, because queues were discarded with their sequence numbers.
+
+        If a discarded partition is used again, it must not restart at 0 under the same identity.
+        """
         self._spent = self.wanted = True
 
     def blocked(self, queue: PartitionQueue) -> bool:
-        """Nothing of the queue can be numbered before another identity is there."""
+        """Whether the queue needs a new identity before its batches can be numbered."""
         if queue.identity is None:
             return self.identity is None or self._spent
         return queue.stale and queue.identity is self.identity
 
     def number(self, queue: PartitionQueue, batches: Sequence[Batch]) -> None:
-        """Give numbers to sealed batches that have none; they are the next of a queue that is not blocked."""
+        """Assign sequence numbers to those of the queue's next sealed batches that lack one. It must not be blocked."""
         for batch in batches:
             if batch.sequence >= 0:
                 continue
@@ -88,8 +93,10 @@ class Sequencer:
             queue.next_sequence = (batch.sequence + batch.count) & _MASK
 
     def gave_up(self, queue: PartitionQueue, dropped: Sequence[Batch]) -> list[Batch]:
-        """Batches that are no longer in the queue and will not be sent again. Returns those of the queue that have to
-        fail because of it; they are taken out of the queue."""
+        """Close the sequence gap left by `dropped` batches, which have left the queue and will not be resent.
+
+        Removes and returns the queued batches that must fail as a result.
+        """
         numbered = [batch for batch in dropped if batch.sequence >= 0]
         if not numbered:
             return []
@@ -102,8 +109,10 @@ class Sequencer:
         return self.start_over(queue)
 
     def start_over(self, queue: PartitionQueue, error: FlyqError | None = None) -> list[Batch]:
-        """The queue's sequence cannot go on (`error`: what the broker said): a newer epoch has to be found. Returns as
-        `gave_up` does."""
+        """Mark the queue's sequence as stale, so that it restarts under a newer epoch.
+
+        `error` is the broker's error, if any. Removes and returns the numbered batches that may be in the log.
+        """
         queue.stale = True
         if isinstance(error, FencedProducer):
             self._spent = self._spent or queue.identity is self.identity
@@ -117,7 +126,7 @@ class Sequencer:
 
 
 def unknown_delivery(batch: Batch, error: FlyqError | None) -> DeliveryUnknown:
-    """Why a batch fails whose earlier attempts had no answer."""
+    """Return the error for a batch that cannot be renumbered, because an earlier attempt may have written it."""
     said = f" ({error.message})" if error is not None else ""
     return DeliveryUnknown(
         f"{batch.count} records for {batch.topic}-{batch.partition} were not acknowledged and their sequence numbers "

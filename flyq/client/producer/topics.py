@@ -17,7 +17,7 @@ from flyq.client.producer.queues import TopicQueues
 from flyq.model.errors import DeliveryTimeout, FlyqError, UsageError
 
 _MANY = 1000
-"""Topics, from which on it is worth looking for some that can be forgotten."""
+"""The number of topics at which the producer starts discarding unused ones."""
 _REFRESH_SECONDS = 1.0
 """Interval between metadata requests for topics in use."""
 _PARTITIONS_PER_SECOND = 500
@@ -150,7 +150,7 @@ class Topics:
             raise UsageError(f"partitioner {name!r} cannot be created: {error!r}") from error
 
     def _forget(self) -> None:
-        """Let go of idle topics that metadata does not name. They may come back: with new numbers then."""
+        """Discard idle topics that are not in the metadata. If used again, they start under a new producer ID."""
         known = self._cluster.cache.topics
         gone = [name for name, queues in self._all.items() if name not in known and queues.is_idle]
         for name in gone:
