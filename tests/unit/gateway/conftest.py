@@ -1,4 +1,4 @@
-"""A gateway on a free port, in front of a handler that tests choose."""
+"""A gateway on a free port, in front of a handler that each test chooses."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Whatever comes, and however it is cut: an answer or the end of the connection, in bounded time, and nothing left
-open."""
+"""Any input, however it is split, gets a response or a disconnect in bounded time and leaves nothing open."""
 
 from __future__ import annotations
 

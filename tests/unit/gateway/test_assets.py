@@ -1,4 +1,4 @@
-"""The dashboard's files: served with a strict policy, complete, and without a way from text to markup."""
+"""The dashboard's files are complete, are served with a strict policy, and never render text as markup."""
 
 from __future__ import annotations
 

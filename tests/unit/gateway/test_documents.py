@@ -1,4 +1,4 @@
-"""docs/reference/protocol.md and docs/reference/http.md say what the code does."""
+"""docs/reference/protocol.md and docs/reference/http.md match the code."""
 
 from __future__ import annotations
 

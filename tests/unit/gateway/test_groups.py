@@ -1,4 +1,4 @@
-"""Lag of groups as the brokers tell it together."""
+"""Consumer lag, combined from the reports of several brokers."""
 
 from __future__ import annotations
 

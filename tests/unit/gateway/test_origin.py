@@ -1,4 +1,4 @@
-"""Who may talk HTTP to the client port."""
+"""Host and origin checks for HTTP requests on the client port."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pages of records over HTTP: whatever way they are read, they are those of the log."""
+"""Pages of records over HTTP match the log, however they are read."""
 
 from __future__ import annotations
 

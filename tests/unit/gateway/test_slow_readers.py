@@ -1,4 +1,4 @@
-"""Clients that ask over HTTP for much and take nothing of it."""
+"""HTTP clients that request large responses and do not read them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The upgrade door: 101, frames, early frames, and that nothing stays behind in aiohttp."""
+"""The upgrade from HTTP to the native protocol: the 101 response, early frames, and cleanup in aiohttp."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Assignors: everything is given to somebody who wants it, evenly, and no more moves than that needs."""
+"""Assignors give every partition to a subscriber, evenly, and move as few partitions as possible."""
 
 from __future__ import annotations
 

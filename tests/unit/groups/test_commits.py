@@ -1,4 +1,4 @@
-"""Commits that share commands (O1), and what has expired (O4, O5)."""
+"""Batching of offset commits into commands (O1), and expiry (O4, O5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The log of committed offsets: records, steps, and a rebuilt log that says the same (O5)."""
+"""The committed offsets log: record format, appends, and rebuilding from the state (O5)."""
 
 from __future__ import annotations
 

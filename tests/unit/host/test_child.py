@@ -1,4 +1,4 @@
-"""A process beside this one."""
+"""Child processes: output, exit and kill."""
 
 from __future__ import annotations
 

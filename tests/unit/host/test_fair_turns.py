@@ -1,5 +1,7 @@
-"""Who reads much lets others run; what becomes of it without: `test_readers_run_beside_appends_rolls_and_deletions`
-took minutes."""
+"""A thread that reads heavily yields to other threads.
+
+Without this, `test_readers_run_beside_appends_rolls_and_deletions` would take minutes.
+"""
 
 from __future__ import annotations
 

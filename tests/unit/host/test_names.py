@@ -1,4 +1,4 @@
-"""A name that nobody answers for holds up nothing else."""
+"""A hanging DNS lookup delays neither other lookups nor process exit."""
 
 from __future__ import annotations
 

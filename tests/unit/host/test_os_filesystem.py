@@ -1,4 +1,4 @@
-"""What only the real disk shows; the rest is in the conformance suite."""
+"""Behavior specific to the real filesystem. The conformance suite covers the rest."""
 
 from __future__ import annotations
 

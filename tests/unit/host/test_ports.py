@@ -1,4 +1,4 @@
-"""Ports that are free, and stay so."""
+"""Finding and reserving free ports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the system tells of this process."""
+"""Process statistics from the operating system, and the open file limit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The lossy disk loses what it may, and never more."""
+"""The simulated filesystem loses only data that a real disk may lose."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Folders that go with whoever uses them."""
+"""Temporary directories are removed after use."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an older FlyQ wrote is read for ever: golden files of commands, snapshot and a node's folder."""
+"""Commands, snapshots and node directories written by older versions stay readable (golden files)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The machine is total and deterministic, and its snapshot and delta say the same as its image."""
+"""The state machine accepts any input and is deterministic. Its snapshots and deltas match its image."""
 
 from __future__ import annotations
 

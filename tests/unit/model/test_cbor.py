@@ -1,4 +1,4 @@
-"""Strict CBOR: what is refused, and that nothing but the typed error comes out."""
+"""Strict CBOR decoding: rejected input raises only the typed error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The error table: numbers never change, every class says what it means."""
+"""The error table: codes never change, and every error class has a description."""
 
 from __future__ import annotations
 

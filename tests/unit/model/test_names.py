@@ -1,4 +1,4 @@
-"""Topic names become folders, labels and URL parts."""
+"""Topic name validation. Names must be safe as directory names, labels and URL segments."""
 
 from __future__ import annotations
 

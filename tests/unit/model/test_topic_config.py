@@ -1,4 +1,4 @@
-"""Topic configuration: what users write, what is stored, what the engine uses."""
+"""Topic configuration: user input, stored form and effective values."""
 
 from __future__ import annotations
 

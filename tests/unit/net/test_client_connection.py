@@ -1,4 +1,4 @@
-"""The client's end: clear errors for every way in which the other side can be wrong."""
+"""The client side of a connection reports a clear error for each kind of server failure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A port that closes while somebody connects."""
+"""Closing a listener while a client connects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a peer is too slow: each deadline by itself, a little before and a little after."""
+"""Deadlines for slow peers, each tested just before and just after it expires."""
 
 from __future__ import annotations
 

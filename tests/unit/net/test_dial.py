@@ -1,4 +1,4 @@
-"""Connections by name: the first address that takes one, and the error that says most."""
+"""Connecting by host name: the first working address is used, or the most informative error is raised."""
 
 from __future__ import annotations
 

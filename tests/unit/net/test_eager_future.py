@@ -1,4 +1,4 @@
-"""A prompt's listener is called once, in the stack of whoever settles it."""
+"""An `EagerFuture` calls its listener once, synchronously, when it completes."""
 
 from __future__ import annotations
 

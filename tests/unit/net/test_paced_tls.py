@@ -1,4 +1,4 @@
-"""What a peer does not take waits where it is counted, not behind the TLS."""
+"""Data that a TLS peer has not read stays in a counted queue, not in the TLS layer's buffer."""
 
 from __future__ import annotations
 

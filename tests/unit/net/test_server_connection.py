@@ -1,4 +1,4 @@
-"""The broker's end of a connection: order, bounds, bad peers."""
+"""The broker side of a connection: ordering, limits and misbehaving peers."""
 
 from __future__ import annotations
 

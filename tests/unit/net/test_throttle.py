@@ -1,4 +1,4 @@
-"""Quotas at a connection: who has used up his waits, is told for how long, and is in nobody's way."""
+"""Quota throttling on connections: a client over its quota is told how long to wait and delays no others."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames come out of any cutting of the stream; nothing is held that was not taken from the budget."""
+"""Frames are reassembled however the stream is split, and buffered bytes count towards the budget."""
 
 from __future__ import annotations
 

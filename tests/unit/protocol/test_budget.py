@@ -1,4 +1,4 @@
-"""Memory for requests: nobody waits for ever, nothing goes beyond the limit (I18)."""
+"""The request memory budget: no request waits forever, and the limit holds (I18)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Application of committed entries: slices, order, snapshots, broken promises (RF2, RF12, RF14)."""
+"""Applying committed entries: time slices, order, snapshots and invariant violations (RF2, RF12, RF14)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The driver around the machine: three nodes in one process, their network and disks in the test's hands."""
+"""The driver of the Raft machine: three in-process nodes whose network and disks the test controls."""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
-"""Accidents of whole clusters, told as stories. Three or five shipped machines and stores on simulated disks; the
-checker of the simulation looks at every step (two leaders, lost or doubled commands, promises that are not durable)."""
+"""Failure scenarios for clusters of three or five real Raft machines and stores on simulated disks.
+
+After every step, the simulation's checker looks for two leaders, lost or duplicated commands, and votes or
+acknowledgements that are not durable.
+"""
 
 from __future__ import annotations
 

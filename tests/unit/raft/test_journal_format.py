@@ -1,4 +1,4 @@
-"""The journal's bytes (RF3): what is damage, what is a torn tail."""
+"""The journal format (RF3), and how corruption is distinguished from a torn tail."""
 
 from __future__ import annotations
 

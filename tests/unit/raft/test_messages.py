@@ -1,4 +1,4 @@
-"""Messages and their bytes: what goes in comes out, and any other bytes are a typed error."""
+"""Raft messages round-trip, and invalid bytes raise a typed error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table of proposals of a cluster's node (RF13)."""
+"""The table of a cluster node's pending proposals (RF13)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The writer thread of a cluster's node: order, groups, hints, full disks, failures (RF1, RF1b, RF2)."""
+"""A cluster node's writer thread: order, group commit, hints, full disks and failures (RF1, RF1b, RF2)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Server-sent events: answers when they change, in bounded memory whatever the reader does."""
+"""Server-sent events: a response is sent when it changes, and memory stays bounded with any reader."""
 
 from __future__ import annotations
 

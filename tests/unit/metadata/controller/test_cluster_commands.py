@@ -1,4 +1,4 @@
-"""M1-M9 on a cluster of three, each rule by name, and any history of any commands (I11, R6)."""
+"""Rules M1-M9 on a three-broker cluster, and arbitrary command histories (I11, R6)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What commands do (M1, M5, M7): decisions, refusals, and that nothing else changes the image."""
+"""The effects and rejections of metadata commands (M1, M5, M7). Nothing else changes the image."""
 
 from __future__ import annotations
 

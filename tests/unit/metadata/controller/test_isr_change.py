@@ -1,4 +1,4 @@
-"""M0 against its text, written down again here from the rule."""
+"""ISR changes, compared with an independent implementation of rule M0."""
 
 from __future__ import annotations
 

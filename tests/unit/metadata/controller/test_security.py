@@ -1,4 +1,4 @@
-"""Commands about users, tokens, rules and quotas; nobody is ever locked out of a cluster by one."""
+"""Commands for users, tokens, ACLs and quotas. No command can lock the administrators out."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Deltas that are carried out together."""
+"""Merging of metadata deltas."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The persistent map, and tombstones: as a dictionary and a list, and what was there before stays."""
+"""The persistent map behaves like a dict and tombstones like a list. Earlier versions never change."""
 
 from __future__ import annotations
 

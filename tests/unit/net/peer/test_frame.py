@@ -1,4 +1,4 @@
-"""Frames and hellos: any bytes are frames or a typed error, and nothing large is held before its size is known."""
+"""Peer frames and hellos: any bytes parse or raise a typed error, and sizes are checked before buffering."""
 
 from __future__ import annotations
 

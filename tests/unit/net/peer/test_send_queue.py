@@ -1,4 +1,4 @@
-"""What waits to be sent: in order, never more than a piece beyond what the system takes, large buffers not copied."""
+"""The send queue keeps order, writes at most one chunk ahead of the socket and does not copy large buffers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Appends and their replies against the machine, with the defects that Raft engines are known for (RF1, RF6, RF7)."""
+"""Appends and their responses in the Raft machine, including well-known Raft bugs (RF1, RF6, RF7)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Terms, votes, leases and transfers against the machine, with the defects that Raft engines are known for (RF4, RF6,
-RF8, RF10, RF16)."""
+"""Terms, votes, leases and transfers, including well-known Raft bugs (RF4, RF6, RF8, RF10, RF16)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is proposed, who rejoins, and one node alone, against the machine (RF13, RF18, RF19)."""
+"""Proposals, rejoining nodes and single-node clusters in the Raft machine (RF13, RF18, RF19)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Snapshots against the machine, whole and in pieces (RF1a, RF5, RF9)."""
+"""Snapshots in the Raft machine, whole and in chunks (RF1a, RF5, RF9)."""
 
 from __future__ import annotations
 

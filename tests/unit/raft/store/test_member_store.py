@@ -1,4 +1,4 @@
-"""The folder of a cluster's node: steps, crashes at each of them, and what a start refuses (RF2 to RF5, RF18)."""
+"""A cluster node's Raft directory: writes, crashes at every step and startup checks (RF2 to RF5, RF18)."""
 
 from __future__ import annotations
 

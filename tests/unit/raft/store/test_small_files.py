@@ -1,4 +1,4 @@
-"""Snapshot, marker and hints as bytes (RF4, RF5, RF18)."""
+"""The formats of the snapshot, marker and hints files (RF4, RF5, RF18)."""
 
 from __future__ import annotations
 
