@@ -13,7 +13,7 @@ class ManualClock:
         return self._monotonic
 
     def advance(self, seconds: float) -> None:
-        """Both times move forward."""
+        """Advance both the wall clock and the monotonic clock."""
         self._wall_ms += round(seconds * 1000)
         self._monotonic += seconds
 

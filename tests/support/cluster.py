@@ -1,7 +1,7 @@
-"""A cluster of real broker processes in a temporary folder, for tests and benchmarks: start, kill, pause, wipe, wait.
+"""A cluster of real broker processes in a temporary directory, for tests and benchmarks.
 
-Waiting is polling with a deadline, because brokers are other processes; whatever is waited for, a broker that ended by
-itself is told at once, with the end of its log. Only processes that were started here are ever signalled.
+The brokers are separate processes, so waits poll with a deadline. A wait fails at once, with the tail of the broker's
+output, if a broker exits unexpectedly. Only processes started here are ever signalled.
 """
 
 from __future__ import annotations
@@ -43,11 +43,11 @@ TIMEOUT = 60.0
 
 
 class NodeEnded(Exception):
-    """A broker that should run does not; the message holds the end of its log."""
+    """A broker exited unexpectedly. The message holds the tail of its output."""
 
 
 class Node:
-    """One broker: a folder, an address, and a process that comes and goes."""
+    """One broker: its directory, its address and its current process, if any."""
 
     def __init__(self, cluster: ProcessCluster, node_id: int, host: str, port: int) -> None:
         self.node_id = node_id
@@ -59,9 +59,9 @@ class Node:
         self.clock_file = self.folder / "clock"
         self.disk_file = self.folder / "disk-order"
         self.settings: dict[str, str] = {}
-        """FLYQ_SECTION__KEY of this broker alone."""
+        """FLYQ_SECTION__KEY environment variables for this broker only."""
         self.network = ""
-        """The file of the network namespace that it runs in; empty = the test's own."""
+        """Path of the broker's network namespace; empty means the test's own."""
         self.process: asyncio.subprocess.Process | WarmProcess | None = None
         self.wanted = False
         self.paused = False
@@ -70,10 +70,10 @@ class Node:
     def __repr__(self) -> str:
         return f"node {self.node_id}"
 
-    # -- life -----------------------------------------------------------------------------------------------
+    # -- lifecycle ------------------------------------------------------------------------------------------
 
     async def launch(self, **settings: str) -> None:
-        """Start the process, and do not wait for it to serve. With another PYTHONPATH it is another program."""
+        """Start the process without waiting for it to serve. Set PYTHONPATH to run another version of FlyQ."""
         assert not self.running, f"{self!r} runs already"
         more = {**self._cluster.settings, **self.settings, **settings}
         env = environment(**more)
@@ -98,17 +98,19 @@ class Node:
 
     @property
     def prefix(self) -> tuple[str, ...]:
-        """A command that runs another one, its last words, where this broker runs. It is not `ip netns exec`, whose
-        processes keep every mount of the moment alive."""
+        """The command prefix that runs a program in this broker's network namespace.
+
+        `ip netns exec` is avoided because its processes keep all current mounts alive.
+        """
         return ("nsenter", f"--net={self.network}") if self.network else ()
 
     async def start(self, **settings: str) -> None:
-        """Start it, and wait until it is ready."""
+        """Start the broker and wait until it is ready."""
         await self.launch(**settings)
         await self.ready()
 
     async def ready(self, timeout: float = TIMEOUT) -> None:
-        """Wait until it says that it is ready."""
+        """Wait until /readyz returns 200."""
         await self._cluster.until(self._is_ready, f"{self!r} is ready", timeout)
 
     async def _is_ready(self) -> bool:
@@ -125,20 +127,20 @@ class Node:
         return self.process.pid
 
     async def kill(self) -> None:
-        """kill -9, and wait for the end."""
+        """Send SIGKILL and wait for the process to exit."""
         self._send(signal.SIGKILL)
         self.wanted = False
         await self.gone()
 
     async def stop(self, timeout: float = TIMEOUT) -> int:
-        """A clean stop; the exit code."""
+        """Stop the broker cleanly and return its exit code."""
         self.resume()
         self._send(signal.SIGTERM)
         self.wanted = False
         return await self.gone(timeout)
 
     async def gone(self, timeout: float = TIMEOUT) -> int:
-        """Wait for the process's end, whoever caused it; the exit code."""
+        """Wait for the process to exit, for any reason, and return its exit code."""
         assert self.process is not None
         try:
             return await asyncio.wait_for(self.process.wait(), timeout)
@@ -146,31 +148,31 @@ class Node:
             raise TimeoutError(f"{self!r} did not end within {timeout:g} s\n{self.tail()}") from None
 
     async def restart(self) -> None:
-        """A clean stop and a start."""
+        """Stop the broker cleanly and start it again."""
         assert await self.stop() == 0, self.tail()
         await self.start()
 
     def pause(self) -> None:
-        """SIGSTOP: from now on it does nothing, and its connections stay open."""
+        """Send SIGSTOP. The broker's connections stay open."""
         self._send(signal.SIGSTOP)
         self.paused = True
 
     def resume(self) -> None:
-        """The end of `pause`; fine when there was none."""
+        """Undo `pause`. Does nothing if the broker is not paused."""
         if self.paused:
             self._send(signal.SIGCONT)
             self.paused = False
 
     def stall(self) -> None:
-        """Its event loop does nothing for SHIM_STALL_SECONDS; its other threads go on."""
+        """Block the broker's event loop for SHIM_STALL_SECONDS. Its other threads keep running."""
         self._send(signal.SIGUSR2)
 
     def jump_clock(self, seconds: float) -> None:
-        """Its wall clock is `seconds` off from now on; 0 = right again."""
+        """Offset the broker's wall clock by `seconds`; 0 restores it."""
         self.clock_file.write_text(str(seconds))
 
     def order_disk(self, what: str = "") -> None:
-        """What its disk does next: `slow SECONDS` a flush, `hang`, `sync ERRNO`, `write ERRNO`; nothing = work."""
+        """Inject a disk fault: `slow SECONDS` per flush, `hang`, `sync ERRNO` or `write ERRNO`. Empty clears it."""
         if what:
             new = self.disk_file.with_suffix(".new")
             new.write_text(what)
@@ -183,20 +185,20 @@ class Node:
         with contextlib.suppress(ProcessLookupError):
             self.process.send_signal(number)
 
-    # -- what it keeps and says -----------------------------------------------------------------------------
+    # -- data and status ------------------------------------------------------------------------------------
 
     def wipe(self) -> None:
-        """Its disk was replaced by an empty one."""
+        """Delete the data directory, as if the disk had been replaced."""
         assert not self.running
         shutil.rmtree(self.data)
 
     def tail(self, size: int = 4000) -> str:
-        """The end of its log."""
+        """Return the end of the broker's output."""
         text = self.log.read_text(errors="replace") if self.log.exists() else ""
         return f"-- {self!r}\n{text[-size:]}"
 
     async def get(self, path: str, timeout: float = 1.0) -> tuple[int, str]:
-        """(status, body) of a GET; (0, why) when there is no answer."""
+        """Send a GET and return (status, body), or (0, reason) if there is no response."""
         try:
             async with asyncio.timeout(timeout):
                 reader, writer = await asyncio.open_connection(self.host, self.port, ssl=self._cluster.tls)
@@ -212,7 +214,7 @@ class Node:
         return (int(words[1]), body.decode()) if len(words) > 2 else (0, "no answer")
 
     async def metadata(self, timeout: float = 1.0) -> MetadataResponse | None:
-        """What this broker knows of the cluster; None when it does not answer."""
+        """Return this broker's view of the cluster, or None if the request fails."""
         try:
             connection = await self._cluster.open(self, timeout)
         except FlyqError:
@@ -225,14 +227,16 @@ class Node:
             connection.abort()
 
     async def reasons(self) -> list[str]:
-        """Why it is not ready; empty = it is."""
+        """Return the reasons why the broker is not ready; empty if it is ready."""
         status, body = await self.get("/readyz")
         return [] if status == 200 else json.loads(body)["reasons"] if status else [body]
 
 
 class ProcessCluster:
-    """`size` brokers. An async context manager: entered, all serve; left, all have ended, and `failed` = what to show
-    of their logs is shown."""
+    """A cluster of `size` brokers, used as an async context manager.
+
+    Entering waits until all brokers serve. Leaving kills them and, after an exception, prints the tail of their output.
+    """
 
     def __init__(
         self,
@@ -248,9 +252,9 @@ class ProcessCluster:
     ) -> None:
         self.folder = folder
         self.shim = shim
-        """Can `jump_clock`, `order_disk` and `stall` be used? It costs a look at a file for each such call."""
+        """Enables `jump_clock`, `order_disk` and `stall`, at the cost of a file read per clock read, write or fsync."""
         self.settings = {"FLYQ_TELEMETRY__LOG_LEVEL": "info", **(settings or {})}
-        """FLYQ_SECTION__KEY of every broker."""
+        """FLYQ_SECTION__KEY environment variables for every broker."""
         hosts = hosts or ["127.0.0.1"] * size
         self.ports = ports = free_ports((4 if kafka else 3) * size)
         brokers = [
@@ -264,12 +268,12 @@ class ProcessCluster:
             b.member.broker_id: Node(self, b.member.broker_id, b.member.host, b.client_port) for b in plan.brokers
         }
         self.observers: dict[int, Node] = {}
-        """Brokers that were added later; `nodes` are the voters."""
+        """Brokers added after the cluster was created; `nodes` holds the Raft voters."""
         self.unused_ids = itertools.count(size + 1)
         self.bootstrap = plan.bootstrap_servers
         self.kafka_bootstrap = plan.kafka_bootstrap_servers
         self.access: ClientSection = load_settings(str(folder / "client.toml"), {}, {}).section("client")
-        """As the command line has it; with `security` that of the user who may do everything."""
+        """The CLI's client settings; with `security`, they hold the superuser's credentials."""
         self.tls = client_tls(self.access.authority) if security else None
         self._client: Client | None = None
 
@@ -294,7 +298,7 @@ class ProcessCluster:
         await self.close()
 
     async def start(self, nodes: Iterable[Node] = ()) -> None:
-        """Start these (none = all) at once, and wait until they serve and know of each other."""
+        """Start `nodes` (default: all) concurrently, and wait until they serve and know each other."""
         chosen = [*nodes] or [*self.nodes.values()]
         for node in chosen:
             await node.launch()
@@ -312,7 +316,7 @@ class ProcessCluster:
         return True
 
     async def close(self) -> None:
-        """End every process that is left."""
+        """Close the client and kill the remaining processes."""
         if self._client is not None:
             await self._client.aclose()
         for node in self.brokers.values():
@@ -323,19 +327,19 @@ class ProcessCluster:
                 await node.gone()
 
     async def stop(self) -> None:
-        """A clean stop of all, one after the other."""
+        """Stop the voters cleanly, one at a time."""
         for node in self.nodes.values():
             if node.running:
                 assert await node.stop() == 0, node.tail()
 
     def logs(self) -> str:
-        """The end of each broker's log."""
+        """Return the end of each broker's output."""
         return "\n".join(node.tail() for node in self.brokers.values())
 
     # -- waiting --------------------------------------------------------------------------------------------
 
     async def until(self, done: Callable[[], object], what: str, timeout: float = TIMEOUT) -> None:
-        """Wait until `done()`, or what it returns when awaited, is true. Raises `TimeoutError`, `NodeEnded`."""
+        """Wait until `done()`, which may be async, is true. Raises `TimeoutError` or `NodeEnded`."""
         deadline = time.monotonic() + timeout
         while True:
             found = done()
@@ -352,26 +356,26 @@ class ProcessCluster:
             await asyncio.sleep(PAUSE)
 
     async def client(self) -> Client:
-        """A client for questions about the cluster, kept until `close`."""
+        """Return a shared client for querying the cluster, which stays open until `close`."""
         if self._client is None:
             self._client = self.connect(self.access.user, self.access.password, request_timeout_ms=5_000)
             await self._client.start()
         return self._client
 
     def connect(self, user: str, password: str, *nodes: Node, **options: Any) -> Client:
-        """A client of a user, who knows these nodes (none = all) at first."""
+        """Create a client for `user` that bootstraps from `nodes` (default: all)."""
         bootstrap = [node.address for node in nodes] or self.bootstrap
         return flyq.connect(bootstrap, client_id="test-harness", ssl=self.tls, user=user, password=password, **options)
 
     async def open(self, node: Node, timeout: float) -> ClientConnection:
-        """A connection of who may do everything."""
+        """Open a connection to `node` as the superuser."""
         login = Login(self.access.user, self.access.password)
         return await open_connection(
             Address(node.host, node.port), login, client_id="test-harness", ssl=self.tls, timeout=timeout
         )
 
     async def partitions(self) -> dict[TopicPartition, PartitionInfo]:
-        """All partitions, as the broker knows them that has applied most; empty when nobody answers."""
+        """Return all partitions from the broker with the newest metadata; empty if no broker responds."""
         views = [await node.metadata() for node in self.nodes.values() if node.running and not node.paused]
         newest = max((view for view in views if view is not None), key=lambda view: view.index, default=None)
         if newest is None:
@@ -394,7 +398,7 @@ class ProcessCluster:
             raise TimeoutError(f"{error}\n{last}") from None
 
     async def leader(self, topic: str, partition: int = 0, *, but: Iterable[Node] = ()) -> Node:
-        """Who leads the partition; waits for somebody who is none of `but`."""
+        """Wait until the partition has a leader that is not in `but`, and return that leader."""
         found: list[Node] = []
 
         async def led() -> bool:
@@ -407,7 +411,7 @@ class ProcessCluster:
         return found[0]
 
     async def raft_leader(self, *, but: Iterable[Node] = ()) -> Node:
-        """Who leads the metadata, as that node says itself."""
+        """Wait for a node outside `but` to report itself as the Raft leader, and return that node."""
         found: list[Node] = []
 
         async def led() -> bool:
@@ -422,13 +426,13 @@ class ProcessCluster:
         return found[0]
 
     async def make_raft_leader(self, node: Node) -> None:
-        """Let `node` lead the metadata: whoever does it before hands it over."""
+        """Transfer Raft leadership to `node` and wait until it is ready."""
         client = await self.client()
 
         async def leads() -> bool:
             if await self.raft_leader() is node:
                 return True
-            with contextlib.suppress(FlyqError):  # it may have moved by itself
+            with contextlib.suppress(FlyqError):  # Leadership may have moved in the meantime.
                 await client.admin.transfer_raft(node.node_id)
             return False
 
@@ -436,5 +440,5 @@ class ProcessCluster:
         await self.until(node._is_ready, f"{node!r} is ready")
 
     def others(self, *nodes: Node) -> list[Node]:
-        """All but these."""
+        """Return the voters other than `nodes`."""
         return [node for node in self.nodes.values() if node not in nodes]

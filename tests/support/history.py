@@ -1,9 +1,9 @@
-"""A history of what clients of a cluster did and saw: recorded as JSON lines, judged by `history_check`.
+"""Records client operations and their results as JSON lines, for `history_check` to validate.
 
-A send is invoked, then it is `ok` (acknowledged, with its offset), `fail` (surely not in the log) or `info` (it may be
-there once or not at all; so is one that was never completed). Polls tell what a reader was given, in order. Events of
-all threads and tasks go into one file in the order in which they happened; invoke a send right before the call that
-takes the record, with no await between, or the order of a process's sends is not known.
+A send is invoked and then ends as `ok` (acknowledged, with its offset), `fail` (definitely not in the log) or `info`
+(in the log at most once). A send that never ends counts as `info`. Polls record what a reader received, in order.
+All threads and tasks write to one file in event order. Call `invoke` immediately before handing the record to the
+producer, with no await in between; otherwise the order of a process's sends is unknown.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ _BUFFER = 1 << 20
 
 
 class Event(msgspec.Struct, gc=False, tag_field="e", omit_defaults=True):
-    """One line. `process` names a client that sends, or reads, one thing after the other."""
+    """One line of a history. A `process` field names a client that sends or reads sequentially."""
 
 
 class Invoke(Event, tag="invoke"):
-    """A record is about to be sent; no other send of the history has its value."""
+    """A record is about to be sent. Its value must be unique in the history."""
 
     id: int
     process: str
@@ -37,7 +37,7 @@ class Invoke(Event, tag="invoke"):
 
 
 class Ok(Event, tag="ok"):
-    """It was acknowledged. `offset` -1 = it is in the log, nobody knows where."""
+    """The send was acknowledged. `offset` -1 means that the record is in the log at an unknown offset."""
 
     id: int
     partition: int
@@ -45,21 +45,21 @@ class Ok(Event, tag="ok"):
 
 
 class Info(Event, tag="info"):
-    """Nobody knows what became of it."""
+    """The outcome of the send is unknown."""
 
     id: int
     why: str = ""
 
 
 class Fail(Event, tag="fail"):
-    """It was refused: it is in no log and never will be."""
+    """The send was rejected: the record is not in any log and never will be."""
 
     id: int
     why: str = ""
 
 
 class Poll(Event, tag="poll"):
-    """A reader was given these (offset, value) of one partition."""
+    """A reader received these (offset, value) pairs from one partition."""
 
     process: str
     topic: str
@@ -68,8 +68,11 @@ class Poll(Event, tag="poll"):
 
 
 class Assign(Event, tag="assign"):
-    """From now on a reader reads these partitions. It had chosen them itself and goes on where it stood in those that
-    it keeps; or (`subscribed`) a group gave them to it, and it may begin anywhere in each."""
+    """A reader's assignment changed.
+
+    After a manual assignment, the reader keeps its position in the partitions that it retains. After a group
+    assignment (`subscribed`), it may start anywhere in each partition.
+    """
 
     process: str
     partitions: list[tuple[str, int]]
@@ -77,7 +80,7 @@ class Assign(Event, tag="assign"):
 
 
 class Seek(Event, tag="seek"):
-    """A reader goes on at this offset."""
+    """A reader continues from this offset."""
 
     process: str
     topic: str
@@ -90,7 +93,7 @@ _DECODER = msgspec.json.Decoder(AnyEvent)
 
 
 class History:
-    """Writes events into a new file; every method may be called from any thread. A context manager."""
+    """A thread-safe context manager that writes events to a new file."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -108,12 +111,12 @@ class History:
         self.close()
 
     def close(self) -> None:
-        """Nothing more comes. May be called twice."""
+        """Close the file. Idempotent."""
         with self._lock:
             self._file.close()
 
     def invoke(self, process: str, topic: str, value: str) -> int:
-        """A record is about to be sent; returns the number by which its end is told."""
+        """Record that a send is about to start, and return the id under which to report its outcome."""
         with self._lock:
             number = self._next
             self._next += 1
@@ -121,21 +124,23 @@ class History:
         return number
 
     def ok(self, number: int, partition: int, offset: int) -> None:
-        """The send was acknowledged."""
+        """Record that the send was acknowledged."""
         self.event(Ok(number, partition, offset))
 
     def info(self, number: int, why: str = "") -> None:
-        """Nobody knows what became of the send."""
+        """Record that the outcome of the send is unknown."""
         self.event(Info(number, why))
 
     def fail(self, number: int, why: str = "") -> None:
-        """The send was refused."""
+        """Record that the send was rejected."""
         self.event(Fail(number, why))
 
     def settle(self, number: int, outcome: RecordMetadata | BaseException | None) -> None:
-        """How the client says that the send ended. An error is a refusal only when the client vouches for that
-        (docs/guides/producers.md); whatever is not its own error, and an acknowledgement without an offset, says
-        nothing."""
+        """Record the outcome that the client reported for a send.
+
+        An error counts as `fail` only if the client guarantees that the record was not written
+        (docs/guides/producers.md). Other errors, and an acknowledgement without an offset, count as `info`.
+        """
         if isinstance(outcome, RecordMetadata):
             if outcome.offset >= 0:
                 self.ok(number, outcome.partition, outcome.offset)
@@ -147,30 +152,29 @@ class History:
             self.info(number, f"{type(outcome).__name__}: {outcome}")
 
     def poll(self, process: str, topic: str, partition: int, records: Iterable[tuple[int, str]]) -> None:
-        """A reader was given these (offset, value)."""
+        """Record the (offset, value) pairs that a reader received."""
         self.event(Poll(process, topic, partition, list(records)))
 
     def polled(self, process: str, found: dict[TopicPartition, list[ConsumerRecord]]) -> int:
-        """What `getmany` returned; how many records that were."""
+        """Record a result of `getmany` and return the number of records in it."""
         for (topic, partition), records in found.items():
             self.poll(process, topic, partition, [(r.offset, (r.value or b"").decode()) for r in records])
         return sum(map(len, found.values()))
 
     def assign(self, process: str, partitions: Iterable[tuple[str, int]], *, subscribed: bool = False) -> None:
-        """A reader reads these partitions from now on."""
+        """Record a reader's new assignment."""
         self.event(Assign(process, [tuple(tp) for tp in partitions], subscribed))  # type: ignore[misc]
 
     def seek(self, process: str, topic: str, partition: int, offset: int) -> None:
-        """A reader goes on at this offset."""
+        """Record that a reader continues from `offset`."""
         self.event(Seek(process, topic, partition, offset))
 
     def event(self, event: Event) -> None:
-        """Write an event down."""
         with self._lock:
             self._write(event)
 
     def events(self) -> Iterator[AnyEvent]:
-        """All so far, from the file."""
+        """Read back all events recorded so far."""
         with self._lock:
             if not self._file.closed:
                 self._file.flush()
@@ -181,11 +185,11 @@ class History:
 
 
 class BadHistory(Exception):
-    """The file, or the order of its events, is not a history: the recorder's fault, and nothing is judged."""
+    """The history is malformed. This is a bug in the recorder, so nothing is validated."""
 
 
 def read_history(path: Path) -> Iterator[AnyEvent]:
-    """Events of a file. A last line without its end is left out: its writer was killed. Raises `BadHistory`."""
+    """Yield a file's events, ignoring an incomplete last line left by a killed writer. Raises `BadHistory`."""
     decode: Any = _DECODER.decode
     with path.open("rb") as file:
         for number, line in enumerate(file, 1):

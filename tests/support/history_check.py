@@ -1,19 +1,19 @@
-"""Judges a history (`history.py`) in the terms of jepsen.tests.kafka. Pure: events in, a report out.
+"""Checks a history (`history.py`) for the anomalies defined by jepsen.tests.kafka. Does no I/O.
 
 | anomaly | meaning |
 |---|---|
-| lost-write | acknowledged, never read by anybody, although something behind it in its partition was |
-| unseen | acknowledged, and nobody has read as far, or read it at all: lost, or nobody looked |
-| duplicate | one value at two places of the log (an acknowledgement counts as a place) |
+| lost-write | acknowledged but never read, although its partition was read up to that offset or beyond |
+| unseen | acknowledged, but no reader got that far: either lost or not yet read |
+| duplicate | one value at two log positions (an acknowledged offset counts as a position) |
 | inconsistent-offsets | one offset with two values |
-| poll-skip | a reader went from one record to another over one that is known to lie between |
-| nonmonotonic-poll | a reader was given an offset again, or one from before, without having asked for that |
-| nonmonotonic-send | what one process sent later into a partition lies before what it sent earlier |
-| failed-write-read | a send that was refused is in the log |
-| never-written | a value that nobody had sent when it was read |
+| poll-skip | a reader skipped a record that is known to exist |
+| nonmonotonic-poll | a reader received the same or an earlier offset without seeking |
+| nonmonotonic-send | a process's later send has a lower offset than its earlier send to the same partition |
+| failed-write-read | a rejected send is in the log |
+| never-written | a value was read that had not been sent |
 
-A send that ended as `info`, or did not end, may be in the log once or not at all; where it was read it takes part in
-the order. A reader's position holds until it is assigned other partitions, seeks, or (`subscribed`) is assigned anew.
+A send that ended as `info`, or never ended, may be in the log at most once; if it was read, its order is checked too.
+A reader's position in a partition holds until the reader loses the partition, seeks, or gets a group assignment.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ Place = tuple[str, int]
 
 
 class Report(NamedTuple):
-    """`found`: kind -> how often; `examples`: kind -> the first of them, in words; then what there was to judge."""
+    """Anomalies and totals of a history. `found` counts each kind of anomaly; `examples` describes the first few."""
 
     found: dict[str, int]
     examples: dict[str, list[str]]
@@ -51,7 +51,7 @@ class Report(NamedTuple):
 
     @property
     def is_clean(self) -> bool:
-        """No anomaly."""
+        """Whether no anomaly was found."""
         return not self.found
 
     def __str__(self) -> str:
@@ -66,7 +66,7 @@ class Report(NamedTuple):
 
 
 def check(events: Iterable[AnyEvent]) -> Report:
-    """Judge a whole history. Raises `BadHistory` when it cannot be one."""
+    """Check a complete history. Raises `BadHistory` if it is malformed."""
     judge = _Judge()
     judge.read(events)
     judge.conclude()
@@ -77,7 +77,7 @@ class _Judge:
     def __init__(self) -> None:
         self.found: dict[str, int] = defaultdict(int)
         self.examples: dict[str, list[str]] = defaultdict(list)
-        # sends, by their number: columns, since there may be millions
+        # Parallel arrays indexed by send id, because there may be millions of sends.
         self.values: list[str] = []
         self.processes: list[str] = []
         self.topics: list[str] = []
@@ -178,7 +178,7 @@ class _Judge:
         positions[place] = position
         self.records_read += len(event.records)
 
-    # -- the end ------------------------------------------------------------------------------------------
+    # -- final checks -------------------------------------------------------------------------------------
 
     def conclude(self) -> None:
         acks = self.acknowledgements()
@@ -199,7 +199,7 @@ class _Judge:
             if place is not None and offset >= 0:
                 key = (self.processes[number], place)
                 before, first = latest.get(key, (_NOWHERE, _NOWHERE))
-                if offset < before:  # at one offset they contradict each other, which is told already
+                if offset < before:  # Equal offsets were already reported as inconsistent-offsets.
                     self.tell(
                         "nonmonotonic-send",
                         f"{key[0]} sent {self.values[first]!r} ({_at(place, before)}) before {self.values[number]!r} "
@@ -208,7 +208,7 @@ class _Judge:
                 latest[key] = (offset, number)
 
     def acknowledgements(self) -> dict[Place, dict[int, str]]:
-        """Value by partition and offset, as acknowledged; told where they disagree among each other and with reads."""
+        """Return acknowledged values by partition and offset, reporting conflicts among them and with reads."""
         acks: dict[Place, dict[int, str]] = defaultdict(dict)
         for number, offset in enumerate(self.acked):
             if offset < 0:
@@ -234,7 +234,7 @@ class _Judge:
             if place not in known:
                 known[place] = sorted(self.logs[place].keys() | acks.get(place, {}).keys())
             at = bisect_left(known[place], position)
-            if known[place][at] < offset:  # there is one at `offset`, if not before
+            if known[place][at] < offset:  # `at` is in range, because `offset` itself is known.
                 what = f"{_at(place, offset)} came at position {position}, over {known[place][at]}"
                 self.tell("poll-skip", f"{process}: {what}")
 

@@ -1,4 +1,4 @@
-"""A filesystem on which the process dies in the middle of a chosen operation: what kill -9 leaves, at each step."""
+"""A real filesystem that kills the process at a chosen operation, to test recovery from kill -9 at each step."""
 
 from __future__ import annotations
 
@@ -14,8 +14,11 @@ from flyq.host.os_filesystem import OsFileSystem
 
 
 class Kill(msgspec.Struct, frozen=True):
-    """Die at the `nth` `operation` (append, sync, truncate, rename, sync_dir) on a path that ends with `suffix`:
-    `before` it, `after` it, or, of an append, when `half` of the bytes are written."""
+    """The point at which to die: the `nth` `operation` on a path that ends with `suffix`.
+
+    `operation` is append, sync, truncate, rename or sync_dir. `when` is "before", "after" or, for an append, "half":
+    after half of the bytes are written.
+    """
 
     operation: str
     suffix: str
@@ -24,14 +27,14 @@ class Kill(msgspec.Struct, frozen=True):
 
 
 class KillingFileSystem(OsFileSystem):
-    """See the module."""
+    """An `OsFileSystem` that sends SIGKILL to its own process at the point given by `kill`."""
 
     def __init__(self, kill: Kill) -> None:
         self._kill = kill
         self._count = 0
 
     def due(self, operation: str, path: str) -> bool:
-        """Is this the one?"""
+        """Count the operation if it matches, and return whether it is the one to die at."""
         if operation != self._kill.operation or not path.endswith(self._kill.suffix):
             return False
         self._count += 1
@@ -98,6 +101,6 @@ class _KillingFile:
 
 
 def die() -> NoReturn:
-    """As by kill -9: no handler, no buffer, no exit code but the signal's."""
+    """Kill this process with SIGKILL, so that no handler runs and no buffer is flushed."""
     os.kill(os.getpid(), signal.SIGKILL)
     raise SystemExit("unreachable")

@@ -1,4 +1,4 @@
-"""A disk of its own for a test: ext4 in a file, which can be filled, made read-only, frozen, and lose its power."""
+"""A private ext4 disk on a loop device, which a test can fill, make read-only, freeze or power off."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _FLUSH, _NO_LOG_FLUSH = 0, 2
 
 
 def require_privileges(*programs: str) -> None:
-    """Skip, saying why, unless the caller has allowed it and the machine can."""
+    """Skip the test unless FLYQ_TEST_PRIVILEGED=1, the user is root and `programs` are installed."""
     if os.environ.get("FLYQ_TEST_PRIVILEGED") != "1":
         pytest.skip("mounts disks of its own: set FLYQ_TEST_PRIVILEGED=1 to allow that")
     if os.geteuid() != 0:
@@ -30,7 +30,7 @@ def require_privileges(*programs: str) -> None:
 
 
 class LoopDisk:
-    """Mounted at `folder` from `mount` to `unmount`."""
+    """A disk image that is mounted at `folder` between `mount` and `unmount`."""
 
     def __init__(self, place: Path, mib: int, *mkfs_options: str) -> None:
         self.image = place / "disk.img"
@@ -43,7 +43,7 @@ class LoopDisk:
         )
 
     def mount(self) -> None:
-        """As a power-on does. On a new loop device: another program's mount namespace may hold the last one."""
+        """Mount the image on a new loop device, since another program's mount namespace may still hold the old one."""
         try:
             if _run("losetup", "--associated", str(self.image)):
                 # The old device writes its cached blocks when it is released, which would corrupt a shared image.
@@ -54,12 +54,12 @@ class LoopDisk:
             try:
                 _run("mount", device, str(self.folder))
             finally:
-                _run("losetup", "--detach", device)  # once nobody uses it
+                _run("losetup", "--detach", device)  # Takes effect once the device is unused.
         except subprocess.CalledProcessError as error:
             pytest.skip(f"this machine cannot mount a loop device: {error.stderr.strip()}")
 
     def remount(self, options: str) -> None:
-        """With other options, while in use."""
+        """Change the mount options while the disk is in use."""
         subprocess.run(["mount", "-o", f"remount,{options}", str(self.folder)], check=True)
 
     @contextlib.contextmanager
@@ -78,13 +78,13 @@ class LoopDisk:
             os.close(fd)
 
     def unmount(self) -> None:
-        """Fine when it is not mounted."""
+        """Unmount the disk if it is mounted."""
         if os.path.ismount(self.folder):
-            self._end(_FLUSH)  # whoever still holds the mount writes nothing more
+            self._end(_FLUSH)  # Stop writes from processes that still hold the mount.
             subprocess.run(["umount", str(self.folder)], capture_output=True, check=False)
 
     def cut_power(self) -> None:
-        """From now on nothing reaches the disk: what was not flushed is gone after the next mount."""
+        """Simulate a power failure: writes stop, and unflushed data is gone after the next mount."""
         self._end(_NO_LOG_FLUSH)
 
     def _end(self, how: int) -> None:

@@ -1,5 +1,4 @@
-"""Folders in memory, where it has room: thousands of files and flushes take a busy disk several times as long as all
-that is tested with them."""
+"""Temporary directories in /dev/shm, if it has room. On a busy disk, file creation and fsync dominate test time."""
 
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ _ROOM = 4 << 30
 
 
 def new_folder(prefix: str) -> Path:
-    """The caller removes it."""
+    """Create a temporary directory, in memory if possible. The caller must remove it."""
     memory = Path("/dev/shm")  # noqa: S108 (only a new folder in it is used)
     usable = memory.is_dir() and not os.statvfs(memory).f_flag & os.ST_NOEXEC
     fits = usable and shutil.disk_usage(memory).free > _ROOM
@@ -24,7 +23,7 @@ def new_folder(prefix: str) -> Path:
 
 @pytest.fixture(scope="session")
 def memory() -> Iterator[Path]:
-    """For all tests that ask for one below."""
+    """The parent of every `tmp_path` in the session."""
     folder = new_folder("flyq-test-")
     yield folder
     shutil.rmtree(folder)
@@ -32,7 +31,7 @@ def memory() -> Iterator[Path]:
 
 @pytest.fixture
 def tmp_path(memory: Path) -> Iterator[Path]:
-    """In place of pytest's own, and gone with the test. What needs a real disk takes one of `tmp_path_factory`."""
+    """Replace pytest's `tmp_path` with one that is removed after the test. For a real disk, use `tmp_path_factory`."""
     folder = Path(tempfile.mkdtemp(dir=memory))
     yield folder
     shutil.rmtree(folder)

@@ -1,8 +1,7 @@
-"""A network of its own for a cluster: a namespace for each broker, one for the clients, a bridge between, and cuts.
+"""A private network for partition tests: a namespace per broker and one for clients (the hub), joined by a bridge.
 
-A cut drops what arrives, silently, as a firewall does: packets that a namespace is not to hear from an address meet a
-rule that sends them into a black hole. What stands stalls; nobody is told. Needs root and the `ip` program, and touches
-nothing outside its own namespaces.
+A partition silently drops incoming packets with a blackhole routing rule, as a firewall would, so established
+connections stall without an error. Needs root and the `ip` program, and changes nothing outside its own namespaces.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ _NUMBERS = itertools.count()
 _CLONE_NEWNET = 0x40000000
 _HUB = 254
 _DROP = "10"
-"""Priority of rules that drop; what a namespace answers itself is looked up behind them."""
+"""Priority of the drop rules. They are evaluated before the rule for local delivery."""
 
 
 def ip(*arguments: str, check: bool = True) -> str:
-    """Run `ip`; its output."""
+    """Run `ip` and return its output."""
     done = subprocess.run(["ip", *arguments], capture_output=True, text=True, check=False)
     if check and done.returncode:
         raise OSError(f"ip {' '.join(arguments)}: {done.stderr.strip()}")
@@ -36,8 +35,10 @@ def ip(*arguments: str, check: bool = True) -> str:
 
 @contextlib.contextmanager
 def inside(namespace: str) -> Iterator[None]:
-    """Sockets that this thread makes, and those of threads and processes that it starts, belong to this network
-    namespace (a file of /proc or /run/netns)."""
+    """Move this thread into a network namespace, given as a path in /proc or /run/netns.
+
+    Threads and processes started inside the block inherit the namespace.
+    """
     libc = ctypes.CDLL(None, use_errno=True)
     before = set(threading.enumerate())
     with open("/proc/thread-self/ns/net") as own, open(namespace) as other:
@@ -53,7 +54,7 @@ def inside(namespace: str) -> Iterator[None]:
 
 
 class Network:
-    """`size` namespaces with the addresses 10.77.0.1 and so on, and the hub. A context manager."""
+    """A context manager that creates the hub and `size` namespaces with addresses from 10.77.0.1 up."""
 
     def __init__(self, size: int) -> None:
         self.prefix = f"fq{os.getpid()}-{next(_NUMBERS)}"
@@ -88,27 +89,27 @@ class Network:
     def _make(self, name: str) -> None:
         ip("netns", "add", name)
         ip("-n", name, "link", "set", "lo", "up")
-        # rules that drop have to come before the one that accepts what is for this host ...
+        # Move the rule for local delivery behind the drop rules.
         ip("-n", name, "rule", "add", "pref", "100", "lookup", "local")
         ip("-n", name, "rule", "del", "pref", "0")
-        # ... and be asked for packets of connections that stand, too
+        # Early demux would let packets of established connections bypass the rules.
         subprocess.run(
             ["ip", "netns", "exec", name, "sh", "-c", "echo 0 > /proc/sys/net/ipv4/ip_early_demux"], check=True
         )
 
     def close(self) -> None:
-        """Nothing is left of it; what still runs in there loses its network."""
+        """Delete the namespaces. Processes still running in them lose their network."""
         for name in (*self.names.values(), self.hub):
             ip("netns", "del", name, check=False)
 
     def entered(self) -> contextlib.AbstractContextManager[None]:
-        """Sockets that this thread makes are the hub's: those of clients."""
+        """Enter the hub, so that this thread's sockets can reach the brokers as clients."""
         return inside(f"/run/netns/{self.hub}")
 
-    # -- cuts -----------------------------------------------------------------------------------------------
+    # -- network partitions ---------------------------------------------------------------------------------
 
     def drop(self, source: int, target: int) -> None:
-        """`target` hears nothing of `source` from now on; 0 = the hub."""
+        """Drop all packets from `source` to `target`; 0 is the hub."""
         if (source, target) in self._dropped:
             return
         self._dropped.add((source, target))
@@ -118,22 +119,22 @@ class Network:
         ip("-n", name, "rule", "add", "pref", _DROP, "iif", device, "from", host, "blackhole")
 
     def deafen(self, node: int, *, clients: bool = True) -> None:
-        """`node` hears nobody; the others hear it."""
+        """Drop packets to `node`; its outgoing packets still arrive."""
         for other in self._all_but(node, clients=clients):
             self.drop(other, node)
 
     def mute(self, node: int, *, clients: bool = True) -> None:
-        """Nobody hears `node`; it hears the others."""
+        """Drop packets from `node`; it still receives."""
         for other in self._all_but(node, clients=clients):
             self.drop(node, other)
 
     def cut(self, node: int, *, clients: bool = True) -> None:
-        """Both."""
+        """Drop packets both to and from `node`."""
         self.deafen(node, clients=clients)
         self.mute(node, clients=clients)
 
     def heal(self) -> None:
-        """The end of all cuts."""
+        """Remove all drop rules."""
         self._dropped.clear()
         for name in (*self.names.values(), self.hub):
             while f"{_DROP}:" in ip("-n", name, "rule"):
@@ -144,7 +145,7 @@ class Network:
 
 
 class NetnsCluster(ProcessCluster):
-    """Brokers with a host each, in a `Network`."""
+    """A cluster with each broker in its own namespace of a `Network`."""
 
     def __init__(
         self, folder: Path, network: Network, settings: dict[str, str] | None = None, *, kafka: bool = False
@@ -155,7 +156,7 @@ class NetnsCluster(ProcessCluster):
             node.network = f"/run/netns/{network.names[node.node_id]}"
 
     async def cut_off(self, node: Node, *, clients: bool = True) -> None:
-        """`node` is alone from now on; returns once that was seen to be so."""
+        """Isolate `node`. With `clients`, also check that it no longer responds."""
         self.network.cut(node.node_id, clients=clients)
         if clients:
             status, why = await node.get("/livez", timeout=0.5)

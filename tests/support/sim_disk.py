@@ -1,15 +1,13 @@
-"""What a simulated disk remembers: every file and folder twice, as the running system sees it and as a power cut
-would find it.
+"""The state of a simulated disk. Every file and directory has a live version and a durable version.
 
-Model (the contract in `filesystem`, and nothing kinder):
-- a file holds its durable bytes and the changes since the last sync, in order; a power cut keeps a prefix of those
-  changes, may tear the next append at any byte, and may leave zeros, zeroed sectors or garbage where unsynced bytes
-  were (a filesystem may grow a file before its data arrives);
-- a folder holds its durable names; name changes wait in one journal; a power cut keeps, for each folder, a prefix of
-  its changes. A rename between two folders is one step: both names change or neither does (any journaling
-  filesystem);
-- what was synced never changes by itself. After a failed sync the unsynced bytes count as lost although they can
-  still be read: a later sync of that file succeeds and puts zeros in their place (why S3 forbids the retry).
+The model guarantees no more than the contract in `flyq.host.filesystem`:
+- A file has durable bytes and an ordered list of changes since the last sync. A power failure keeps a prefix of those
+  changes and may tear the next append at any byte. It may leave zeros, zeroed sectors or garbage in place of unsynced
+  bytes, because a filesystem may extend a file before writing its data.
+- A directory has durable entries, and changes to entries wait in one shared journal. A power failure keeps a prefix
+  of each directory's changes. A rename between two directories is atomic, as on any journaling filesystem.
+- Synced data never changes by itself. After a failed sync, the unsynced bytes are lost although still readable: a
+  later sync of the file succeeds and writes zeros in their place. This is why S3 forbids retrying a sync.
 """
 
 from __future__ import annotations
@@ -21,7 +19,7 @@ from typing import Literal, NamedTuple, TypeAlias
 SECTOR = 512
 
 Fate: TypeAlias = Literal["random", "lose", "keep"]
-"""What a power cut does with unsynced state: chance decides, all of it is lost, or all of it had reached the disk."""
+"""How much unsynced state survives a power failure: a random part, none or all."""
 
 
 class Append(NamedTuple):
@@ -37,8 +35,10 @@ class Cut(NamedTuple):
 
 
 class FileNode:
-    """One file. Invariant: `durable` with all of `pending` applied has the length of `live`, and the same bytes
-    as long as no sync has failed."""
+    """A simulated file.
+
+    Invariant: applying `pending` to `durable` gives the length of `live`, and the same bytes unless a sync has failed.
+    """
 
     def __init__(self) -> None:
         self.live = bytearray()
@@ -63,11 +63,11 @@ class FileNode:
         self.pending.clear()
 
     def fail_sync(self) -> None:
-        """The unsynced bytes will never reach the disk, though readers still see them."""
+        """Lose the unsynced bytes: they never reach the disk, although readers still see them."""
         self.pending = [Append(bytes(len(c.data))) if isinstance(c, Append) else c for c in self.pending]
 
     def overwrite(self, at: int, data: bytes) -> None:
-        """Damage: change bytes under everybody's feet, on the disk and in the cache."""
+        """Corrupt bytes both on the disk and in the page cache."""
         _patch(self.live, 0, at, data)
         _patch(self.durable, 0, at, data)
         end = len(self.durable)
@@ -81,7 +81,7 @@ class FileNode:
             end += len(unsynced)
 
     def after_power_cut(self, rng: random.Random, fate: Fate) -> bytearray:
-        """What the disk holds when the machine comes back."""
+        """Return the file's contents after a power failure."""
         found = bytearray(self.durable)
         if fate == "lose" or not self.pending:
             return found
@@ -98,7 +98,7 @@ class FileNode:
 
     @staticmethod
     def _tear(rng: random.Random, found: bytearray, lost: list[Append | Cut]) -> None:
-        """Keep part of the first lost change, and perhaps the length of it and of what follows."""
+        """Keep a prefix of the first lost append, sometimes followed by zeros or garbage in place of the lost bytes."""
         first = lost[0]
         if isinstance(first, Cut):
             return
@@ -120,7 +120,7 @@ class FileNode:
 
 
 class DirNode:
-    """One folder."""
+    """A simulated directory."""
 
     def __init__(self) -> None:
         self.live: dict[str, Node] = {}
@@ -131,17 +131,17 @@ Node: TypeAlias = FileNode | DirNode
 
 
 class NameChange(NamedTuple):
-    """One step in the name space: (folder, name, what the name now means), for one or two names."""
+    """An atomic change to one or two directory entries, each (directory, name, new node or None to remove it)."""
 
     names: tuple[tuple[DirNode, str, Node | None], ...]
 
     def folders(self) -> set[int]:
-        """Identities of the folders that are touched."""
+        """Return the `id` of each affected directory."""
         return {id(folder) for folder, _, _ in self.names}
 
 
 class SimDisk:
-    """The root folder and the name changes that are not durable yet. Knows nothing of paths, handles or faults."""
+    """The root directory and the unsynced changes to directory entries. Handles and faults are modelled elsewhere."""
 
     def __init__(self) -> None:
         self.root = DirNode()
@@ -154,7 +154,7 @@ class SimDisk:
         self.journal.append(NameChange(names))
 
     def sync_dir(self, folder: DirNode) -> None:
-        """The folder's names are durable, with everything that had to come before."""
+        """Make the directory's entries durable, along with the earlier changes that they depend on."""
         needed = {id(folder)}
         chosen: list[NameChange] = []
         for change in reversed(self.journal):
@@ -167,7 +167,7 @@ class SimDisk:
         self.journal = [change for change in self.journal if id(change) not in done]
 
     def sync_all(self) -> None:
-        """Everything is durable."""
+        """Make all files and directories durable."""
         for change in self.journal:
             self._settle(change)
         self.journal.clear()
@@ -175,15 +175,15 @@ class SimDisk:
             file.sync()
 
     def files(self) -> Iterator[tuple[str, FileNode]]:
-        """(path, file) of all visible files, in order of their paths."""
+        """Yield (path, file) for each visible file, in path order."""
         yield from _walk("", self.root)
 
     def used(self) -> int:
-        """Bytes of all visible files."""
+        """Return the total size of the visible files."""
         return sum(len(file.live) for _, file in self.files())
 
     def power_cut(self, rng: random.Random, fate: Fate) -> None:
-        """Forget what was not durable, as far as `fate` says."""
+        """Discard unsynced state according to `fate`."""
         luck = {"lose": 0.0, "keep": 1.0}.get(fate, rng.choice((0.0, 0.5, 0.8, 0.95, 1.0)))
         stopped: set[int] = set()
         for change in self.journal:
@@ -218,14 +218,14 @@ def _apply(found: bytearray, change: Append | Cut) -> None:
 
 
 def _patch(target: bytearray, start: int, at: int, data: bytes) -> None:
-    """Overwrite what lies within `target`, which stands at `start` of its file."""
+    """Write the part of `data` that overlaps `target`. In the file, `target` begins at `start` and `data` at `at`."""
     low, high = max(at, start), min(at + len(data), start + len(target))
     if low < high:
         target[low - start : high - start] = data[low - at : high - at]
 
 
 def _zero_a_sector(rng: random.Random, found: bytearray, start: int) -> None:
-    """A page of the unsynced part was not written although a later one was."""
+    """Zero an unsynced sector, as if the disk had written later sectors but not this one."""
     at = rng.randrange(start, len(found))
     end = min(len(found), at - at % SECTOR + SECTOR)
     found[at:end] = bytes(end - at)

@@ -1,4 +1,4 @@
-"""Open files, maps and folder locks of the simulated filesystem."""
+"""Open files, memory mappings and directory locks of the simulated filesystem."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ class SimMappedFile:
     def close(self) -> None:
         self._view.release()
         if self._node is not None:
-            with suppress(ValueError):  # a crash has taken all maps away
+            with suppress(ValueError):  # A crash has already removed all mappings.
                 self._node.map_sizes.remove(self._size)
             self._node = None
 

@@ -1,15 +1,17 @@
-"""The filesystem's simulated twin: in memory, seeded, and as unkind as the contract in `filesystem` allows.
+"""A seeded in-memory filesystem that behaves as badly as the contract in `flyq.host.filesystem` allows.
 
-It may do, and the code above must survive:
-- power cut (`crash`): see `sim_disk` for what is lost, kept or torn; handles, maps and locks die, the boot identity
-  changes;
-- process kill (`kill`): the page cache survives, handles, maps and locks die, the boot identity stays;
-- a crash in the middle of any step (`crash_at`): `SimulatedCrash` leaves the n-th mutating operation, before, after
-  or within its effect, and every later operation until `crash` or `kill` has been called;
-- a full disk (`limit_space`): first a short write, then ENOSPC; a chosen error out of the n-th operation of a kind
-  (`fail`); a read-only disk; damaged bytes (`flip_bit`, `overwrite`); a cold page cache (`cold_chance`).
-It never loses or changes what was synced, except where a test damages it on purpose. A truncation of a mapped file
-(SIGBUS on a real machine) is reported as `MappedFileTruncated`.
+The code under test must survive:
+- A power failure (`crash`). See `sim_disk` for the data that is lost, kept or torn. Handles, mappings and locks are
+  invalidated, and the boot identity changes.
+- A process kill (`kill`). Handles, mappings and locks are invalidated; the page cache and the boot identity survive.
+- A crash during any operation (`crash_at`). The n-th mutating operation takes effect fully, partly or not at all, and
+  raises `SimulatedCrash`. So does every later operation, until `crash` or `kill` is called.
+- A full disk (`limit_space`): first a short write, then ENOSPC.
+- An error from a chosen operation (`fail`), a read-only disk, corrupt bytes (`flip_bit`, `overwrite`) and a cold page
+  cache (`cold_chance`).
+
+Synced data is never lost or changed unless a test corrupts it. Truncating a mapped file, which risks SIGBUS on a real
+machine, raises `MappedFileTruncated`.
 """
 
 from __future__ import annotations
@@ -30,10 +32,10 @@ __all__ = ["MappedFileTruncated", "Operation", "SimFileSystem", "SimulatedCrash"
 
 
 class SimFileSystem(SimMachine):
-    """See `filesystem.FileSystem`, and the module for its faults."""
+    """A simulated `filesystem.FileSystem`. The module docstring lists its faults."""
 
     def fork(self, seed: int) -> SimFileSystem:
-        """Another machine with a copy of this disk, unsynced state included: one state can be crashed many ways."""
+        """Copy the machine, including unsynced state, so that one state can be crashed in many ways."""
         twin = SimFileSystem(seed, cold_chance=self.cold_chance)
         with self._lock:
             twin._disk = copy.deepcopy(self._disk)
@@ -186,7 +188,7 @@ class SimFileSystem(SimMachine):
 
     def file_times(self, path: str) -> FileTimes:
         self.node(path)
-        return FileTimes(-1, -1)  # a machine without a clock
+        return FileTimes(-1, -1)  # The simulated machine has no clock.
 
     def disk_usage(self, path: str) -> DiskUsage:
         self.node(path)
@@ -208,7 +210,7 @@ class SimFileSystem(SimMachine):
 
 
 def _check_replace(node: Node, replaced: Node, target: str) -> None:
-    """What rename(2) refuses."""
+    """Raise `OSError` if rename(2) would refuse to replace `replaced` with `node`."""
     if isinstance(node, FileNode):
         refusal = errno.EISDIR if isinstance(replaced, DirNode) else 0
     elif isinstance(replaced, FileNode):

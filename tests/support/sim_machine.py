@@ -1,4 +1,4 @@
-"""The machine under the simulated filesystem: one disk, one process, and the faults that tests ask for."""
+"""The machine underlying the simulated filesystem: one disk, one process and injected faults."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from tests.support.sim_disk import DirNode, Fate, FileNode, Node, SimDisk
 T = TypeVar("T")
 
 LOG_LENGTH = 1000
-"""Operations that are remembered for a failing test's message."""
+"""Number of operations kept for the message of a failing test."""
 
 
 class SimulatedCrash(BaseException):
-    """The machine stopped here. Not an `Exception`: no handler of the code under test may swallow it."""
+    """The machine crashed. Not an `Exception`, so that the code under test cannot swallow it."""
 
 
 class MappedFileTruncated(AssertionError):
-    """The code cut a file that somebody has mapped: a read of that map would kill a real process."""
+    """A memory-mapped file was truncated. Reading the mapping would kill a real process with SIGBUS."""
 
 
 class Operation(NamedTuple):
-    """One mutating operation, counted from 1 over the life of the disk."""
+    """A mutating operation, numbered from 1 over the lifetime of the disk."""
 
     number: int
     kind: str
@@ -36,7 +36,7 @@ class Operation(NamedTuple):
 
 
 class _Fault(NamedTuple):
-    """What fails, once."""
+    """A one-time error for operations of `kind` on a path that contains `path`."""
 
     kind: str
     path: str
@@ -44,7 +44,7 @@ class _Fault(NamedTuple):
 
 
 class SimMachine:
-    """The disk, the process and the faults. Deterministic by `seed` while one thread uses it; safe with several."""
+    """The disk, the process and the faults. Thread-safe, but deterministic for a `seed` only with one thread."""
 
     def __init__(self, seed: int = 0, *, cold_chance: float = 0.0) -> None:
         self.life = 0
@@ -73,55 +73,58 @@ class SimMachine:
         return self._operations
 
     def crash(self, fate: Fate = "random") -> None:
-        """Power cut, and the machine is back up."""
+        """Simulate a power failure and a reboot."""
         with self._lock:
             self._disk.power_cut(self._rng, fate)
             self._boots += 1
             self._restart()
 
     def kill(self) -> None:
-        """The process died (kill -9) and another one starts; the page cache has everything."""
+        """Simulate kill -9 and a process restart. The page cache survives."""
         with self._lock:
             for _, file in self._disk.files():
                 file.map_sizes.clear()
             self._restart()
 
     def crash_at(self, n: int | None) -> None:
-        """Stop within the n-th mutating operation from now (1 = the next one); None disarms."""
+        """Crash during the n-th mutating operation from now (1 is the next one); None cancels the crash."""
         self._crash_operation = None if n is None else self._operations + n
 
     def fail(self, kind: str, nth: int = 1, error: int = errno.EIO, path: str = "") -> None:
-        """The `nth` operation of `kind` from now on a path that holds `path` fails once with `error`. Kinds: append,
-        truncate, sync, create, mkdir, rename, unlink, sync_dir, sync_all, read, open, map, list."""
+        """Fail the `nth` next operation of `kind` on a path that contains `path`, once, with `error`.
+
+        Kinds: append, truncate, sync, create, mkdir, rename, unlink, sync_dir, sync_all, write_back, read, open, map
+        and list.
+        """
         self._faults.append((nth, _Fault(kind, path, error)))
 
     def limit_space(self, free: int | None) -> None:
-        """So many bytes are free from now on; None lifts the limit."""
+        """Limit the disk so that `free` bytes are free now; None lifts the limit."""
         self._capacity = None if free is None else self._disk.used() + free
 
     def heal(self) -> None:
-        """No armed crash, no failing operation, no limit from now on."""
+        """Cancel the scheduled crash, the pending errors and the space limit."""
         self._crash_operation = None
         self._faults.clear()
         self._capacity = None
 
     def overwrite(self, path: str, at: int, data: bytes) -> None:
-        """Damage a file where it lies."""
+        """Corrupt a file in place."""
         self.file(path).overwrite(at, data)
 
     def flip_bit(self, path: str, at: int | None = None) -> int:
-        """Flip one bit of byte `at` (or of any one); returns where."""
+        """Flip one bit of byte `at` (default: a random byte) and return the byte's position."""
         node = self.file(path)
         at = self._rng.randrange(len(node.live)) if at is None else at
         node.overwrite(at, bytes([node.live[at] ^ 1 << self._rng.randrange(8)]))
         return at
 
     def unsynced(self, path: str) -> int:
-        """Changes of a file that a power cut may undo."""
+        """Return the number of changes to the file that a power failure may undo."""
         return len(self.file(path).pending)
 
     def all_files(self) -> dict[str, bytes]:
-        """Every visible file and its bytes."""
+        """Return the contents of every visible file, by path."""
         return {path: bytes(node.live) for path, node in self._disk.files()}
 
     def _restart(self) -> None:
@@ -131,15 +134,15 @@ class SimMachine:
         self._locks.clear()
         self._faults.clear()
 
-    # -- the gate that every operation passes ---------------------------------------------------------------
+    # -- fault injection for each operation -----------------------------------------------------------------
 
     def check_alive(self) -> None:
-        """Nothing happens on a machine that has stopped."""
+        """Raise `SimulatedCrash` if the machine has crashed and not restarted."""
         if self._dead:
             raise SimulatedCrash("the machine has stopped")
 
     def read_step(self, kind: str, path: str) -> None:
-        """Count a reading operation; raise its fault, if one is due."""
+        """Count a read operation and raise its injected error, if one is due."""
         if self.on_operation is not None:
             self.on_operation(kind, path)
         with self._lock:
@@ -156,7 +159,7 @@ class SimMachine:
         *,
         partial_on_error: bool = False,
     ) -> T:
-        """Do a mutating operation, unless a fault or the armed crash comes first. `partial` is half the effect."""
+        """Run a mutating operation, unless an error or a crash is due. `partial` applies only part of the effect."""
         if self.on_operation is not None:
             self.on_operation(kind, path)
         with self._lock:
@@ -197,11 +200,11 @@ class SimMachine:
             raise OSError(fault.error, os.strerror(fault.error), path)
 
     def is_cold(self) -> bool:
-        """Did the page cache drop what is asked for? Chance decides."""
+        """Decide at random whether a read misses the page cache."""
         return self.cold_chance > 0 and self._rng.random() < self.cold_chance
 
     def room(self, wanted: int) -> int:
-        """How many of `wanted` bytes fit on the disk."""
+        """Return how many of the `wanted` bytes fit on the disk."""
         if self._capacity is None:
             return wanted
         return max(0, min(wanted, self._capacity - self._disk.used()))
@@ -209,7 +212,7 @@ class SimMachine:
     # -- paths ------------------------------------------------------------------------------------------------
 
     def node(self, path: str) -> Node:
-        """The file or folder at `path`; OSError as the system would."""
+        """Return the file or directory at `path`. Raises `OSError` as the OS would."""
         self.check_alive()
         node: Node = self._disk.root
         for part in split_path(path):
@@ -222,21 +225,21 @@ class SimMachine:
         return node
 
     def folder(self, path: str) -> DirNode:
-        """The folder at `path`."""
+        """Return the directory at `path`."""
         node = self.node(path)
         if isinstance(node, FileNode):
             raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path)
         return node
 
     def file(self, path: str) -> FileNode:
-        """The file at `path`."""
+        """Return the file at `path`."""
         node = self.node(path)
         if isinstance(node, DirNode):
             raise OSError(errno.EISDIR, os.strerror(errno.EISDIR), path)
         return node
 
     def parent(self, path: str) -> tuple[DirNode, str]:
-        """The folder that holds (or would hold) `path`, and the name in it."""
+        """Return the parent directory of `path` and its last component, which need not exist."""
         parts = split_path(path)
         if not parts:
             raise OSError(errno.EINVAL, os.strerror(errno.EINVAL), path)
@@ -244,5 +247,5 @@ class SimMachine:
 
 
 def split_path(path: str) -> list[str]:
-    """Names of a path from the root on."""
+    """Split a path into its components."""
     return [part for part in path.split("/") if part and part != "."]

@@ -1,4 +1,4 @@
-"""Producers and a reader on one topic of a cluster, whose history is judged in the end."""
+"""Runs producers and a reader on one topic of a cluster, and checks their history at the end."""
 
 from __future__ import annotations
 
@@ -28,9 +28,11 @@ _AT_ONCE = 500
 
 
 class Traffic:
-    """`rate` records per second and partition from each of `senders` producers, and one reader that follows. Entered,
-    it runs; `verify` stops it and judges. `send_to`: only to these partitions. Settings that are not named go to the
-    producers."""
+    """A workload of `senders` producers, each sending `rate` records per second per partition, and one reader.
+
+    Entering the context starts the workload; `verify` stops and checks it. `send_to` restricts the partitions that
+    are written to. Extra keyword arguments are producer settings.
+    """
 
     def __init__(
         self,
@@ -50,11 +52,11 @@ class Traffic:
         self.tps = [TopicPartition(topic, number) for number in range(partitions)]
         self.acked = dict.fromkeys(range(partitions) if send_to is None else send_to, 0)
         self.acked_at: list[float] = []
-        """When acknowledgements came, of all partitions; monotonic seconds."""
+        """Monotonic time of each acknowledgement, across all partitions."""
         self.read: dict[str, int] = {}
-        """Records by reader."""
+        """Number of records received by each reader."""
         self.errors: list[FlyqError] = []
-        """What the producers were told of records that were not acknowledged."""
+        """Errors of the sends that were not acknowledged."""
         self.history = History(Path(cluster.folder) / f"history-{next(_NAMES)}.jsonl")
         self._senders, self._rate = senders, rate
         self._configs, self._settings = configs or {}, settings
@@ -90,7 +92,7 @@ class Traffic:
     # -- producing ------------------------------------------------------------------------------------------
 
     def add_sender(self, name: str) -> None:
-        """One more producer, a process of the history."""
+        """Start another producer, recorded in the history as process `name`."""
         producer = self._client.producer(**self._settings)
         self._producers.append(producer)
         self._tasks += [asyncio.ensure_future(self._send_on(producer, name, self.tps[number])) for number in self.acked]
@@ -111,11 +113,11 @@ class Traffic:
                 delivery.add_done_callback(functools.partial(self._done, op))
             due += 1 / self._rate
             if (now := time.monotonic()) > due + 1:
-                due = now  # what this process slept through is not made up for
+                due = now  # Do not catch up in a burst after a stall.
             await asyncio.sleep(max(due - now, 0))
 
     async def fill(self, records: int, size: int, partition: int = 0) -> None:
-        """Many bytes into one partition, soon: `records` values of `size` bytes, all acknowledged."""
+        """Quickly send `records` values of `size` bytes to one partition, and wait for their outcomes."""
         name, tp = f"{self.topic}.fill.{partition}", self.tps[partition]
         async with self._client.producer(**self._settings) as producer:
             for start in range(0, records, _AT_ONCE):
@@ -144,7 +146,7 @@ class Traffic:
         self._progress.set()
 
     async def acknowledged(self, more: int, timeout: float = 60.0) -> None:
-        """Wait until every partition has `more` acknowledged records than now."""
+        """Wait until `more` further records are acknowledged on every partition that is written to."""
         wanted = {partition: count + more for partition, count in self.acked.items()}
         try:
             async with asyncio.timeout(timeout):
@@ -158,7 +160,7 @@ class Traffic:
             ) from None
 
     async def stop(self, timeout: float = 150.0) -> None:
-        """Send nothing more, and wait until the outcome of everything is known."""
+        """Stop sending and wait for the outcome of every send."""
         self._stopping.set()
         await asyncio.gather(*self._tasks)
         self._tasks = []
@@ -168,14 +170,14 @@ class Traffic:
                 await self._progress.wait()
 
     async def caught_up(self) -> None:
-        """Wait until the reader has been given everything that was acknowledged until now."""
+        """Wait until the reader has received as many records as have been acknowledged so far."""
         wanted = sum(self.acked.values())
         await self.cluster.until(lambda: self.read.get("reader", 0) >= wanted, "the reader has caught up")
 
-    # -- reading and judging --------------------------------------------------------------------------------
+    # -- reading and checking -------------------------------------------------------------------------------
 
     async def _follow(self) -> None:
-        """The reader that was there all the time; ends once `_ends` are known and reached."""
+        """Read throughout the run, until the end offsets in `_ends` are known and reached."""
         async with self._client.consumer(self.topic, auto_offset_reset="earliest") as consumer:
             await self._read("reader", consumer)
 
@@ -186,8 +188,7 @@ class Traffic:
             self.read[name] = self.read.get(name, 0) + self.history.polled(name, await consumer.getmany(timeout_ms=100))
 
     async def verify(self, *, identical: bool = True, timeout: float = 60.0) -> Report:
-        """Stop; wait until every replica is in sync; read everything once more, from new connections; judge the
-        history; compare the logs of all brokers. Returns the report, which is clean."""
+        """Run `judge`, assert that its report is clean, and return it. With `identical`, also compare the replicas."""
         report = await self.judge(timeout)
         assert report.is_clean, str(report)
         assert report.acknowledged == sum(self.acked.values()) > 0
@@ -196,7 +197,7 @@ class Traffic:
         return report
 
     async def judge(self, timeout: float = 60.0) -> Report:
-        """`verify`, but whatever the history is, it is returned."""
+        """Stop sending, wait for full ISRs, reread the topic over new connections, and return the history's report."""
         await self.stop()
         await self.cluster.in_sync(timeout)
         async with (

@@ -1,8 +1,7 @@
-"""`python -m flyq` without its half second of imports: a fork of a process that has done them.
+"""Runs `python -m flyq` without its half second of imports, by forking a process that has already done them.
 
-Tests start brokers by the hundred; that the command itself starts is shown where commands are tested. The standard
-library's fork server does the work: it is single-threaded, and each program is a process of its own with its own
-environment, network and output.
+Tests start hundreds of brokers; the command tests cover a normal start. This uses the standard library's fork server,
+which is single-threaded. Each program is a separate process with its own environment, network namespace and output.
 """
 
 from __future__ import annotations
@@ -26,14 +25,16 @@ _LATER = (
     "flyq.client.api", "flyq.client.group.consumer", "flyq.client.producer.producer", "flyq.host.standard_streams",
     "flyq.raft.core.engine", "flyq.security.tls.certificates", "flyq.telemetry.logs", "uvloop",
 )  # fmt: skip
-"""What brokers and members import only as they start: it was two thirds of their CPU time until they were ready."""
+"""Modules that brokers and group members import lazily. Importing them takes two thirds of the startup CPU time."""
 _FORKS.set_forkserver_preload(["flyq.cli.serve", "flyq.app.broker", "flyq.app.peers", *_LATER, __name__])
 
 
 class WarmProcess:
-    """As much of `asyncio.subprocess.Process` as tests need. `command`: what follows `python -m`. `log`: where standard
-    output and errors are appended. `output`: the end of a pipe that gets standard output instead. `network`: the file
-    of a network namespace; none = that of the calling thread."""
+    """The subset of `asyncio.subprocess.Process` that tests need.
+
+    `command` is the arguments after `python -m`. Standard output and error are appended to `log`, unless `output`
+    gives a pipe for standard output. `network` is the path of a network namespace (default: the calling thread's).
+    """
 
     def __init__(
         self,
@@ -55,17 +56,17 @@ class WarmProcess:
 
     @property
     def returncode(self) -> int | None:
-        """None while it runs; -N when signal N ended it."""
+        """None while the process runs; -N if signal N killed it."""
         return self._process.exitcode
 
     def send_signal(self, number: int) -> None:
-        """Raises `ProcessLookupError` when it has ended."""
+        """Send a signal. Raises `ProcessLookupError` if the process has exited."""
         if self.returncode is not None:
             raise ProcessLookupError(self.pid)
         os.kill(self.pid, number)
 
     async def wait(self) -> int:
-        """Its exit code, once it has ended."""
+        """Wait for the process to exit and return its exit code."""
         loop, ended = asyncio.get_running_loop(), asyncio.Event()
         while self.returncode is None:
             loop.add_reader(self._process.sentinel, ended.set)
@@ -79,7 +80,7 @@ class WarmProcess:
 def _run(
     command: list[str], environment: dict[str, str], log: str, pipe: Connection | None, network: str, shim: bool
 ) -> None:
-    """In the new process."""
+    """Set up the forked process and run the command in it."""
     _enter(network)
     os.environ.clear()
     os.environ.update(environment)

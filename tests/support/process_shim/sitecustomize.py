@@ -1,11 +1,12 @@
-"""In a broker under test: its wall clock can be moved while it runs, its event loop stalled, and its disk broken.
+"""Injects clock jumps, event loop stalls and disk faults into a running broker.
 
-`time.time` and `time.time_ns` are off by the seconds in the file SHIM_CLOCK_FILE, when there is one; monotonic clocks
-are right. The file SHIM_DISK_FILE, when there is one, says what disks do: `slow SECONDS` each flush; `hang` in each
-flush until the file is removed; `sync ERRNO` or `write ERRNO` in place of a flush or of a write to a partition's log.
-Who obeys a file writes a byte into FILE.seen.
-On SIGUSR2 the main thread does nothing for SHIM_STALL_SECONDS. The interpreter imports this before the program, or
-`warm_process` into it.
+If the file SHIM_CLOCK_FILE exists, `time.time` and `time.time_ns` are offset by the number of seconds in it. Monotonic
+clocks are unaffected. If the file SHIM_DISK_FILE exists, it names a disk fault: `slow SECONDS` delays each flush,
+`hang` blocks flushes until the file is removed, `sync ERRNO` fails flushes, and `write ERRNO` fails writes to a
+partition's log. When a fault takes effect, a byte is appended to FILE.seen. SIGUSR2 blocks the main thread for
+SHIM_STALL_SECONDS.
+
+The interpreter imports this module at startup; `warm_process` loads it into a forked process.
 """
 
 from __future__ import annotations
@@ -84,5 +85,5 @@ if _disk:
     os.fsync, os.writev = _breakable(os.fsync, "sync"), _breakable(os.writev, "write")
     if hasattr(os, "fdatasync"):
         os.fdatasync = _breakable(os.fdatasync, "sync")
-        if files := sys.modules.get("flyq.host.os_filesystem"):  # a program that has begun has looked it up already
+        if files := sys.modules.get("flyq.host.os_filesystem"):  # Once imported, it holds the original function.
             files._DATASYNC = os.fdatasync  # type: ignore[attr-defined]
