@@ -1,4 +1,4 @@
-"""Bodies in pieces: what is joined is what is encoded at once."""
+"""A batch body encoded in chunks equals the body encoded in one call."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records in, a batch out, and the same records back."""
+"""Records round-trip through the batch builder."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Codecs: round trips, wrong sizes, bombs."""
+"""Compression codecs: round trips, wrong sizes and decompression bombs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The time of the first record at or behind an offset."""
+"""The timestamp of the first record at or after an offset."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The golden files of the batch format: what was written once is read for ever, and written the same way again."""
+"""Golden files of the batch format stay readable, and uncompressed batches are still written identically."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The 61 bytes: layout, bounds before trust, checksum."""
+"""The 61-byte batch header: layout, bounds checks and checksum."""
 
 from __future__ import annotations
 

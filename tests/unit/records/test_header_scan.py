@@ -1,4 +1,4 @@
-"""A small body cannot fill the reader's memory, and what the scan refuses is what decoding refuses."""
+"""The scan of record headers keeps a small body from exhausting memory, and agrees with the decoder."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bodies that are not what they claim: typed errors that name the offsets, nothing else."""
+"""Malformed batch bodies raise only typed errors, which name the offsets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a broker lets into a log."""
+"""Validation of batches before a broker appends them."""
 
 from __future__ import annotations
 

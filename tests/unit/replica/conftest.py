@@ -1,4 +1,4 @@
-"""Partitions over real logs in a temporary folder, with a flusher that a test can hold."""
+"""Partitions on real logs in a temporary directory, with a flusher that tests can pause."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Jobs that free space may use the ballast's (S7)."""
+"""Jobs that free disk space may use the disk reserve (S7)."""
 
 from __future__ import annotations
 

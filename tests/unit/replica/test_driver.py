@@ -1,4 +1,4 @@
-"""What the driver does in the background: nothing of it is lost silently."""
+"""Failures in the replication driver's background work are never silent."""
 
 from __future__ import annotations
 

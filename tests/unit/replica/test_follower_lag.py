@@ -1,4 +1,4 @@
-"""What a leader tells of its followers, for people."""
+"""The follower lag that a leader reports to operators."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is counted of replication, and who hears of flushes."""
+"""Replication metrics and flush notifications."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What reassignments do to a broker's directories (A7)."""
+"""The effect of reassignments on a broker's partition directories (A7)."""
 
 import pytest
 

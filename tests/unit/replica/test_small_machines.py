@@ -1,4 +1,4 @@
-"""Lease, links, throttle, sessions, registration, preferred leaders, quorum: each rule once, with its edge."""
+"""Rules and edge cases of leases, links, throttles, sessions, registration, preferred leaders and quorums."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Those who wait are told once, in order, and leave nothing behind."""
+"""Waiters are woken once, in offset order, and do not leak."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What fields find in records, and what they count as unreadable."""
+"""Extraction of indexed fields from records, and counting of unreadable records."""
 
 from __future__ import annotations
 

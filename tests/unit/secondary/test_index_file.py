@@ -1,4 +1,4 @@
-"""Files of index parts: what goes in comes out; damage of any byte is met."""
+"""Secondary index files round-trip, and corruption of any byte is detected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which files are put together, and that it does not cost too much."""
+"""The choice of index files to merge, and its write amplification."""
 
 from __future__ import annotations
 

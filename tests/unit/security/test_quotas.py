@@ -1,4 +1,4 @@
-"""What users and addresses may ask, and how long they wait for more."""
+"""Quotas per user and address, and the resulting throttle times."""
 
 from __future__ import annotations
 

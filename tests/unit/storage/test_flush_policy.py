@@ -1,4 +1,4 @@
-"""When a flush is due and when writers wait."""
+"""When a flush is due, and when writers must wait for one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Group commit: who shares a sync with whom, and what a failed one does."""
+"""Group commit: which flushes share a sync, and the effect of a failed sync."""
 
 from __future__ import annotations
 

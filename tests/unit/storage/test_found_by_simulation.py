@@ -1,4 +1,4 @@
-"""What the crash simulation found, each as the shortest story that shows it."""
+"""Minimal regression tests for bugs found by the crash simulation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Backwards, by timestamp, streaming; over segments, holes, and batches that need more than one read."""
+"""Backward reads, timestamp lookups and streaming, across segments, holes and batches larger than one read."""
 
 from __future__ import annotations
 

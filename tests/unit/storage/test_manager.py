@@ -1,4 +1,4 @@
-"""All logs of a broker: what is opened, created, removed and told, also over crashes at every step."""
+"""The log manager: opening, creating and removing logs and reporting problems, with crashes at every step."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Calls are made ahead, their results and errors reach the test, a stopped run leaves none."""
+"""Calls marked `ahead` run in the background and deliver their results or errors. A stopped run leaves none."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The history checker finds every anomaly that is planted, and none in histories of a log that keeps its promises."""
+"""The history checker finds every injected anomaly, and none in correct histories."""
 
 from __future__ import annotations
 

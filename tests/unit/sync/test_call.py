@@ -1,4 +1,4 @@
-"""A thread and the call that it waits for, at the moments that matter."""
+"""A thread's blocking call into the event loop: results, timeouts and races with cancellation."""
 
 from __future__ import annotations
 

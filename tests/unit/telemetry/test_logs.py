@@ -1,4 +1,4 @@
-"""One event, one line, whatever a stranger put into it."""
+"""Each event is logged as one line, even if it contains untrusted text."""
 
 from __future__ import annotations
 

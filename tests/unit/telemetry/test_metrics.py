@@ -1,4 +1,4 @@
-"""Cells, snapshots, Prometheus text."""
+"""Metric values per label set, snapshots, and the Prometheus text format."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What followers that lack much are sent in a second, and who is never held back."""
+"""Rate limits for followers that are catching up. In-sync followers are never throttled."""
 
 from __future__ import annotations
 

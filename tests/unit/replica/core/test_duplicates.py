@@ -1,4 +1,4 @@
-"""Batches with a producer id at a leader (P3): appended once, answered by L6, judged in their turn."""
+"""Idempotent batches at a leader (P3): validated in order, appended once, and acknowledged under rule L6."""
 
 from __future__ import annotations
 

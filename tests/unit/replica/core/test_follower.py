@@ -1,4 +1,4 @@
-"""F1 to F6 on a real log: one rule a test."""
+"""Follower rules F1 to F6 on a real log, one rule per test."""
 
 from __future__ import annotations
 

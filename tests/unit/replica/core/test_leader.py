@@ -1,4 +1,4 @@
-"""L1 to L10, C1 to C3 on a real log: one rule a test."""
+"""Leader rules L1 to L10 and C1 to C3 on a real log, one rule per test."""
 
 from __future__ import annotations
 

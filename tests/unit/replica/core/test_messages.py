@@ -1,4 +1,4 @@
-"""Frames between brokers: there and back, and any bytes."""
+"""Replication frames round-trip, and invalid bytes raise a typed error."""
 
 from __future__ import annotations
 

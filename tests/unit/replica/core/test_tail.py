@@ -1,4 +1,4 @@
-"""The tail gives exactly what was appended, in whole appends, and keeps no more than it may."""
+"""The tail cache returns exactly the appended data, in whole appends, and stays within its limits."""
 
 from __future__ import annotations
 

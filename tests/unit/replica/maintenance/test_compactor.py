@@ -1,4 +1,4 @@
-"""Compaction in a broker: the dirtiest log first, put in place between appends, left alone when it fails (S8)."""
+"""The compactor takes the dirtiest log first, swaps segments between appends and skips failed logs (S8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every sealed segment is read once in an interval, the longest waiting first, at a pace, and across restarts (S5)."""
+"""The scrubber reads each sealed segment once per interval, most overdue first, throttled, across restarts (S5)."""
 
 from __future__ import annotations
 

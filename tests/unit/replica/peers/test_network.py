@@ -1,4 +1,4 @@
-"""Calls and frames over a fake transport: what comes back, what is told when nothing can, and that all is bounded."""
+"""Calls and frames between brokers over a fake transport: responses, errors and limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Messages between brokers: they survive the wire, and any bytes are a message or a typed error."""
+"""Messages between brokers round-trip, and invalid bytes raise a typed error."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The audit log shows what was done to it, outlives crashes and stays small."""
+"""The audit log reveals tampering, survives crashes and stays bounded in size."""
 
 from __future__ import annotations
 

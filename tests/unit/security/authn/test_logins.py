@@ -1,4 +1,4 @@
-"""Who is let in, for how long, and what failures cost."""
+"""Authentication, the lifetime of logins, and delays after failed attempts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SCRAM against the vector of RFC 7677, and against everything that a liar on either side could try."""
+"""SCRAM against the test vector of RFC 7677, and against forged messages from either side."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""API tokens: the text is checked against what the cluster keeps of it."""
+"""API tokens are verified against the data that the cluster stores for them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rules: what none allows is denied, and a denial wins."""
+"""ACL evaluation: access is denied by default, and a deny entry overrides any allow entry."""
 
 from __future__ import annotations
 

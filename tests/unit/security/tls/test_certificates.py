@@ -1,4 +1,4 @@
-"""Certificates that name a node, and what TLS makes of them (RF15)."""
+"""Node certificates and their verification in TLS handshakes (RF15)."""
 
 from __future__ import annotations
 

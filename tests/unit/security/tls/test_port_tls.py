@@ -1,4 +1,4 @@
-"""Certificates at the client port: bindings, users that they stand for, verifiers in files."""
+"""TLS on the client port: channel bindings, mapping of certificates to users, and verifier files."""
 
 from __future__ import annotations
 

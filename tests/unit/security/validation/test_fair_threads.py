@@ -1,4 +1,4 @@
-"""Threads that are shared fairly: turns, an end in order, nothing forgotten."""
+"""The fair thread pool: round-robin scheduling, errors and shutdown."""
 
 from __future__ import annotations
 

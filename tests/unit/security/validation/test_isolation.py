@@ -1,4 +1,4 @@
-"""Validators of other people: what they refuse, and limits that hold whatever they do."""
+"""User-supplied validators: rejections, and limits that hold whatever the validator does."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What of a log may be compacted and what keeps the rest from it: pure (S8)."""
+"""Which parts of a log can be compacted, and why the rest cannot (S8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which records stay, in which batches (S8), held against a plain model."""
+"""The records and batches that compaction keeps (S8), checked against a simple model."""
 
 from __future__ import annotations
 

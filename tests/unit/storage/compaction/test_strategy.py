@@ -1,4 +1,4 @@
-"""When, how far, and what becomes one segment: pure (S8)."""
+"""Compaction planning: when to compact, up to which offset, and which segments to merge (S8)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checkpoint saves work and never stands in the way."""
+"""The checkpoint is only an optimization: a corrupt one is reported and ignored."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whose folder is it, and what lies in it?"""
+"""The data directory: ownership, format version, locking and contents."""
 
 from __future__ import annotations
 

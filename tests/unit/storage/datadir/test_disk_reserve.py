@@ -1,4 +1,4 @@
-"""S7: a full disk keeps room for what frees it."""
+"""The disk reserve keeps space for the operations that free a full disk (S7)."""
 
 from __future__ import annotations
 

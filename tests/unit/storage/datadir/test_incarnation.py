@@ -1,4 +1,4 @@
-"""B1, B3, B4: what one life tells the next."""
+"""The state that one broker incarnation leaves for the next (B1, B3, B4)."""
 
 from __future__ import annotations
 

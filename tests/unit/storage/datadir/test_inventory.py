@@ -1,4 +1,4 @@
-"""Which folders are this cluster's."""
+"""Directories of this cluster are recognized, and others are set aside."""
 
 from __future__ import annotations
 

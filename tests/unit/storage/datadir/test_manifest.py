@@ -1,4 +1,4 @@
-"""B1: the manifest survives, or says what to do."""
+"""The manifest survives crashes, and a missing or corrupt one is refused with advice (B1)."""
 
 from __future__ import annotations
 

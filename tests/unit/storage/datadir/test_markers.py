@@ -1,4 +1,4 @@
-"""B3: markers are durable when they must be, and careful when damaged."""
+"""Markers are durable, and a corrupt marker applies to every partition (B3)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which segments are due to be verified, and the file that remembers when they were."""
+"""Which segments are due for verification, and the file of their last verification times."""
 
 from __future__ import annotations
 

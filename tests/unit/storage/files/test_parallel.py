@@ -1,4 +1,4 @@
-"""Order, errors and threads."""
+"""Parallel execution in threads: result order and errors."""
 
 from __future__ import annotations
 

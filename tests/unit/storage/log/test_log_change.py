@@ -1,4 +1,4 @@
-"""Truncation, log start, reset, deletion; and that a crash in the middle is finished when the log is opened."""
+"""Truncation, log start moves, reset and deletion. Opening the log completes a change interrupted by a crash."""
 
 from __future__ import annotations
 

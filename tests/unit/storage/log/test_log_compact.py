@@ -1,4 +1,4 @@
-"""A pass over a real log, its swap, and what is left of it when something comes in between (S8, S4)."""
+"""A compaction pass on a real log, its segment swap, and interruptions of both (S8, S4)."""
 
 from __future__ import annotations
 

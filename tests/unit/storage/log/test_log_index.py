@@ -1,4 +1,4 @@
-"""Indexes of a log: what lacks one and why, rebuilding on request, checks against the log."""
+"""A log's indexes: reporting of missing or corrupt ones, rebuilding on request, and checks against the log."""
 
 from __future__ import annotations
 

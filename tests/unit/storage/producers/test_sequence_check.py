@@ -1,4 +1,4 @@
-"""What a leader says to batches with a producer id (P3), rule by rule."""
+"""A leader's sequence checks on batches with a producer id (P3), rule by rule."""
 
 from __future__ import annotations
 

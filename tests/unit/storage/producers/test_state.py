@@ -1,4 +1,4 @@
-"""Producers' state is a fold over batches (P2): window, wrap, expiry, bounds, snapshots."""
+"""Producer state derived from batches (P2): duplicate window, sequence wrap, expiry, limits and snapshots."""
 
 from __future__ import annotations
 

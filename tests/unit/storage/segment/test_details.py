@@ -1,4 +1,4 @@
-"""What the disk tells of segments: records that compaction left, times, what is open."""
+"""Segment details: record counts after compaction, timestamps, and open or mapped files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Index files: what is written is read back, and nothing else is ever believed."""
+"""Index files round-trip, and corrupt data is never trusted."""
 
 from __future__ import annotations
 

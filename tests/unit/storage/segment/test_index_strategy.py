@@ -1,4 +1,4 @@
-"""What the built-in index strategies choose, and what becomes of one that is not there or fails."""
+"""The entries that built-in index strategies choose, and the handling of a missing or failing strategy."""
 
 from __future__ import annotations
 

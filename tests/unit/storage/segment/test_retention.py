@@ -1,4 +1,4 @@
-"""Retention: what is chosen, and that no choice reaches beyond what may go."""
+"""Retention selects segments by time and size, and never selects data that must be kept."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Walking over a log file and choosing what answers a read: good batches, damage, and any bytes at all."""
+"""Scanning a log file and selecting the batches for a read, with valid, corrupt and arbitrary bytes."""
 
 from __future__ import annotations
 

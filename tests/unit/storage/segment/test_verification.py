@@ -1,4 +1,4 @@
-"""A sealed segment is read whole and checked as by reads (S5); a log that changes under it is no damage."""
+"""Full verification of a sealed segment (S5). A concurrent change to the log is not reported as corruption."""
 
 from __future__ import annotations
 
