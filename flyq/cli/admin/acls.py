@@ -22,7 +22,7 @@ deny_option = click.option("--deny", is_flag=True, help="Deny instead of allow. 
 
 
 class Resource(NamedTuple):
-    """A kind and a pattern, or a name."""
+    """An ACL resource: a kind and a name, prefix or wildcard."""
 
     kind: ResourceKind
     pattern: str
@@ -30,7 +30,7 @@ class Resource(NamedTuple):
 
 
 def resource_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    """What a rule is about; the command gets it as `resources`."""
+    """Add the options that select ACL resources, and pass them to the command as `resources`."""
 
     @click.option(
         "--topic", "topics", multiple=True, metavar="NAME", help="Topic name. In an ACL, `shop.*` matches a prefix."
@@ -94,7 +94,7 @@ def _resource(kind: ResourceKind, text: str) -> Resource:
 
 
 def rules(principal: str, operations: Sequence[str], resources: Sequence[Resource], *, allow: bool) -> list[Acl]:
-    """One rule for each operation on each resource."""
+    """Build one ACL for each operation on each resource."""
     return [
         Acl(principal, Operation(operation), resource.kind, resource.pattern, resource.prefix, allow)
         for resource in resources

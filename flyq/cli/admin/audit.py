@@ -21,7 +21,7 @@ from flyq.security.audit.log import EVENTS, read_line, verify
 
 FS = OsFileSystem()
 _WIDEST = 200
-"""Characters of a cell."""
+"""Maximum cell width in characters."""
 path_argument = click.argument("path")
 
 
@@ -55,7 +55,7 @@ def list_events(path: str, count: int, events: tuple[str, ...], who: str | None,
             try:
                 line = read_line(data)
             except msgspec.MsgspecError:
-                continue  # `verify` tells
+                continue  # `verify` reports malformed lines
             named = who is None or line.who.removeprefix("User:") == who.removeprefix("User:")
             if line.at_ms >= start and named and (not events or line.event in events):
                 row = msgspec.structs.asdict(line)
@@ -74,7 +74,7 @@ def list_events(path: str, count: int, events: tuple[str, ...], who: str | None,
 
 
 def _short(text: str) -> str:
-    """Anybody can try to log in by a name of a thousand characters, and a column is as wide as its widest cell."""
+    """Truncate a cell, so that a login attempt with a very long name cannot widen the whole column."""
     return text if len(text) <= _WIDEST else f"{text[: _WIDEST - 3]}..."
 
 
@@ -112,6 +112,6 @@ def _files(path: str) -> Iterable[tuple[str, bytes]]:
 
 
 def _knows(files: Iterable[tuple[str, bytes]], head: str, newest: str) -> bool:
-    """A line's hash stands in the line behind it."""
+    """Check whether a line has the hash `head`. Each line's hash is stored as `prev` in the next line."""
     wanted = f'"prev":"{head}"'.encode()
     return head == newest or any(wanted in content for _, content in files)

@@ -36,9 +36,9 @@ PARTITIONS = 6
 REPLICAS = 3
 LEAST_FILES = 500
 KILL_AT = 0.35
-"""Share of the work, sent or read, after which a leader is killed."""
+"""Fraction of a phase after which a leader is killed."""
 KILL_BEFORE = 0.6
-"""Where the work waits for that, so that it falls into its middle on any machine."""
+"""Fraction at which a phase waits for the kill, so that even a fast machine cannot finish first."""
 _SILENCE_SECONDS = 30
 _DELIVERY_MS = 60_000
 _LINES_BETWEEN_NOTES = 200_000
@@ -48,8 +48,10 @@ _SIGNALS = {signal.SIGTERM, getattr(signal, "SIGHUP", signal.SIGTERM)}
 
 
 async def produce(client: Client, files: Sequence[SourceFile], progress: Progress, kill: Kill) -> int:
-    """Send every line of every file; returns the number of records once all are acknowledged. One call a file keeps
-    its lines in order; several files are on their way at once."""
+    """Send every line of every file, and return the record count once all are acknowledged.
+
+    Files are sent concurrently, each in one call to keep its lines in order.
+    """
     waiting = iter(files)
     size = sum(len(file.data) for file in files)
     noted = 0
@@ -63,7 +65,7 @@ async def produce(client: Client, files: Sequence[SourceFile], progress: Progres
                 if isinstance(result, FlyqError):
                     raise result
                 partitions.add(result.partition)
-            for partition in partitions:  # the one of the file's key
+            for partition in partitions:  # just one: all records of a file have the same key
                 kill.outage.served(partition)
             progress.add(len(messages), len(file.data))
             if progress.size >= size * KILL_AT:
@@ -80,8 +82,7 @@ async def produce(client: Client, files: Sequence[SourceFile], progress: Progres
 
 
 async def consume(client: Client, count: int, progress: Progress, kill: Kill) -> Rebuilt:
-    """Read the topic to its end, which must come after `count` records. Little is fetched ahead, so that a dead leader
-    is missed at once."""
+    """Read the topic's `count` records. Prefetching is kept small so that it does not hide a leader's outage."""
     rebuilt = Rebuilt()
     tps = [TopicPartition(TOPIC, number) for number in range(PARTITIONS)]
     async with client.consumer(
@@ -111,13 +112,13 @@ async def consume(client: Client, count: int, progress: Progress, kill: Kill) ->
 
 
 def note(text: str) -> None:
-    """A line of progress where no bar is drawn."""
+    """Print a progress line if there is no terminal for the live display."""
     if not sys.stderr.isatty():
         print(text, flush=True)
 
 
 async def round_trip(cluster: LocalCluster, files: Sequence[SourceFile]) -> int:
-    """With a kill each way. Returns the exit code; the last line that is printed is the demo's."""
+    """Produce and consume, killing a leader in each phase. Print the summary last, and return the exit code."""
     async with cluster.connect("demo") as client:
         await client.admin.create_topics({TOPIC: {"num_partitions": PARTITIONS, "replication_factor": REPLICAS}})
         async with Kill(cluster, TOPIC, "producing") as first:
@@ -136,7 +137,7 @@ async def round_trip(cluster: LocalCluster, files: Sequence[SourceFile]) -> int:
 
 
 def verify(files: Sequence[SourceFile], rebuilt: Rebuilt, sent: int, read: int) -> int:
-    """Say what came of it; returns the exit code."""
+    """Print the comparison's result and return the exit code."""
     mismatches, missing = rebuilt.mismatches(files), rebuilt.missing(files)
     say(f"records missing: {missing}, duplicates: {rebuilt.duplicates}, out of order: {rebuilt.out_of_order}")
     for name in mismatches[:20]:
@@ -151,7 +152,7 @@ def verify(files: Sequence[SourceFile], rebuilt: Rebuilt, sent: int, read: int) 
 
 
 async def run(root: str) -> int:
-    """The demo; returns its exit code. Raises `FlyqError`, after the ends of the brokers' logs were shown."""
+    """Run the demo and return its exit code. On failure or `FlyqError`, print the tails of the broker logs."""
     quiet_client()
     files = list(source_files(root))
     size = sum(len(file.data) for file in files)
@@ -173,7 +174,7 @@ async def run(root: str) -> int:
 
 
 async def _until_signal(root: str) -> int:
-    """`run`, that SIGTERM and a closed terminal end in order, as Ctrl-C does."""
+    """Call `run`, shutting down cleanly on SIGTERM and SIGHUP as on Ctrl-C."""
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     assert task is not None
     for number in _SIGNALS:

@@ -29,7 +29,7 @@ class SourceFile(NamedTuple):
 
 
 def source_files(root: str) -> Iterator[SourceFile]:
-    """Every readable `.py` file below `root`, without what was installed there later."""
+    """Yield every readable `.py` file below `root`, except installed packages."""
     for folder, folders, names in os.walk(root):
         folders[:] = sorted(set(folders) - _FOREIGN)
         for name in sorted(names):
@@ -42,7 +42,7 @@ def source_files(root: str) -> Iterator[SourceFile]:
 
 
 def split_lines(data: bytes) -> list[bytes]:
-    """The lines with their newlines: only \\n ends one, and joined they are `data` again."""
+    """Split at \\n only, keeping the newlines so that the lines concatenate to `data`."""
     lines = data.split(b"\n")
     last = lines.pop()
     return [line + b"\n" for line in lines] + ([last] if last else [])
@@ -57,7 +57,7 @@ def messages_of(file: SourceFile) -> list[Message]:
 
 
 class _Lines:
-    """Which lines of a file have come."""
+    """Tracks the received lines of one file."""
 
     __slots__ = ("digest", "early", "is_broken", "next")
 
@@ -65,18 +65,17 @@ class _Lines:
         self.digest = hashlib.sha256()
         self.next = first
         self.early: set[int] = set()
-        """Lines behind a gap."""
+        """Line numbers received after a gap."""
         self.is_broken = False
 
 
 class Rebuilt:
-    """Files as they come back, one digest each. Lines must come in order, each once; what does not is counted."""
+    """Hashes the received files, and counts duplicate and out-of-order lines."""
 
     def __init__(self) -> None:
         self.duplicates = 0
-        """Records that had come before."""
         self.out_of_order = 0
-        """Records that came after a later line of their file."""
+        """Records that arrived after a later line of their file."""
         self.foreign = 0
         """Records without a line number."""
         self._files: dict[bytes, _Lines] = {}
@@ -94,7 +93,7 @@ class Rebuilt:
         found.digest.update(record.value or b"")
 
     def _add_odd(self, found: _Lines, number: bytes) -> None:
-        """A line that is not the next one, or that fills a gap."""
+        """Track a line that is not the next one, or that fills a gap."""
         found.is_broken = True
         if not number.isdigit():
             self.foreign += 1
@@ -111,7 +110,7 @@ class Rebuilt:
             found.next += 1
 
     def missing(self, files: Sequence[SourceFile]) -> int:
-        """Records of `files` that have not come."""
+        """Count the records of `files` that were not received."""
         count = 0
         for file in files:
             found, lines = self._files.get(file.name), max(1, len(split_lines(file.data)))
@@ -121,7 +120,7 @@ class Rebuilt:
         return count
 
     def mismatches(self, files: Sequence[SourceFile]) -> list[bytes]:
-        """Names of files that are not what they were, are missing, or were never sent."""
+        """Return the names of files that differ, are missing, or were never sent."""
         wrong = {
             file.name
             for file in files

@@ -16,25 +16,25 @@ if TYPE_CHECKING:
 
 
 class Outage:
-    """Told of all that partitions serve, and of one kill; says how long nothing came."""
+    """Measures the longest gap in service on the partitions that a killed broker led."""
 
     def __init__(self, clock: Clock | None = None) -> None:
         self._clock = clock or SystemClock()
         self._since: dict[int, float] = {}
-        """For each partition that the killed broker led: when it last served, at the earliest the kill."""
+        """For each affected partition, the time of its last response or of the kill, whichever is later."""
         self._awaited: set[int] | None = None
         self._back = asyncio.Event()
         self.seconds = 0.0
-        """The longest time without service of a partition, so far."""
+        """The longest gap so far."""
         self.partition = -1
-        """Which one that was; -1 = nothing was served after the kill."""
+        """The partition with the longest gap, or -1 if none has responded since the kill."""
 
     def killed(self, partitions: Iterable[int]) -> None:
-        """The broker that led these is dead."""
+        """Start measuring: the leader of these partitions is being killed."""
         self._since = dict.fromkeys(partitions, self._clock.monotonic())
 
     def served(self, partition: int) -> None:
-        """Something was acknowledged or read."""
+        """Record an acknowledgement or a read on a partition."""
         since = self._since.get(partition)
         if since is None:
             return
@@ -47,15 +47,19 @@ class Outage:
                 self._back.set()
 
     async def over(self) -> None:
-        """Wait until each of the partitions serves again. What comes before this call may have been under way when
-        the broker died: it is called once others lead."""
+        """Wait until each affected partition responds again.
+
+        Call this after failover. Earlier responses do not count: they may have been in flight during the kill.
+        """
         self._awaited = set(self._since)
         await self._back.wait()
 
 
 class Kill:
-    """One kill -9 in the middle of a job, and what follows: others lead, they serve, the broker is started again, every
-    replica is in sync. An async context manager around the job; left without an error, all of that has come to pass."""
+    """An async context manager that kills one leader with SIGKILL during a phase of the demo.
+
+    A normal exit waits until failover is complete, the broker has restarted and every replica is in sync.
+    """
 
     def __init__(
         self, cluster: LocalCluster, topic: str, doing: str, spare: Iterable[int] = (), clock: Clock | None = None
@@ -109,7 +113,7 @@ class Kill:
         say(f"  {self.doing}: every replica is in sync again, {seconds:.1f} s after the kill")
 
     async def _strike(self, unfinished: Mapping[int, int]) -> tuple[float, list[int]]:
-        """When the broker was killed, and what it led."""
+        """Kill the broker. Return the time of the kill and the partitions that it led."""
         states = await self._cluster.partitions(self._topic)
         leaders = {state.partition: state.leader for state in states if state.leader is not None}
         chosen = [(unfinished.get(p, 0), p) for p, leader in leaders.items() if leader not in self._spare]
@@ -125,7 +129,7 @@ class Kill:
         return began, led
 
     async def _until_served(self) -> None:
-        """Or until the job has nothing more for these partitions."""
+        """Wait until the affected partitions respond again or the phase ends."""
         waiting = [asyncio.ensure_future(self.outage.over()), asyncio.ensure_future(self._finished.wait())]
         try:
             await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
@@ -134,7 +138,7 @@ class Kill:
                 one.cancel()
 
     def verdict(self) -> str:
-        """One line for the end. Raises `FlyqError` when nobody was kept waiting: then nothing was shown."""
+        """Return a summary line. Raises `FlyqError` if no affected partition was used, so nothing was measured."""
         if self.outage.partition < 0:
             raise FlyqError(f"{self.doing}: no partition of broker {self.broker_id} was used after the kill")
         return (
@@ -144,7 +148,7 @@ class Kill:
 
 
 def say(text: str) -> None:
-    """A line on standard output, in place of the bar that may be drawn on the same terminal."""
+    """Print a line on standard output, first clearing the progress display from the terminal."""
     if sys.stderr.isatty():
         sys.stderr.write("\r\x1b[K")
         sys.stderr.flush()

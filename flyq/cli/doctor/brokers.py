@@ -18,7 +18,7 @@ SHORT_DISK = 0.15
 SLOW_FSYNC_US = 250_000
 LATE_LOOP_US = 50_000
 ENOUGH = 100
-"""Of fewer than that the worst one is no rule: the start of a broker for one."""
+"""Minimum sample count for a p99. With fewer, a single outlier, such as at startup, would determine it."""
 OPEN_FILES_SHARE = 0.8
 CLOCK_MS, CLOCK_FAR_MS = 1_000, 30_000
 CERTIFICATE_DAYS = 30
@@ -28,7 +28,7 @@ REMOTE = ("nfs", "nfs4", "cifs", "smb3", "fuse.sshfs", "9p")
 
 
 def bootstrap(facts: Facts) -> Iterator[Finding]:
-    """Who answers at the addresses that were given."""
+    """Check that a broker responds at each bootstrap address."""
     answered = [one for one in facts.bootstrap if one.broker_id is not None]
     for one in facts.bootstrap:
         what = f"bootstrap {one.address}"
@@ -45,7 +45,7 @@ def bootstrap(facts: Facts) -> Iterator[Finding]:
 
 
 def advertised(facts: Facts) -> Iterator[Finding]:
-    """Can clients here reach each broker where it says that it is?"""
+    """Check that each broker is reachable from this machine at its advertised address."""
     for one in facts.advertised:
         what = f"broker {one.expected} at {one.address}"
         if one.broker_id == one.expected:
@@ -59,7 +59,7 @@ def advertised(facts: Facts) -> Iterator[Finding]:
 
 
 def cluster_ids(facts: Facts) -> Iterator[Finding]:
-    """All that answered are of one cluster."""
+    """Check that all responding brokers belong to the same cluster."""
     found: dict[str, list[str]] = {}
     for one in (*facts.bootstrap, *facts.advertised):
         if one.broker_id is not None:
@@ -126,7 +126,7 @@ def _by_broker(facts: Facts) -> dict[int, Probe]:
 
 
 def brokers(facts: Facts) -> Iterator[Finding]:
-    """What each broker tells of itself."""
+    """Check each broker's fencing state and self-reported diagnostics."""
     fenced = {broker.broker_id for broker in facts.cluster.brokers if broker.fenced} if facts.cluster else set()
     for number in sorted(fenced):
         seen = "the broker is fenced after missing heartbeats and leads no partitions"
@@ -178,7 +178,7 @@ def _clock(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int
 def _disk(what: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
     if about.disk_total > 0 and LOW_DISK * about.disk_total <= about.disk_free < SHORT_DISK * about.disk_total:
         seen = (
-            f"{format_size(about.disk_free)} of {format_size(about.disk_total)} are free"  # with less it says so itself
+            f"{format_size(about.disk_free)} of {format_size(about.disk_total)} are free"  # brokers report < LOW_DISK
         )
         advice = "shorten retention, delete topics, or add disk space"
         yield Finding(WARNING, codes.DISK_FULL, what, seen, advice)

@@ -23,7 +23,7 @@ _CUT = "\n... truncated at the bundle size limit\n"
 
 
 def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
-    """Name to content."""
+    """Return the bundle's contents by file name."""
     whole: Any = msgspec.to_builtins(facts, str_keys=True, builtin_types=(bytes,))
     found = {
         "README.txt": (
@@ -74,8 +74,7 @@ def _json(value: Any) -> str:
 
 
 def pack(contents: Mapping[str, str]) -> bytes:
-    """The zip. A file that is too large is cut, and says so; what finds no room any more is left out, and named in
-    LEFT_OUT.txt."""
+    """Build the zip. Oversized files are truncated with a note; files that do not fit are listed in LEFT_OUT.txt."""
     out, room = io.BytesIO(), MOST_IN_ALL
     left_out: list[str] = []
     with zipfile.ZipFile(out, "w", zipfile.ZIP_DEFLATED) as archive:

@@ -12,9 +12,9 @@ from flyq.model.group_lag import is_late
 from flyq.model.messages.core import TopicDescription
 
 RAFT_BEHIND = 10_000
-"""Entries; a follower that is in order lacks a few."""
+"""Tolerated lag in Raft entries; a healthy follower is only a few behind."""
 INDEX_STALE_SECONDS = 600
-"""Indexes are built in the background; the alert FlyqIndexStale has the same."""
+"""Time allowed for a background index build. Matches the FlyqIndexStale alert."""
 _SEVERITY: Mapping[str, str] = {
     codes.UNDER_REPLICATED: WARNING,
     codes.FOLLOWER_LAG: WARNING,
@@ -32,7 +32,7 @@ _ADVICE: Mapping[str, str] = {
 
 
 def raft(facts: Facts) -> Iterator[Finding]:
-    """Does a majority agree, and do all follow?"""
+    """Check that a controller is elected and that all voters respond and keep up."""
     if facts.cluster is None:
         return
     voters = sorted({voter.node_id for told in facts.raft.values() for voter in told.voters})
@@ -80,13 +80,13 @@ def partitions(facts: Facts) -> Iterator[Finding]:
     cluster = facts.cluster
     if found or cluster is None or "partitions" in facts.failed_checks:
         return
-    if cluster.controller is not None:  # else nobody knows what has become of them
+    if cluster.controller is not None:  # without a controller, partition state may be stale
         seen = f"{cluster.partitions} have a leader and all their replicas"
         yield Finding(OK, codes.UNDER_REPLICATED, "partitions", seen)
 
 
 def groups(facts: Facts) -> Iterator[Finding]:
-    """Has each a coordinator that lives?"""
+    """Check that each group has a live coordinator."""
     if facts.cluster is None or "groups" in facts.failed_checks:
         return
     live = {broker.broker_id for broker in facts.cluster.brokers if not broker.fenced}
@@ -103,7 +103,7 @@ def _text(group: bytes) -> str:
 
 
 def group_lag(facts: Facts) -> Iterator[Finding]:
-    """Groups that are far behind, each with the partition where it is worst."""
+    """Report groups that are far behind, each with its worst partition."""
     late: dict[bytes, tuple[float, str]] = {}
     for at in facts.behind:
         if at.seconds is not None and is_late(at.seconds):
@@ -117,7 +117,7 @@ def group_lag(facts: Facts) -> Iterator[Finding]:
 
 
 def indexes(facts: Facts) -> Iterator[Finding]:
-    """Indexes that are damaged, missing or of another strategy: building them takes its time, but not for ever."""
+    """Report corrupt, missing or outdated indexes: as information while rebuilding, as a warning if overdue."""
     lasting: list[str] = []
     building: list[str] = []
     for broker, index in facts.indexes:
@@ -182,7 +182,7 @@ def _value(topic: TopicDescription, key: str) -> str:
 
 
 def failed_checks(facts: Facts) -> Iterator[Finding]:
-    """What could not be asked, of brokers that answer at all."""
+    """Report failed requests, except those to brokers that already have a finding for not responding."""
     advice = "resolve the other findings and run flyq doctor again"
     silent = tuple(f" of broker {number}" for number, broker in facts.brokers.items() if broker.about is None)
     for what, why in sorted(facts.failed_checks.items()):

@@ -70,7 +70,7 @@ def doctor(target: Target, bundle: str | None, ignore: str | None, form: str) ->
 
 
 def findings(facts: Facts) -> list[Finding]:
-    """All that is to be said of the facts, the worst first."""
+    """Run all checks and return the findings, most severe first."""
     return by_severity(finding for check in CHECKS for finding in check(facts))
 
 

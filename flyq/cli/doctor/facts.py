@@ -33,12 +33,14 @@ if TYPE_CHECKING:
 
 _PROBE_SECONDS = 5.0
 _QUESTION_SECONDS = 12.0
-"""A question that is asked again while that may help; a cluster without a leader answers some never."""
+"""Bounds a request and its retries. Some requests never complete in a cluster without a controller."""
 
 
 class Probe(msgspec.Struct):
-    """A connection to an address: who answered there, or why nobody did (`error`, of the class `error_name`).
-    `expected`: the broker that should be there, None = any."""
+    """The result of connecting to an address: the broker's identity, or an error message and its class name.
+
+    `expected` is the ID of the broker that should respond, or None for any broker.
+    """
 
     address: str
     expected: int | None = None
@@ -51,8 +53,10 @@ class Probe(msgspec.Struct):
 
 
 class BrokerFacts(msgspec.Struct):
-    """What a broker tells of itself, or why it does not. Its clock is `ahead_ms` of the one here, give or take
-    `unsure_ms`."""
+    """A broker's diagnostics, or the error in fetching them.
+
+    The broker's clock is `ahead_ms` ahead of the local clock, plus or minus `unsure_ms`.
+    """
 
     about: b.DescribeBrokerResponse | None = None
     ahead_ms: float = 0.0
@@ -62,9 +66,12 @@ class BrokerFacts(msgspec.Struct):
 
 
 class Facts(msgspec.Struct):
-    """All that was asked. `cluster` None = nobody could be asked; `partitions` are the unhealthy ones, `behind` where
-    groups have something to read, `indexes` those with gaps, by broker; `failed_checks` lists what is missing, and
-    why."""
+    """All collected diagnostics.
+
+    `cluster` is None if the cluster could not be described. `partitions` holds only unhealthy partitions, `behind`
+    only group positions with lag, and `indexes` only indexes with gaps, each with its broker ID. `failed_checks` maps
+    each failed request to its error.
+    """
 
     now_ms: int = 0
     version: str = __version__
@@ -86,7 +93,7 @@ class Facts(msgspec.Struct):
 
 
 async def collect(target: Target, *, metrics: bool) -> Facts:
-    """Ask everything. Raises `UsageError` for addresses that are none; what does not answer is a fact."""
+    """Collect diagnostics, recording failed requests in the result. Raises `UsageError` for an invalid address."""
     facts = Facts(now_ms=SystemClock().wall_ms(), accelerator_problem=accelerator.UNAVAILABLE)
     seconds = min(_PROBE_SECONDS, target.settings.timeout_ms / 1000)
     addresses = parse_bootstrap(target.settings.bootstrap_servers)
@@ -105,7 +112,7 @@ async def collect(target: Target, *, metrics: bool) -> Facts:
 
 
 async def probe(address: Address, seconds: float, expected: int | None = None, ssl: SSLContext | None = None) -> Probe:
-    """Connect, greet, and leave."""
+    """Connect, complete the handshake and disconnect."""
     loop = asyncio.get_running_loop()
     found, began = Probe(str(address), expected), loop.time()
     try:
@@ -171,7 +178,7 @@ async def _asked(facts: Facts, what: str, question: Awaitable[Any], otherwise: A
 
 
 async def _behind(client: Client) -> list[Position]:
-    """As the exporter has it."""
+    """Return the group positions with lag, measured as the exporter does."""
     look = await ClusterPoller(chosen(".*", "", ".*", "")).poll(client)
     if look.sample.errors:
         raise NotAvailable("; ".join(look.sample.errors))

@@ -9,12 +9,12 @@ from flyq.model.reasons import runbook
 
 OK, INFO, WARNING, ERROR = "ok", "info", "warning", "error"
 SEVERITIES = (ERROR, WARNING, INFO, OK)
-"""The worst first. Those of the first two mean that something is wrong."""
+"""Most severe first. Only errors and warnings count as problems."""
 _NAMED = 5
 
 
 class Finding(NamedTuple):
-    """`code` is an entry of the runbook. What is `ok` needs nothing to be done."""
+    """The result of a check. `code` names a runbook entry, `what` the subject, and `seen` the observation."""
 
     severity: str
     code: str
@@ -24,7 +24,7 @@ class Finding(NamedTuple):
 
     @property
     def wrong(self) -> bool:
-        """Does somebody have to look at it?"""
+        """Whether the finding needs an operator's attention."""
         return self.severity in (ERROR, WARNING)
 
     def row(self) -> dict[str, str]:

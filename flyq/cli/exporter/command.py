@@ -92,7 +92,7 @@ async def _until_stopped(exporter: Exporter) -> None:
 
 
 class Exporter:
-    """Looks at the cluster again and again, and serves what it saw last."""
+    """Polls the cluster periodically and serves the latest metrics."""
 
     def __init__(self, target: Target, poller: ClusterPoller, address: Address, pause: float) -> None:
         self._target = target
@@ -105,7 +105,7 @@ class Exporter:
         self._trouble = ""
 
     async def run(self) -> None:
-        """Until it is cancelled. Raises `FlyqError` when the address cannot be had."""
+        """Run until cancelled. Raises `FlyqError` if the listen address cannot be bound."""
         loop = asyncio.get_running_loop()
         try:
             began = loop.time()
@@ -141,7 +141,7 @@ class Exporter:
         return web.Response(body=self._page, headers={"Content-Type": self._content_type, "Cache-Control": "no-store"})
 
     async def _renew(self) -> None:
-        """One look becomes the page, also when nobody answers."""
+        """Poll the cluster and render the metrics page, even if no broker responds."""
         from flyq.cli.exporter.metrics import snapshots
         from flyq.telemetry.metrics import render
 
@@ -160,8 +160,10 @@ class Exporter:
         self._page, self._content_type = await asyncio.to_thread(lambda: render(snapshots(look, seconds)))
 
     async def _connected(self) -> Client:
-        """After trouble a new client: the cluster may be another one. The old one stays while there is none, since it
-        knows more addresses than were given."""
+        """Return the client, reconnecting after a failed poll because the cluster may have been replaced.
+
+        If reconnecting fails, keep the old client: it knows brokers beyond the bootstrap addresses.
+        """
         if self._client is None or self._trouble:
             stack = AsyncExitStack()
             try:

@@ -77,14 +77,14 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
 }
 
 ALL: dict[str, Metric] = METRICS | {metric.name: metric for metrics in SECTIONS.values() for metric in metrics}
-"""By name, with those that brokers have."""
+"""Exporter and broker metrics by name."""
 
 Samples = Iterable[tuple[tuple[str, ...], float]]
 Told = Iterator[tuple[str, Samples]]
 
 
 def snapshots(look: ClusterSnapshot | None, seconds: float) -> list[Snapshot]:
-    """All metrics after a look that took so many seconds; None = nobody answered."""
+    """Compute all metrics for a poll that took `seconds`. `look` is None if the poll failed."""
     told: list[tuple[str, Samples]] = [
         ("flyq_up", [((), int(look is not None))]),
         ("flyq_exporter_look_duration_seconds", [((), seconds)]),

@@ -22,17 +22,17 @@ if TYPE_CHECKING:
     from flyq.model.messages.cluster import PartitionDescription
 
 MOST_PARTITIONS = 20_000
-"""Partitions that are told, each with about 15 series; what is beyond is counted only."""
+"""Maximum number of exported partitions, each with about 15 series. The rest are only counted."""
 MOST_POSITIONS = 20_000
-"""The same for committed offsets."""
+"""Maximum number of exported committed offsets."""
 MOST_READS = 2_000
-"""Records that one look reads to know their times; those of further ones come with the next looks."""
+"""Maximum number of record timestamps read per poll. Later polls read the rest."""
 _LOOK_SECONDS = 15.0
 _READ_SECONDS = 5.0
 
 
 class NameFilter(NamedTuple):
-    """Topics and groups by regular expressions for whole names: those that fit the first and not the second."""
+    """Include and exclude (`no_*`) patterns for topics and groups. Patterns must match the whole name."""
 
     topics: NamePattern
     no_topics: NamePattern
@@ -44,14 +44,14 @@ class NameFilter(NamedTuple):
         return set(included).difference(self.no_topics.select(included))
 
     def select_groups(self, groups: Sequence[bytes]) -> set[bytes]:
-        """Group ids are matched as they are shown."""
+        """Select groups by their displayed (escaped) IDs."""
         included = self.groups.select(map(id_text, groups))
         selected = set(included).difference(self.no_groups.select(included))
         return {group for group in groups if id_text(group) in selected}
 
 
 def chosen(topics: str, no_topics: str, groups: str, no_groups: str) -> NameFilter:
-    """Raises `UsageError` for what is no regular expression."""
+    """Compile the patterns. Raises `UsageError` for an invalid regular expression."""
     found = []
     for text in (topics, no_topics, groups, no_groups):
         try:
@@ -62,8 +62,10 @@ def chosen(topics: str, no_topics: str, groups: str, no_groups: str) -> NameFilt
 
 
 class Position(NamedTuple):
-    """Of a group in a partition. `lag` in records and `seconds` (since the next record was written) are None when they
-    are not known."""
+    """A group's position in a partition.
+
+    `lag` counts records, and `seconds` is the age of the next unread record. Each is None if unknown.
+    """
 
     group: bytes
     topic: str
@@ -74,7 +76,7 @@ class Position(NamedTuple):
 
 
 class ClusterSnapshot(msgspec.Struct, frozen=True):
-    """A sample, and what of it is told. `left_out` counts what would be too much."""
+    """A sample and its exported subset. `left_out` counts the items omitted because of the limits."""
 
     sample: Sample
     states: list[PartitionDescription]
@@ -83,15 +85,14 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
 
 
 class ClusterPoller:
-    """Looks again and again. The times of records that groups have to read next are remembered from look to look: a
-    group that stands still costs no reading."""
+    """Takes snapshots, caching the timestamp of each group's next record so that a stalled group costs no reads."""
 
     def __init__(self, chosen: NameFilter) -> None:
         self._chosen = chosen
         self._times: dict[tuple[int, int, int], int] = {}
 
     async def poll(self, client: Client) -> ClusterSnapshot:
-        """Raises when no broker answers in time."""
+        """Take a snapshot. Raises `FlyqError` if no broker responds in time."""
         try:
             async with asyncio.timeout(_LOOK_SECONDS):
                 sample = await take_sample(client, SampleRequest(groups=self._chosen.select_groups))
@@ -144,7 +145,7 @@ class ClusterPoller:
         return row if written is None else row._replace(seconds=max(0, now_ms - written) / 1000)
 
     async def _learn_times(self, client: Client, waiting: dict[tuple[int, int, int], TopicPartition]) -> None:
-        """Keep what is still waited for, read what is new."""
+        """Drop the cached timestamps that are no longer needed, and read the missing ones."""
         self._times = {at: self._times[at] for at in waiting if at in self._times}
         missing = [at for at in waiting if at not in self._times][:MOST_READS]
         ids = {waiting[at]: at[:2] for at in missing}

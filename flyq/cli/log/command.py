@@ -82,7 +82,7 @@ def _print_batch(row: dict[str, Any], form: str) -> None:
 
 
 def _batches(path: str, from_offset: int) -> Iterator[offline.FoundBatch]:
-    """Batches that hold `from_offset` or come later. Raises `CorruptLog` at the first damage."""
+    """Yield the batches that end at or after `from_offset`. Raises `CorruptLog` at the first corruption."""
     for folder in _folders(path):
         for segment in offline.find_segments(FS, folder):
             try:
@@ -127,7 +127,7 @@ def verify(path: str, deep: bool, form: str) -> int:
 
 
 def _secondary_problems(folder: str) -> list[offline_verify.Problem]:
-    """A broker that meets one builds the index again by itself."""
+    """List corrupt secondary index files. A broker rebuilds them automatically when it detects the corruption."""
     files = find_files(FS, folder, verify=True)
     return [
         offline_verify.Problem(kind="secondary", path=file.path, position=-1, offset=-1, reason=file.damage)
@@ -181,7 +181,7 @@ def reindex(path: str, index_strategy: str, dry_run: bool, form: str, **distance
 
 
 def _folders(path: str) -> list[str]:
-    """The partition folders of a data folder; any other path stands for itself. Raises `UnknownPartition`."""
+    """Expand a data directory to its partition directories; keep any other path. Raises `UnknownPartition`."""
     path = path.rstrip("/") or "/"
     if not FS.exists(path):
         raise UnknownPartition(f"{path} does not exist; specify a data directory, a partition directory or a .log file")
@@ -195,9 +195,9 @@ def _folders(path: str) -> list[str]:
 
 @contextlib.contextmanager
 def _locked(path: str) -> Iterator[None]:
-    """Keep brokers away from the data folder that holds `path`. Raises `DataFolderLocked` when one runs."""
+    """Lock the data directory that contains `path`, if any. Raises `DataFolderLocked` if a broker is using it."""
     folder = path.rstrip("/")
-    for _ in range(3):  # a log file, its partition, the data folder
+    for _ in range(3):  # log file, partition directory, data directory
         if FS.exists(f"{folder}/{DIRECTORY_META}"):
             lock = FS.lock_directory(folder)
             try:

@@ -39,13 +39,13 @@ if TYPE_CHECKING:
     from flyq.client.producer.producer import Producer
 
 _BATCH = 10_000
-"""Lines that are parsed at once."""
+"""Maximum number of lines parsed at a time."""
 _LINGER_MS = 5
 _SHOWN_ERRORS = 10
 
 
 class Job(NamedTuple):
-    """What is to be produced, and how."""
+    """The input to produce and its options."""
 
     topic: str
     messages: Sequence[bytes]
@@ -60,7 +60,7 @@ class Job(NamedTuple):
 
 
 class Outcome:
-    """What became of the records. `partitions` maps a partition to [first offset, last offset, records]."""
+    """Delivery results. `partitions` maps a partition to [first offset, last offset, record count]."""
 
     def __init__(self, counter: Progress) -> None:
         self.produced = 0
@@ -71,7 +71,7 @@ class Outcome:
         self._counter = counter
 
     def settle(self, number: int, size: int, delivery: Delivery) -> None:
-        """Record `number` is delivered or has failed."""
+        """Count the completed delivery of record `number`."""
         error = delivery.exception()
         if error is not None:
             self.fail(number, error)
@@ -83,7 +83,7 @@ class Outcome:
         self._counter.add(1, size)
 
     def fail(self, number: int, error: FlyqError) -> None:
-        """Count an error, and tell the first few."""
+        """Count an error, and print the first few."""
         self.failed += 1
         self.first_error = self.first_error or error
         if exit_code_of(error) == UNREACHABLE:
@@ -92,7 +92,7 @@ class Outcome:
             note(f"flyq: error: record {number}: {explained(error)}")
 
     def exit_code(self, ended_by: FlyqError | None) -> int:
-        """Of the command, which read its input to the end or was ended by an error."""
+        """Return the command's exit code. `ended_by` is the error that ended it early, if any."""
         error = ended_by or self.first_error
         if error is None:
             return OK
@@ -100,7 +100,7 @@ class Outcome:
 
 
 def explained(error: FlyqError) -> str:
-    """The message of an error, with the option that helps."""
+    """Return the error's message, with a hint if an option would avoid it."""
     hint = "; --create-topic creates it" if isinstance(error, UnknownTopic) else ""
     return error.message + hint
 
@@ -192,7 +192,7 @@ def produce(
         [_header(text) for text in headers], partition, count, _parse_rate(rate), as_text or is_json, is_json,
     )  # fmt: skip
     for number, line in enumerate(job.messages, 1):
-        _message(job, number, line)  # mistakes are told before anything is sent
+        _message(job, number, line)  # validate all arguments before sending anything
     settings = {"acks": acks, "compression": compression, "partitioner": partitioner}
     ended_by: FlyqError | None = None
     with Progress("produced", enabled=not no_progress and not messages) as counter:
@@ -211,7 +211,7 @@ def produce(
 
 
 async def _produce(target: Target, job: Job, settings: dict[str, Any], create_topic: bool, outcome: Outcome) -> None:
-    """Raises what ends the command early; what was taken until then is delivered, or has failed, all the same."""
+    """Send the records. If an error ends the command early, flush the accepted records before raising it."""
     async with target.connect() as client:
         if create_topic:
             await ensure_topic(client, job.topic, 1)
@@ -240,8 +240,11 @@ async def ensure_topic(client: Client, topic: str, partitions: int) -> None:
 
 
 async def _send_all(producer: Producer, job: Job, outcome: Outcome) -> None:
-    """Send one after the other, so that the records of a partition keep their order. The first is waited for: a
-    topic that is not there, or a broker that cannot write, ends the command at once. So does a lost broker later."""
+    """Send records sequentially, preserving their order within each partition.
+
+    The first record is flushed so that a metadata error, such as a missing topic, ends the command immediately.
+    An unreachable broker ends it at any point.
+    """
     loop = asyncio.get_running_loop()
     number, started = 0, loop.time()
     async for batch in _batches(job):
@@ -279,8 +282,10 @@ async def _send(producer: Producer, job: Job, message: Message, number: int, out
 
 
 async def _batches(job: Job) -> AsyncIterator[list[Message]]:
-    """Messages in order, at most `_BATCH` (or a tenth of a second's) at a time, `limit` in all. Raises `UsageError`
-    for a line that is no record, after all messages before it."""
+    """Yield up to `job.limit` messages in batches of at most `_BATCH`, or 0.1 s worth under --rate.
+
+    Raises `UsageError` for an invalid line, after yielding all messages before it.
+    """
     most = _BATCH if job.rate is None else max(1, min(_BATCH, int(job.rate / 10)))
     left = job.limit
     if job.messages:

@@ -25,7 +25,7 @@ _ABSENT, _NULL = msgspec.Raw(), msgspec.Raw(b"null")
 
 
 class LineSplitter:
-    """Pieces of input in, whole lines out, without their newline. A last line without a newline counts too."""
+    """Splits chunks of input into lines without their newline. The last line needs no newline."""
 
     def __init__(self, limit: int = MAX_LINE) -> None:
         self._rest = bytearray()
@@ -33,7 +33,7 @@ class LineSplitter:
         self.count = 0
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """The lines that `data` completes. Raises `UsageError` for one that is too long for a record."""
+        """Yield the lines that `data` completes. Raises `UsageError` if a line is too long for a record."""
         if self._rest:
             end = data.find(b"\n")
             if end < 0:
@@ -49,7 +49,7 @@ class LineSplitter:
         self._keep(rest)
 
     def finish(self) -> Iterator[bytes]:
-        """The last line, when it had no newline."""
+        """Yield the last line if it had no newline."""
         if self._rest:
             yield self._take()
 
@@ -66,7 +66,7 @@ class LineSplitter:
 
 
 def line_parser(form: str, *, key: bytes | None, delimiter: bytes | None, empty_is_null: bool) -> LineParser:
-    """The function that makes a record of a line, for the options -f, -k, -K and -Z. Raises `UsageError`."""
+    """Return the line parser for the options -f, -k, -K and -Z. Raises `UsageError`."""
 
     def nulled(data: bytes | None) -> bytes | None:
         return None if empty_is_null and not data else data
@@ -180,7 +180,7 @@ def _foreign_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
 
 
 def _token_parser(form: str, key: bytes | None, nulled: Callable[[bytes], bytes | None]) -> LineParser:
-    """Lines such as `%k:%v`: each literal ends the token before it, the last token takes the rest."""
+    """Return a parser for a format such as `%k:%v`. A token ends at the next literal, or at the end of the line."""
     pieces = split_tokens(form)
     if pieces and isinstance(pieces[-1], bytes):
         pieces[-1] = pieces[-1].removesuffix(b"\n")
@@ -215,7 +215,7 @@ def _check_tokens(form: str, pieces: list[bytes | str], tokens: list[str]) -> No
 
 
 def _match(pieces: list[bytes | str], line: bytes) -> dict[str, bytes] | None:
-    """Token letter to bytes; None when a literal is not there."""
+    """Map each token letter to its bytes in `line`, or return None if the line does not match."""
     found: dict[str, bytes] = {}
     at, token = 0, ""
     for piece in pieces:
@@ -236,14 +236,14 @@ def _match(pieces: list[bytes | str], line: bytes) -> dict[str, bytes] | None:
 
 
 def _headers(text: bytes) -> list[tuple[str, bytes | None]] | None:
-    """`a=1,b=2`, as `%h` writes them."""
+    """Parse `a=1,b=2`, as `%h` writes it."""
     if not text:
         return None
     return [parse_header(part.decode("utf-8", "surrogateescape")) for part in text.split(b",")]
 
 
 def parse_header(text: str) -> tuple[str, bytes | None]:
-    """`name=value`; a name alone has no value (null). Raises `UsageError`."""
+    """Parse `name=value`. A name alone has a null value. Raises `UsageError`."""
     name, separator, value = text.partition("=")
     if not name:
         raise UsageError(f"a header must be name=value, not {text!r}")

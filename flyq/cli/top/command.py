@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 _ROWS_ONCE = 20
 _SHORTEST_MS = 200
 _MOST_POSITIONS = 500
-"""Partitions of shown groups whose lag in seconds is looked up in one round."""
+"""Maximum number of group offsets whose time lag is looked up per poll."""
 _SAMPLE_SECONDS = 15.0
 
 
@@ -80,7 +80,7 @@ class _Watch:
         self._last: Sample | None = None
 
     async def poll(self, client: Client, height: int | None) -> dict[str, Any]:
-        """The next view; the first one knows no throughput. Raises when no broker answers."""
+        """Return the next view; the first has no throughput. Raises `FlyqError` if no broker responds."""
         try:
             async with asyncio.timeout(_SAMPLE_SECONDS):
                 now = await take_sample(client, self._asked)
@@ -98,7 +98,7 @@ class _Watch:
 
 
 async def _add_lag_seconds(client: Client, now: Sample, rows: Sequence[dict[str, Any]]) -> None:
-    """Only of the groups that are shown."""
+    """Fill in `lag_seconds` for the displayed groups only, because it requires reading records."""
     from flyq.cli.admin.groups.view import group_standings, lag_seconds, positions
     from flyq.cli.common.group_names import id_bytes
     from flyq.client.consumer.lag import OffsetLag
@@ -143,7 +143,7 @@ async def _live(target: Target, watch: _Watch, pause: float) -> None:
     async with target.connect() as client:
         document = await watch.poll(client, console.height)
         with Live(screen(document), console=console, screen=True, auto_refresh=False) as live:
-            soon = loop.time() + min(pause, 0.5)  # throughput needs a second look
+            soon = loop.time() + min(pause, 0.5)  # throughput needs a second sample
             while True:
                 await asyncio.sleep(max(0.0, soon - loop.time()))
                 soon = loop.time() + pause

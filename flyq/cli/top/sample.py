@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from flyq.model.messages.offset import GroupInfo, GroupListing
 
 MOST_GROUPS = 1_000
-"""Groups that are described in a sample, those with members first."""
+"""Maximum number of groups described per sample. Groups with members take priority."""
 _GROUPS_SECONDS = 3.0
-"""Offsets are read behind a barrier, which nobody answers while there is no majority."""
+"""Reading offsets needs a Raft read barrier, which cannot complete without a quorum."""
 
 
 class SampleRequest(NamedTuple):
-    """Which topics (none = all), and which groups by their ids (None = all)."""
+    """The topics to sample (empty for all) and a filter for group IDs (None for all)."""
 
     topics: Sequence[str] = ()
     regex: bool = False
@@ -36,8 +36,11 @@ class SampleRequest(NamedTuple):
 
 
 class Sample(msgspec.Struct, frozen=True):
-    """A look at a cluster. `logs_at`: when logs were asked, in seconds of a clock that never jumps; `health` has a
-    broker's reasons, `silent` those that do not answer, and why."""
+    """The state of a cluster at one poll.
+
+    `logs_at` is the monotonic time, in seconds, at which `logs` was requested. `health` maps brokers to their health
+    problems, and `silent` maps unresponsive brokers to the error message.
+    """
 
     logs_at: float
     wall_ms: int
@@ -52,7 +55,7 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 async def take_sample(client: Client, asked: SampleRequest) -> Sample:
-    """Raises when no broker can be asked, and `UnknownTopic`."""
+    """Poll the cluster. Raises `UnknownTopic`, or another `FlyqError` if no broker responds."""
     clock = SystemClock()
     names: list[str] | None = list(asked.topics) or None
     if names is not None and asked.regex:

@@ -15,7 +15,7 @@ Row = Mapping[str, Any]
 
 
 def number(value: float) -> str:
-    """`12,345`; rates below ten with a digit behind the point."""
+    """Format as `12,345`, with one decimal place for rates below ten."""
     return f"{value:,.1f}" if isinstance(value, float) and 0 < value < 10 else f"{value:,.0f}"
 
 
@@ -25,7 +25,7 @@ def megabytes(size: float) -> str:
 
 
 def leaders(found: Sequence[Row]) -> str:
-    """`1:2 3:4`: broker and partitions."""
+    """Format `broker:partition count` pairs, such as `1:2 3:4`."""
     return " ".join(f"{one['broker']}:{one['partitions']}" for one in found) or "-"
 
 
@@ -92,7 +92,7 @@ def head(document: Row) -> list[str]:
 
 
 def sections(document: Row) -> list[tuple[str, list[dict[str, Any]], Sequence[Column]]]:
-    """(title, rows, columns) of what there is to show."""
+    """Return the footer, rows and columns of each non-empty table."""
     brokers = [{**row, "in_sync_of": f"{row['in_sync']}/{row['replicas']}"} for row in document["brokers"]]
     topics = [{**row, "in_sync_of": f"{row['in_sync']}/{row['partitions']}"} for row in document["topics"]]
     found: list[tuple[str, list[dict[str, Any]], Sequence[Column]]] = [
@@ -122,7 +122,7 @@ def print_once(document: Row) -> None:
 
 
 def screen(document: Row, trouble: str = "") -> Group:
-    """To be drawn; `trouble`: why it is not newer."""
+    """Build the live display. `trouble` is the error of the last poll, if it failed."""
     from rich.console import Group
     from rich.text import Text
 
@@ -137,8 +137,7 @@ def screen(document: Row, trouble: str = "") -> Group:
 
 
 def room(document: Row, height: int) -> dict[str, int]:
-    """Rows of topics, partitions and groups that fit a screen of so many lines: what one does not need the others
-    get."""
+    """Divide `height` lines evenly among the topic, partition and group tables, redistributing unused rows."""
     wanted = {what: len(document[what]) for what in ("topics", "partitions", "groups")}
     there = [what for what, count in wanted.items() if count]
     free = height - len(head(document)) - 2 - len(document["brokers"]) - 1 - len(document["errors"])

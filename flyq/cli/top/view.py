@@ -18,15 +18,17 @@ Key = tuple[int, int]
 
 
 class Rate(NamedTuple):
-    """Records and bytes a second; None = not known."""
+    """Records and bytes per second, or None if unknown."""
 
     records: float | None
     bytes: float | None
 
 
 def rates(before: Sample | None, now: Sample) -> dict[Key, Rate]:
-    """Of each partition: what its leader's log has grown by. A log that has lost its beginning meanwhile tells no
-    bytes: they are taken from the mean size of its records."""
+    """Compute each partition's rate from the growth of its leader's log.
+
+    If the log start offset moved or the log shrank, bytes are estimated from the mean record size.
+    """
     found: dict[Key, Rate] = {}
     seconds = now.logs_at - before.logs_at if before is not None else 0.0
     if before is None or seconds <= 0:
@@ -47,14 +49,17 @@ def _bytes(old: LogInfo, log: LogInfo, records: int) -> float:
 
 
 def total(values: Iterable[float | None]) -> float | None:
-    """The sum of what is known; None when nothing is."""
+    """Sum the known values. Return None if there are none."""
     known = [value for value in values if value is not None]
     return sum(known) if known else None
 
 
 def partition_row(state: PartitionDescription, rate: Rate | None) -> Row:
-    """A partition; `replica_lag` is that of the slowest follower, `replica_lag_seconds` how long it has lacked
-    something."""
+    """Build a partition's row.
+
+    `replica_lag` is the largest follower lag in records. `replica_lag_seconds` is the longest time since a lagging
+    follower was caught up.
+    """
     behind = [follower for follower in state.followers if follower.lag_records >= 0]
     late = [follower.caught_up_ms for follower in behind if follower.lag_records and follower.caught_up_ms >= 0]
     return {
@@ -72,8 +77,7 @@ def partition_row(state: PartitionDescription, rate: Rate | None) -> Row:
 
 
 def topic_row(topic: str, rows: Sequence[Row]) -> Row:
-    """A topic from its partitions. `leaders` counts the partitions that each broker leads, `in_sync` those with all
-    replicas in sync."""
+    """Aggregate a topic's partition rows. `in_sync` counts the partitions with all replicas in sync."""
     leaders: dict[int, int] = {}
     for row in rows:
         if row["leader"] is not None:
@@ -95,7 +99,7 @@ def topic_row(topic: str, rows: Sequence[Row]) -> Row:
 
 
 def broker_rows(now: Sample, partitions: Sequence[Row]) -> list[Row]:
-    """Brokers, those that do not answer too. Throughput is of what a broker leads."""
+    """Build a row for each broker, even if unresponsive. Throughput covers the partitions that it leads."""
     rows = []
     for broker in now.cluster.brokers:
         led = [row for row in partitions if row["leader"] == broker.broker_id]
@@ -117,8 +121,11 @@ def broker_rows(now: Sample, partitions: Sequence[Row]) -> list[Row]:
 
 
 def group_rows(now: Sample, *, every_group: bool = True) -> list[Row]:
-    """Groups with their lag in records, as the leaders' watermarks tell it; null where one is not known, and of groups
-    that were not described. Of the topics looked at; `every_group` False leaves out groups that read none of them."""
+    """Build a row for each group, with its lag in records over the sampled topics.
+
+    The lag is None if a high watermark is unknown or the group was not described. Without `every_group`, groups that
+    have no committed offset in the sampled topics are omitted.
+    """
     ends = {(s.topic_id, s.partition): s.high_watermark for s in now.states}
     rows = []
     for listing in now.listings:
@@ -148,7 +155,7 @@ def group_rows(now: Sample, *, every_group: bool = True) -> list[Row]:
 
 
 def trouble(row: Row) -> tuple[Any, ...]:
-    """Smaller = worse: of a topic, then of a partition."""
+    """Sort key for topic and partition rows, least healthy first."""
     return (
         -row.get("leaderless", int(row["leader"] is None if "leader" in row else 0)),
         -row.get("troubled", len(row.get("problems", ()))),
@@ -157,7 +164,7 @@ def trouble(row: Row) -> tuple[Any, ...]:
 
 
 def busy(row: Row) -> tuple[Any, ...]:
-    """Smaller = busier."""
+    """Sort key, highest throughput first."""
     return (-(row["bytes_per_second"] or 0), -(row["records_per_second"] or 0))
 
 
@@ -171,7 +178,7 @@ def order(sort: str, name: Callable[[Row], Any]) -> Callable[[Row], tuple[Any, .
 
 
 def group_order(sort: str) -> Callable[[Row], tuple[Any, ...]]:
-    """The key to sort groups by: those that are furthest behind first, and with TROUBLE those without members."""
+    """Return the sort key for groups: name or largest lag. TROUBLE puts lagging groups without members first."""
     if sort == NAME:
         return lambda row: (row["group"],)
     if sort == TROUBLE:
@@ -180,7 +187,7 @@ def group_order(sort: str) -> Callable[[Row], tuple[Any, ...]]:
 
 
 def view(before: Sample | None, now: Sample, *, sort: str, every_partition: bool) -> Row:
-    """The document with all rows, sorted. Of partitions only those with problems, unless `every_partition`."""
+    """Build the sorted document. Healthy partitions are omitted unless `every_partition` is set."""
     rate = rates(before, now)
     partitions = [partition_row(state, rate.get((state.topic_id, state.partition))) for state in now.states]
     by_topic: dict[str, list[Row]] = {}
@@ -221,7 +228,7 @@ def _partition(row: Row) -> Any:
 
 
 def cut(document: Row, rows: Mapping[str, int]) -> Row:
-    """At most so many rows of `topics`, `partitions` and `groups`; how many are left out is told."""
+    """Truncate each table to its limit in `rows`, and record the number of omitted rows."""
     found = dict(document)
     for what, most in rows.items():
         found[what] = document[what][:most]
