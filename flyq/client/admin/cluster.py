@@ -103,7 +103,7 @@ class ClusterAdmin:
         return outcomes
 
     async def _resolve(self, tp: TopicPartition) -> tuple[int, int]:
-        """Topic id and number. Raises `UnknownTopic`, `UnknownPartition`."""
+        """Return the topic ID and partition number. Raises `UnknownTopic` or `UnknownPartition`."""
         view = await self._cluster.topic(tp.topic)
         if not 0 <= tp.partition < len(view.partitions):
             raise UnknownPartition(f"{tp.topic} has {len(view.partitions)} partitions; {tp.partition} is out of range")

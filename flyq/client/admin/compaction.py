@@ -189,7 +189,7 @@ _COPIED = ("attempt", "state", "reason", "cleanable_bytes", "pass_bytes", "pass_
 
 
 def _is_over(outcome: CompactionOutcome, info: k.CompactionInfo | FlyqError) -> bool:
-    """Is the attempt that was asked for done? Then `outcome` has what came of it."""
+    """Return whether the requested compaction attempt has ended. If so, store its result in `outcome`."""
     if isinstance(info, FlyqError):
         outcome.error = info
     elif info.error:

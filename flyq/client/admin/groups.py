@@ -32,7 +32,7 @@ _OFFSETS_PER_RESPONSE = 2_000
 """Limits how many groups are described together, to keep responses small."""
 _GROUPS_PER_REQUEST = 500
 _REQUEST_BYTES = 192 * 1024
-"""Of the 256 KiB that a request's metadata may have."""
+"""The size budget for the entries of one request, whose metadata is limited to 256 KiB."""
 _ENTRY_BYTES = 64
 
 
@@ -80,7 +80,7 @@ class GroupAdmin:
     ) -> dict[bytes, GroupDescription]:
         ids = _ids(groups)
         infos: list[o.GroupInfo] = []
-        while len(infos) < len(ids):  # an answer may be of fewer groups than it was asked for
+        while len(infos) < len(ids):  # a response may cover fewer groups than requested
             request = o.DescribeGroupsRequest(ids[len(infos) : len(infos) + MAX_GROUPS_PER_REQUEST])
             answer = await self._executor.read(apis.DESCRIBE_GROUPS, request, o.DescribeGroupsResponse)
             if not answer.groups:
@@ -244,7 +244,7 @@ class GroupAdmin:
     async def measure_lag(
         self, offsets: Mapping[TopicPartition, int], *, timeout: float, times: bool = True
     ) -> dict[TopicPartition, OffsetLag | FlyqError]:
-        """How far partitions go beyond these offsets; see `standing`."""
+        """Return each partition's lag behind these offsets, or its error; see `consumer.lag.measure_lag`."""
         return await measure_lag(self._cluster, offsets, timeout=timeout, times=times)
 
     async def reset_offsets(

@@ -135,7 +135,7 @@ class IndexAdmin:
 
 
 def _by_broker(states: Iterable[PartitionDescription]) -> list[tuple[int, list[PartitionRef]]]:
-    """The replicas of each broker, in portions of a request."""
+    """Group replicas by broker, in chunks that fit into one request."""
     refs: dict[int, list[PartitionRef]] = {}
     for state in states:
         for broker in state.replicas:

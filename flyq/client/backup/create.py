@@ -43,7 +43,7 @@ class BackupRun:
         return metadata
 
     async def run(self, now_ms: int) -> Manifest:
-        """Raises `FlyqError` or `OSError`, and leaves the previous backup valid then."""
+        """Write the backup. Raises `FlyqError` or `OSError`, in which case the previous backup stays valid."""
         metadata = await self.validate()
         self._skipped = {topic.name: "its restore is incomplete" for topic in metadata.topics if topic.incomplete}
         self._directory.remove_unused()

@@ -74,9 +74,9 @@ class Cluster:
         self.random = random or Random()
         self.backoff = Backoff(settings.retry_backoff_ms / 1000, settings.retry_backoff_max_ms / 1000, self.random)
         self.spare_identities: list[tuple[int, int]] = []
-        """Left by closed producers for the next ones."""
+        """Producer IDs and epochs that closed producers left for later producers to reuse."""
         self.on_replaced: set[Callable[[FlyqError], None]] = set()
-        """Called whenever another cluster is found in place of this one."""
+        """Callbacks for when a different cluster is found at this cluster's addresses."""
         self._bootstrap = tuple(bootstrap)
         self._connector = connector
         self._links: dict[int, _Link] = {}
@@ -89,10 +89,10 @@ class Cluster:
         self._replaced = False
         self._closed = False
 
-    # -- life ---------------------------------------------------------------------------------------------
+    # -- lifecycle ----------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Reach one broker and learn who the others are. Raises `BrokerUnreachable` naming every address tried."""
+        """Connect to one broker and discover the others. Raises `BrokerUnreachable`, listing every address tried."""
         await self.refresh(())
         self.spawn(self._age(), "flyq-metadata")
 
@@ -118,7 +118,7 @@ class Cluster:
         self.events.emit("closed", "the client is closed")
 
     def spawn(self, work: Any, name: str) -> asyncio.Task[Any]:
-        """A background task that ends with the client; its failure is not lost on anybody who awaits it."""
+        """Start a background task that is cancelled when the client closes. Awaiting it raises its exception."""
         # Not `create_task`: an eager task factory would run the work before the caller has stored the task.
         task: asyncio.Task[Any] = asyncio.Task(work, loop=self._loop, name=name)
         self._tasks.add(task)
@@ -128,7 +128,7 @@ class Cluster:
     def _done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():
-            task.exception()  # looked at, so that asyncio does not complain when nobody awaits it
+            task.exception()  # mark it as retrieved, so that asyncio does not log it if the task is never awaited
 
     def check_open(self) -> None:
         """Raise `ClientClosed` after `aclose`, and `UsageError` in another event loop."""
@@ -157,14 +157,16 @@ class Cluster:
         return link.opening
 
     async def connection(self, broker_id: int) -> Connection:
-        """A connection to a broker. Raises `BrokerUnreachable` and what the address answered."""
+        """Return a connection to a broker, connecting if needed. Raises `BrokerUnreachable` or the handshake error."""
         self.check_open()
         ready = self.ready_connection(broker_id)
         return ready if ready is not None else await asyncio.shield(self.open_soon(broker_id))
 
     async def any_connection(self, avoid: frozenset[int] = frozenset()) -> Connection:
-        """A connection to whichever broker answers, those of `avoid` last. Raises `BrokerUnreachable` naming every
-        address and what came back from it."""
+        """Return a connection to the first broker that responds, trying the brokers in `avoid` last.
+
+        Raises `BrokerUnreachable`, listing each address and its error.
+        """
         self.check_open()
         return await self._first(self._attempts(avoid))
 
@@ -177,9 +179,11 @@ class Cluster:
         avoid: frozenset[int] = frozenset(),
         accept: Callable[[int, Message], None] | None = None,
     ) -> M:
-        """What any broker can answer, from the first that does; one that keeps silent is not waited for, so more than
-        one may be asked. `accept` raises for an answer that is not good enough. Raises as `any_connection`, or what
-        the last broker answered."""
+        """Send a request that any broker can serve, and return the first acceptable response.
+
+        The request is hedged, so several brokers may receive it. `accept` rejects a response by raising. Raises the
+        last error from a broker that was reached, or otherwise the same errors as `any_connection`.
+        """
         self.check_open()
 
         async def ask(way: Callable[[], Awaitable[Connection]]) -> M:
@@ -268,7 +272,7 @@ class Cluster:
         return connection
 
     async def _connect(self, address: Address, broker_id: int | None = None) -> Connection:
-        """Connect and check who answers. Raises errors whose message names the address."""
+        """Connect, and verify the cluster ID, broker ID and API versions. Error messages include the address."""
         try:
             connection = await self._connector(address)
         except FlyqError as error:
@@ -299,7 +303,7 @@ class Cluster:
         return connection
 
     def _adopt(self, connection: Connection) -> Connection:
-        """Make it the broker's connection, unless there is one already."""
+        """Register a new connection and return it. If the broker already has one, close the new and return the old."""
         if self._closed:
             connection.abort()
             raise ClientClosed("the client is closed")
@@ -317,7 +321,7 @@ class Cluster:
         return connection
 
     def _refused(self, error: FlyqError) -> None:
-        """A request without an answer (acks=0) went to the wrong broker: it does not say for which partition."""
+        """Refresh all topics if an acks=0 request reached the wrong broker; the error does not name the partition."""
         if isinstance(error, MetadataError) and not self._closed:
             self.refresh_soon(self.cache.topics)
 
@@ -334,7 +338,7 @@ class Cluster:
     async def request(
         self, connection: Connection, api: Api, message: Message, response: type[M], *, timeout: float | None = None
     ) -> tuple[M, memoryview]:
-        """One call on a connection. Raises `RequestTimedOut`, `ConnectionLost` and what the broker answers."""
+        """Send one request on a connection. Raises `RequestTimedOut`, `ConnectionLost` or the broker's error."""
         seconds = self.settings.request_timeout_ms / 1000 if timeout is None else timeout
         if (wait := connection.throttled_until - self._loop.time()) > 0:
             await asyncio.sleep(min(wait, seconds))
@@ -349,8 +353,10 @@ class Cluster:
         return answer, payload
 
     async def retrying(self, attempt: Callable[[], Any], *, timeout: float | None = None) -> Any:
-        """Await `attempt()` until it succeeds, fails for good, or the time (default `request_timeout_ms`) is over:
-        then the last error is raised. Between attempts it backs off."""
+        """Await `attempt()`, retrying retriable errors with backoff.
+
+        Raises the last error once `timeout` seconds (default: `request_timeout_ms`) leave no time for another attempt.
+        """
         deadline = self._loop.time() + (self.settings.request_timeout_ms / 1000 if timeout is None else timeout)
         tries = 0
         while True:
@@ -367,17 +373,19 @@ class Cluster:
     # -- metadata -----------------------------------------------------------------------------------------
 
     async def refresh(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> None:
-        """Ask for these topics again, and for the brokers; those of `avoid` last. Raises when no broker gives metadata
-        that is not older than what is known (C1)."""
+        """Refresh the broker list and the metadata of `topics`, trying the brokers in `avoid` last.
+
+        Raises if no broker returns metadata at least as recent as the cache (C1).
+        """
         self.check_open()
         await asyncio.shield(self.refresh_soon(topics, avoid))
 
     def refresh_soon(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> asyncio.Task[None]:
-        """The same in the background; brokers of `avoid` are asked last."""
+        """Start a `refresh` in the background and return its task."""
         return self._refresher.soon(topics, avoid)
 
     async def topic(self, name: str, *, timeout: float | None = None) -> TopicView:
-        """A topic from the cache, or asked for. Raises `UnknownTopic` and what else the broker says of it."""
+        """Return a topic's metadata, fetching it if it is not cached. Raises `UnknownTopic` or the broker's error."""
         self.check_loop()
         view = self.cache.topics.get(name)
         if view is not None:
@@ -404,13 +412,13 @@ class Cluster:
             self.cache.take_hint(tp.topic, tp.partition, error.details)
 
     async def _age(self) -> None:
-        """Look again at what is used, now and then: leaders move and topics grow without an error telling."""
+        """Refresh cached topics periodically, because leaders and partition counts can change without any error."""
         while True:
             await asyncio.sleep(self.settings.metadata_max_age_ms / 1000)
             try:
                 await self.refresh(self.cache.topics)
             except FlyqError:
-                continue  # told by the event; the next round, or who needs it, tries again
+                continue  # reported as `metadata_failed`; the next refresh tries again
 
 
 def _is_usable(connection: Connection) -> bool:

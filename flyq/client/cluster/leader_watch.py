@@ -30,14 +30,14 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 
 SUSPECT_SECONDS = 1.0
-"""A leader that has not answered for that long may be dead or cut off: other brokers are asked. Less than the 1.5 s
-after which a cluster elects another one (B5)."""
+"""Seconds without a response after which other brokers are asked for a newer leader. This is less than the 1.5 s after
+which the cluster elects a new one (B5)."""
 _FAST_SECONDS = 0.25
 _FAST_FOR = 15.0
-"""A failover takes a few seconds: so long metadata is asked for at the fast rate, then at that of the backoff."""
+"""Seconds for which the polling delay is capped at `_FAST_SECONDS`, because a failover takes only a few seconds."""
 _BEHIND_SECONDS = 0.0025
 _FORGET_SECONDS = 60.0
-"""Who still needs the leader says so again at the next failure."""
+"""Seconds after the last report until polling stops. A caller that still needs the leader reports it again."""
 
 _LEADERSHIP = (
     NotLeader, FencedLeaderEpoch, LeaseExpired, UnknownTopicId, PartitionOffline, LogClosed, BrokerShuttingDown,
@@ -46,12 +46,12 @@ _LEADERSHIP = (
 
 
 def is_leadership(error: FlyqError) -> bool:
-    """Could another broker lead by now?"""
+    """Whether the error suggests that the partition may have a different leader now."""
     return isinstance(error, _LEADERSHIP)
 
 
 class WatchedCluster(Protocol):
-    """What the watch needs of the cluster."""
+    """The part of `Cluster` that `LeaderWatch` uses."""
 
     cache: MetadataCache
     backoff: Backoff
@@ -62,15 +62,20 @@ class WatchedCluster(Protocol):
 
 
 class NewLeaderBackoff:
-    """How soon to try a broker again that has not heard yet what the client knows: the next leader may learn that it
-    leads a moment after the old one has told everybody. `times` is how often each has tried."""
+    """Short retry delays for a broker whose metadata is older than the client's.
+
+    A new leader may learn of its leadership just after the old leader has redirected clients to it. `times` counts
+    the consecutive attempts for each key.
+    """
 
     def __init__(self) -> None:
         self.times: dict[object, int] = {}
 
     def delay(self, key: object, error: FlyqError, epoch: int) -> float | None:
-        """Seconds, when the answer to a request of leader epoch `epoch` says that the broker is behind; else None.
-        `key` is whoever tries."""
+        """Return the delay in seconds if `error` shows that the broker is behind leader epoch `epoch`, or else None.
+
+        `key` identifies the caller whose attempts are counted.
+        """
         known = error.details.get("leader_epoch")
         older = isinstance(error, NotLeader) and type(known) is int and known < epoch
         if not older and not isinstance(error, NotReady):
@@ -81,7 +86,7 @@ class NewLeaderBackoff:
 
 
 class _Lost:
-    """One partition. `epoch` is that of the leader that failed."""
+    """A partition that waits for a new leader. `epoch` is the failed leader's; `tell` holds the callbacks to notify."""
 
     __slots__ = ("broker", "due", "epoch", "since", "tell", "until")
 
@@ -104,15 +109,18 @@ class LeaderWatch:
         self.lost_leaders: dict[TopicPartition, _Lost] = {}
 
     def has_newer(self, tp: TopicPartition, epoch: int) -> bool:
-        """Is a leader of a later epoch known?"""
+        """Whether the cache has a leader with an epoch above `epoch`."""
         view = self._cluster.cache.leader(tp.topic, tp.partition)
         return view is not None and view.leader is not None and view.leader_epoch > epoch
 
     def lost(
         self, tp: TopicPartition, broker: int | None, epoch: int, tell: Callable[[], None], *, after: float = 0.0
     ) -> None:
-        """The leader of `epoch` (`broker`, None = there was none) failed; call `tell` when there is a newer one.
-        `after`: only if it is not `found` within so many seconds."""
+        """Report that the leader of `epoch` failed, and call `tell` once a newer leader is known.
+
+        `broker` is that leader, or None if there was none. Polling starts after `after` seconds, unless `found` is
+        called first.
+        """
         now = self._loop.time()
         entry = self.lost_leaders.get(tp)
         if entry is None or entry.epoch < epoch:
@@ -125,7 +133,7 @@ class LeaderWatch:
             self._task = self._cluster.spawn(self._run(), "flyq-leader-watch")
 
     def found(self, tp: TopicPartition, tell: Callable[[], None] | None = None) -> None:
-        """The partition is served (`tell`: or only that one waits for it no longer); cheap when nothing was lost."""
+        """Stop watching a partition, or only remove the callback `tell` if given. Cheap when nothing is watched."""
         entry = self.lost_leaders.get(tp) if self.lost_leaders else None
         if entry is not None:
             if tell is not None:
@@ -159,7 +167,7 @@ class LeaderWatch:
         now = self._loop.time()
         due = {tp: entry for tp, entry in self.lost_leaders.items() if entry.due <= now}
         avoid = {entry.broker for entry in due.values() if entry.broker is not None}
-        with contextlib.suppress(FlyqError):  # told by the event
+        with contextlib.suppress(FlyqError):  # reported as `metadata_failed`
             await self._cluster.refresh({tp.topic for tp in due}, avoid)
         tell: dict[Callable[[], None], None] = {}
         now = self._loop.time()

@@ -24,7 +24,7 @@ R = TypeVar("R", bound=PartitionResult)
 
 
 class LeaderRef(NamedTuple):
-    """A partition and what a request to its leader must name."""
+    """A partition, with the topic ID and leader epoch that a request to its leader must carry."""
 
     tp: TopicPartition
     topic_id: int
@@ -32,13 +32,13 @@ class LeaderRef(NamedTuple):
 
 
 Ask = Callable[[Connection, list[LeaderRef]], Awaitable[list[R]]]
-"""Asks one broker about some of its partitions; one result each, in order."""
+"""Sends a request about some partitions to their leader, and returns one result per partition, in order."""
 
 
 async def locate(
     cluster: Cluster, tps: Iterable[TopicPartition]
 ) -> tuple[dict[int, list[LeaderRef]], dict[TopicPartition, FlyqError]]:
-    """Partitions by their leader, and those without one."""
+    """Group partitions by leader. Also returns the error for each partition whose leader is not known."""
     found: dict[int, list[LeaderRef]] = {}
     errors: dict[TopicPartition, FlyqError] = {}
     for tp in map(TopicPartition._make, tps):  # applications may pass plain pairs
@@ -63,8 +63,10 @@ async def locate(
 async def ask_leaders(
     cluster: Cluster, tps: Iterable[TopicPartition], ask: Ask[R], *, timeout: float | None = None
 ) -> dict[TopicPartition, R | FlyqError]:
-    """Ask each partition's leader; what may pass is tried again until `timeout` seconds (default
-    `request_timeout_ms`) are over. Every partition gets its result or its last error."""
+    """Call `ask` on each partition's leader, and return each partition's result or last error.
+
+    Retriable errors are retried for up to `timeout` seconds (default: `request_timeout_ms`).
+    """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + (cluster.settings.request_timeout_ms / 1000 if timeout is None else timeout)
     outcome: dict[TopicPartition, R | FlyqError] = {}
@@ -92,13 +94,13 @@ async def _refresh(cluster: Cluster, tps: Iterable[TopicPartition]) -> None:
     try:
         await cluster.refresh({tp.topic for tp in tps})
     except FlyqError:
-        return  # the attempt that follows tells
+        return  # the next attempt reports any error
 
 
 async def _ask_or_move_on(
     cluster: Cluster, broker: int, partitions: list[LeaderRef], ask: Ask[R], deadline: float
 ) -> dict[TopicPartition, R | FlyqError]:
-    """Ask a broker. When it keeps silent others are asked who leads by now; what has moved is not waited for."""
+    """Call `ask` on a broker, giving up early if it does not respond and one of the partitions gets a new leader."""
     asking = asyncio.ensure_future(_ask_one(cluster, broker, partitions, ask, deadline))
     moved: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -152,7 +154,7 @@ def _classify(cluster: Cluster, led: LeaderRef, result: R) -> R | FlyqError:
 async def list_offsets(
     cluster: Cluster, at: Mapping[TopicPartition, int], *, timeout: float | None = None
 ) -> dict[TopicPartition, OffsetResult | FlyqError]:
-    """Offsets at AT_EARLIEST, AT_LATEST, AT_LOG_END or a timestamp."""
+    """Look up each partition's offset at `AT_EARLIEST`, `AT_LATEST`, `AT_LOG_END` or a timestamp."""
 
     async def ask(connection: Connection, partitions: list[LeaderRef]) -> list[OffsetResult]:
         queries = [OffsetQuery(led.topic_id, led.tp.partition, at[led.tp], led.leader_epoch) for led in partitions]

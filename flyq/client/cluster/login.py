@@ -24,14 +24,14 @@ from flyq.security.authn.scram import ScramClient
 from flyq.security.tls.port_tls import endpoint_binding
 
 _AGAIN = 0.8
-"""Of the time that the broker allows: then the client logs in again."""
+"""The fraction of the session lifetime after which the client reauthenticates."""
 
 FIRST_SECONDS = 1.0
 LONGEST_SECONDS = 600.0
 
 
 class Login:
-    """What a client shows: a user with a password, a token, or nothing. Raises `UsageError` for half of it."""
+    """Credentials: a user and password, a token, or none. Any other combination raises `UsageError`."""
 
     def __init__(self, user: str = "", password: str = "", token: str = "") -> None:
         if bool(user) != bool(password) or (user and token):
@@ -47,8 +47,10 @@ class Login:
 async def open_connection(
     address: Address, login: Login, *, client_id: str, ssl: SSLContext | None, timeout: float
 ) -> ClientConnection:
-    """Connect and log in, within about `timeout` seconds. Raises as `ClientConnection.open`, and
-    `AuthenticationFailed`."""
+    """Connect and authenticate, allowing `timeout` seconds for each step.
+
+    Raises `AuthenticationFailed` and the errors of `ClientConnection.open`.
+    """
     connection = await ClientConnection.open(
         address.host, address.port, client_id=client_id, ssl=ssl, token=login.token, timeout=timeout
     )
@@ -84,7 +86,7 @@ async def _scram_login(connection: ClientConnection, login: Login, timeout: floa
 
 
 async def _reauthenticate(connection: ClientConnection, login: Login, seconds: float, timeout: float) -> None:
-    """Log in again before the time is over. When that fails the connection ends, and the next one says why."""
+    """Reauthenticate before each session expires. A rejection aborts the connection; reconnecting reports the error."""
     while True:
         await asyncio.sleep(seconds * _AGAIN)
         try:
@@ -103,11 +105,13 @@ class _Refusal(NamedTuple):
 
 
 class LoginBackoff:
-    """A connector around another one, for all connections of a client, whichever thread makes them. While an address
-    is left alone it raises what the broker there said last."""
+    """Wraps a connector to back off from an address after an authentication failure.
+
+    It is shared by all of a client's connections, in any thread. During the backoff it raises that broker's last error.
+    """
 
     def __init__(self, connector: Connector, clock: Callable[[], float]) -> None:
-        """`clock`: seconds."""
+        """`clock` returns monotonic seconds."""
         self._connector = connector
         self._clock = clock
         self._refusals: dict[Address, _Refusal] = {}

@@ -15,14 +15,14 @@ _ERRORS_KEPT = 1000
 
 
 class PartitionView(NamedTuple):
-    """Leadership of a partition; `leader` None = nobody leads it now."""
+    """A partition's leader, or None if it has none, and its leader epoch."""
 
     leader: int | None
     leader_epoch: int
 
 
 class TopicView(msgspec.Struct, frozen=True):
-    """A topic as last seen; `partitions` by number."""
+    """The cached metadata of a topic. `partitions` is indexed by partition number."""
 
     name: str
     topic_id: int
@@ -30,16 +30,16 @@ class TopicView(msgspec.Struct, frozen=True):
     partitioner: str
     max_message_bytes: int
     leaderless: dict[int, str] = {}
-    """Why nobody leads these partitions, as a broker told it."""
+    """The reason that a broker reported for each partition without a leader."""
 
     def no_leader(self, partition: int) -> str:
-        """A sentence about a partition that nobody leads."""
+        """Return the error message for a partition without a leader."""
         why = self.leaderless.get(partition)
         return f"{self.name}-{partition} has no leader" + (f": {why}" if why else "")
 
 
 class MetadataCache:
-    """Brokers and topics. `index` is the Raft index of the newest answer taken."""
+    """Cached brokers and topics. `index` is the Raft index of the newest response applied."""
 
     def __init__(self) -> None:
         self.cluster_id = ""
@@ -48,14 +48,14 @@ class MetadataCache:
         self.brokers: dict[int, BrokerAddress] = {}
         self.topics: dict[str, TopicView] = {}
         self.errors: dict[str, FlyqError] = {}
-        """Why there is no such topic; of the newest answer that was asked for it. The latest that came."""
+        """The latest lookup error by topic name, for the `_ERRORS_KEPT` topics that failed most recently."""
         self.fetched_at: dict[str, float] = {}
         """When each of `topics` was last received, in monotonic seconds."""
         self.listeners: set[Callable[[str], None]] = set()
         """Called with the name of every topic in a response, after it is applied."""
 
     def apply(self, response: MetadataResponse, now: float = 0.0) -> bool:
-        """Take an answer in. False = it is older than what is known, or of another cluster, and was dropped."""
+        """Apply a response. Returns False, ignoring it, if it is older than the cache or from another cluster."""
         if self.cluster_id and response.cluster_id != self.cluster_id:
             return False
         if response.index < self.index:
@@ -71,14 +71,14 @@ class MetadataCache:
         return True
 
     def leader(self, topic: str, partition: int) -> PartitionView | None:
-        """Leadership; None when topic or partition is not known."""
+        """Return a partition's leader and epoch, or None if the topic or partition is unknown."""
         view = self.topics.get(topic)
         if view is None or not 0 <= partition < len(view.partitions):
             return None
         return view.partitions[partition]
 
     def take_hint(self, topic: str, partition: int, details: Mapping[str, Any]) -> bool:
-        """The details of a refusal may name the leader, its epoch, and where it is."""
+        """Apply the leader, epoch and address in an error's details, if any. Returns whether the cache took them."""
         leader, epoch = details.get("leader"), details.get("leader_epoch")
         if type(leader) is not int or type(epoch) is not int:
             return False
@@ -88,8 +88,7 @@ class MetadataCache:
         return self.hint(topic, partition, leader, epoch)
 
     def hint(self, topic: str, partition: int, leader: int, leader_epoch: int) -> bool:
-        """A broker named the leader. Taken only when its epoch is higher than the known one and its address is
-        known; metadata tells the rest soon."""
+        """Apply a leader that a broker named, if its epoch is newer and its address is known. Returns whether so."""
         view = self.topics.get(topic)
         if view is None or not 0 <= partition < len(view.partitions) or leader not in self.brokers:
             return False
@@ -118,7 +117,7 @@ class MetadataCache:
         for number, part in enumerate(sorted(info.partitions, key=lambda p: p.partition)):
             view = PartitionView(part.leader, part.leader_epoch)
             if number < len(known) and known[number].leader_epoch > view.leader_epoch:
-                view = known[number]  # C1: a hint was ahead of this answer
+                view = known[number]  # C1: a leader hint was newer than this response
             partitions.append(view)
         self.topics[info.name] = TopicView(
             info.name, info.topic_id, tuple(partitions), info.partitioner, info.max_message_bytes, leaderless

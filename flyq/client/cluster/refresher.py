@@ -16,7 +16,7 @@ from flyq.protocol.apis import Api
 
 
 class MetadataSource(Protocol):
-    """What a refresh needs of the cluster."""
+    """The part of `Cluster` that `Refresher` uses."""
 
     cache: MetadataCache
     events: Notifier
@@ -35,7 +35,7 @@ class MetadataSource(Protocol):
 
 
 class Refresher:
-    """One client's. A failure is told by the event `metadata_failed`, loudly only when the one before succeeded."""
+    """One per `Cluster`. Failures emit `metadata_failed`; only the first in a row is logged as a warning."""
 
     def __init__(self, cluster: MetadataSource) -> None:
         self._cluster = cluster
@@ -46,7 +46,7 @@ class Refresher:
         self._failing = False
 
     def soon(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> asyncio.Task[None]:
-        """Ask for these topics and for the brokers; brokers of `avoid`, which may be behind, last."""
+        """Schedule a refresh of the brokers and `topics`. Brokers in `avoid`, which may be behind, are tried last."""
         self._wanted.update(topics)
         self._avoid.update(avoid)
         if self._next is None:
@@ -80,7 +80,7 @@ class Refresher:
             after = page.next_page
 
     def _take(self, broker: int, response: Message) -> None:
-        """Into the cache. Raises `NotReady` when the answer is older than what is known (C1)."""
+        """Apply a response to the cache. Raises `NotReady` if it is older than the cache (C1)."""
         assert isinstance(response, MetadataResponse)
         cache = self._cluster.cache
         if not cache.apply(response, asyncio.get_running_loop().time()):
