@@ -16,8 +16,11 @@ from flyq.model.ids import TopicPartition
 
 
 class CommitTracker:
-    """Of one partition. `committable` is the offset that a commit may name (None = nothing is finished yet), and
-    `leader_epoch` that of the record before it."""
+    """Tracks the unfinished records of one partition.
+
+    `committable` is the highest offset that may be committed, or None until the first record has finished.
+    `leader_epoch` is that of the record before it.
+    """
 
     __slots__ = ("_finished", "_order", "committable", "last", "leader_epoch")
 
@@ -25,17 +28,17 @@ class CommitTracker:
         self.committable: int | None = None
         self.leader_epoch = -1
         self.last = -1
-        """The newest that was added."""
+        """The highest offset added."""
         self._order: deque[int] = deque()
         self._finished: dict[int, int] = {}
 
     def __len__(self) -> int:
-        """Records that were added and are not committable."""
+        """Return the number of records that were added and are not yet committable."""
         return len(self._order)
 
     @property
     def oldest(self) -> int | None:
-        """The first record that is not finished."""
+        """The offset of the first unfinished record."""
         return self._order[0] if self._order else None
 
     def added(self, *offsets: int) -> None:
@@ -46,7 +49,7 @@ class CommitTracker:
         self._order.extend(offsets)
 
     def finished(self, offset: int, leader_epoch: int) -> None:
-        """It is done. One that never is holds back all that follow."""
+        """Mark a record as finished. It becomes committable once all earlier records have finished."""
         if offset != self._order[0]:
             self._finished[offset] = leader_epoch
             return
@@ -57,10 +60,17 @@ class CommitTracker:
 
 
 class AssignedPartition:
-    """One partition, from when it is given until it is given back or lost. `index`: of the entry that a consumer
-    without membership replaces. `state` None: where it begins is not known yet. `at_work`: records that the handlers of
-    `run` are at, `top` the last of those that they have begun. `ready`: records may be handed out. `resume`: where it
-    goes on because the offset after what was read is not in the log; counts once all that was read before is done."""
+    """One assignment of a partition, until it is released or lost.
+
+    Attributes:
+        index: The Raft index of the stored offset, which a non-member's next commit must name (O1).
+        state: The fetch state, or None until the committed offset has been fetched.
+        at_work: The number of records that the handlers of `run` are processing.
+        top: The highest offset for which a handler has started.
+        ready: Whether records may be delivered.
+        resume: The target of an offset reset. It becomes `done` once the records read before it are processed.
+        gone: Whether the partition has been released or lost.
+    """
 
     __slots__ = (
         "_done",
@@ -130,18 +140,21 @@ class AssignedPartition:
         self.revoked = True
 
     def begin_at(self, committed: OffsetAndMetadata | None, index: int) -> None:
-        """What the group has committed for it."""
+        """Start from the group's committed offset."""
         self.committed = self.done = committed
         self.index = index
 
     def begins_at(self, offset: int) -> None:
-        """No record before that was done by anybody in the group; counts only where nothing was committed."""
+        """Use the starting position as `done`, unless there is a committed or processed offset."""
         if self.done is None and offset >= 0:
             self.done = OffsetAndMetadata(offset)
 
     def began(self) -> None:
-        """Its position was looked up: it begins there, whatever a call has taken from it and not handed out yet. So it
-        does when an offset is not in the log any more: else whoever gets it next would be sent elsewhere."""
+        """Update `done` from the starting position, an offset reset, or offsets that compaction has left empty.
+
+        This uses `moved_to`, since `position` includes records that a poll has collected but not returned. Without
+        this update, the next owner would resolve the start or the reset again, possibly to a different offset.
+        """
         if self.state is not None:
             self._sent_elsewhere(self.state)
             self._resume()
@@ -160,26 +173,26 @@ class AssignedPartition:
             self.moved(self.resume)
 
     def goes_on(self) -> None:
-        """Records come from where it was sent: with them that place is done."""
+        """Apply or discard a pending offset reset, because records from the new position are being delivered."""
         if self.state is not None:
             self._sent_elsewhere(self.state)
         self._resume()
         self.resume = None
 
     def hand_out(self, first_offset: int, next_offset: int, leader_epoch: int) -> None:
-        """Records from `first_offset` to `next_offset` go into the user's hands."""
+        """Record that the application has received the records from `first_offset` to `next_offset` (exclusive)."""
         self.goes_on()
         self.begins_at(first_offset)
         self.handed = OffsetAndMetadata(next_offset, "", leader_epoch)
 
     def finish(self) -> None:
-        """What was handed out is done."""
+        """Mark the delivered records as processed."""
         if self.handed is not None:
             self.done, self.handed = self.handed, None
         self._resume()
 
     def moved(self, offset: int) -> None:
-        """The user has sought: that is where the group goes on. What is in hand counts no more."""
+        """Make a seek's target the offset to commit. Records still being processed no longer affect it."""
         self.handed = self.tracker = self.resume = None
         if self.state is not None:
             self.state.was_reset = False
@@ -187,13 +200,13 @@ class AssignedPartition:
         self.done = OffsetAndMetadata(offset)
 
     def tracked(self) -> None:
-        """The handlers of `run` are further."""
+        """Advance `done` to the progress of the handlers of `run`."""
         if self.tracker is not None and self.tracker.committable is not None:
             self.done = OffsetAndMetadata(self.tracker.committable, "", self.tracker.leader_epoch)
 
     @property
     def is_settled(self) -> bool:
-        """Is nothing of it in the user's hands, and may everything that was done be committed?"""
+        """Whether no record is being processed, and every finished record is committable."""
         if self.handed is not None or self.at_work:
             return False
         oldest = None if self.tracker is None else self.tracker.oldest
@@ -201,14 +214,14 @@ class AssignedPartition:
 
 
 class AssignmentState:
-    """All of a consumer, by partition and by key. Those that were asked back stay until they are released."""
+    """A consumer's partitions, by key and by name. Revoked partitions stay until they are released."""
 
     def __init__(self) -> None:
         self.by_key: dict[PartitionKey, AssignedPartition] = {}
         self.by_tp: dict[TopicPartition, AssignedPartition] = {}
         self.in_hand: dict[AssignedPartition, None] = {}
         self.lost_in_hand: dict[TopicPartition, None] = {}
-        """Partitions that were lost with records in the user's hands, or done and not committed."""
+        """Partitions that were lost while they had records being processed, or processed but uncommitted."""
         self.topics_read: set[str] = set()
         """The topics of all current and former partitions."""
 
@@ -216,7 +229,7 @@ class AssignmentState:
         self.by_key[owned.key] = owned
 
     def place(self, owned: AssignedPartition, tp: TopicPartition, state: PartitionState) -> None:
-        """It is read from now on."""
+        """Attach the partition's name and fetch state, once fetching begins."""
         owned.tp, owned.state = tp, state
         self.by_tp[tp] = owned
         self.topics_read.add(tp.topic)
@@ -231,7 +244,7 @@ class AssignmentState:
             self.place(new, state.tp, state)
 
     def matching(self, serials: Mapping[PartitionKey, int]) -> list[AssignedPartition]:
-        """Those of exactly these adoptions."""
+        """Return the partitions whose current assignment has the given serial number."""
         found = (self.by_key.get(key) for key in serials)
         return [h for h in found if h is not None and h.serial == serials[h.key]]
 
@@ -249,12 +262,12 @@ class AssignmentState:
             owned.gone = True
 
     def of(self, state: PartitionState) -> AssignedPartition | None:
-        """The holding that is read through this state."""
+        """Return the assigned partition that uses this fetch state, if any."""
         owned = self.by_tp.get(state.tp)
         return owned if owned is not None and owned.state is state else None
 
     def finish(self) -> bool:
-        """The next call is made: what was in hand is done. False = nothing was."""
+        """Mark all delivered records as processed. Return whether there were any."""
         if not self.in_hand:
             return False
         for owned in self.in_hand:
@@ -263,8 +276,11 @@ class AssignmentState:
         return True
 
     def due(self) -> dict[AssignedPartition, OffsetAndMetadata]:
-        """What is done and not committed. Where a partition began without a committed offset, that place counts too:
-        else whoever gets it next would begin somewhere else, and skip what came between."""
+        """Return the offsets that are processed but not committed.
+
+        This includes the starting position of a partition without a committed offset. Its next owner could otherwise
+        start later and skip the records in between.
+        """
         due: dict[AssignedPartition, OffsetAndMetadata] = {}
         for owned in self.by_key.values():
             owned.tracked()

@@ -33,7 +33,11 @@ Results = dict[PartitionKey, OffsetCommitResult | FlyqError]
 
 
 class Committer:
-    """`stamp` says who commits, and which of these partitions are still his; `is_member`: else it compares and sets."""
+    """Commits the offsets of one consumer.
+
+    `stamp` returns the commit's identity and the partitions that are still owned. Unless `is_member`, each commit is a
+    compare-and-set on the stored entry's index (O1).
+    """
 
     def __init__(
         self,
@@ -54,10 +58,13 @@ class Committer:
         self._task: asyncio.Task[None] | None = None
 
     async def commit(self, wanted: Wanted) -> Outcome:
-        """What became of each. Offsets that are asked for while a commit is under way are gathered, the last of each
-        partition counts. Takes at most `request_timeout_ms` from when it is sent; to give up earlier is safe."""
+        """Commit offsets, and return each partition's error or None.
+
+        Offsets submitted while a commit is in flight are coalesced; the last for each partition wins. A request takes
+        at most `request_timeout_ms` once it is sent. Cancelling the call is safe.
+        """
         for owned, offset in wanted.items():
-            as_partition(owned.key, offset, None)  # refused here, not in the background
+            as_partition(owned.key, offset, None)  # raises here rather than in the background task
         self._next.update(wanted)
         if self._answer is None:
             self._answer = self._loop.create_future()
@@ -69,7 +76,7 @@ class Committer:
         return {owned: outcome.get(owned) for owned in wanted}
 
     def stop(self) -> None:
-        """Nothing more is sent. Who waits for a commit gets `ClientClosed`."""
+        """Send no more commits. Waiting callers get `ClientClosed`."""
         if self._task is not None:
             self._task.cancel()
 
@@ -87,7 +94,7 @@ class Committer:
                 answer.set_exception(error)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """When it was stopped, nobody sends what was under way or waited for its turn."""
+        """Fail the in-flight and queued commits if the sending task was cancelled or raised."""
         closed = ClientClosed("the consumer was closed before the commit was confirmed")
         error = closed if task.cancelled() else task.exception()
         if error is None:
@@ -95,7 +102,7 @@ class Committer:
         for answer in (self._sent, self._answer):
             if answer is not None and not answer.done():
                 answer.set_exception(error)
-                answer.exception()  # looked at, so that asyncio does not complain when nobody waits any more
+                answer.exception()  # marks it as retrieved, so that asyncio does not log it if no caller waits
         self._next, self._answer = {}, None
 
     async def _send(self, batch: Wanted) -> Outcome:
@@ -116,9 +123,11 @@ class Committer:
         return outcome
 
     async def _past_own(self, stamp: CommitIdentity, wanted: Wanted, deadline: float) -> Results:
-        """A conflict may be one with an earlier commit of this consumer, whose answer was lost. Under its first number
-        whatever it has committed counts as done, and is named (O1): that is replaced. What somebody else has committed
-        is a conflict again."""
+        """Retry commits that may conflict with an earlier commit of this consumer, whose response was lost.
+
+        With `seq` 1, a commit over the consumer's own entry succeeds without a change and returns its index (O1), which
+        the real commit then names. Another consumer's entry causes a conflict again.
+        """
         results = await self._ask(stamp._replace(seq=1), wanted, deadline)
         own: dict[AssignedPartition, OffsetAndMetadata] = {}
         for owned, offset in wanted.items():

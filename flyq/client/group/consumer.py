@@ -42,7 +42,7 @@ from flyq.model.ids import TopicPartition
 from flyq.records.type_variables import K, V
 
 _LOOK_AGAIN = 0.05
-"""Seconds until a partition that may not be handed out now is looked at again, if nothing is heard of it before."""
+"""The most seconds before a partition that cannot deliver records is checked again."""
 
 _Records = dict[TopicPartition, list[AnyRecord]]
 
@@ -77,7 +77,7 @@ class GroupConsumer(Consumer[K, V]):
         self._runner: Runner | None = None
         self._closing: asyncio.Task[None] | None = None
 
-    # -- life ---------------------------------------------------------------------------------------------
+    # -- lifecycle ----------------------------------------------------------------------------------------
 
     async def __aenter__(self) -> GroupConsumer[K, V]:
         await self.start()
@@ -140,7 +140,7 @@ class GroupConsumer(Consumer[K, V]):
         self._closed = True
         self._stop_discovery()
         if session is not None:
-            session.assignments.due()  # where partitions began, while their positions are known
+            session.assignments.due()  # captures the starting positions before the fetch state is cleared
         if fetcher is not None:
             fetcher.stop()
             fetcher.state.assign((), None)
@@ -252,7 +252,7 @@ class GroupConsumer(Consumer[K, V]):
             refuse_past_end(beyond, await self.end_offsets(beyond))
         outcome = await session.committer.commit(wanted) if wanted else {}
         for owned, error in outcome.items():
-            if error is None and owned.done is before[owned]:  # else the user has gone on, or sought, meanwhile
+            if error is None and owned.done is before[owned]:  # unless the application advanced or seeked meanwhile
                 owned.done = wanted[owned]
         for error in filter(None, outcome.values()):
             raise error
@@ -276,7 +276,7 @@ class GroupConsumer(Consumer[K, V]):
         for tp, key in keys.items():
             owned = self._session.assignments.by_tp.get(tp)
             if owned is not None and key == owned.key and key in found:
-                owned.index = found[key].index  # without membership: the next commit replaces what was just read
+                owned.index = found[key].index  # lets a non-member's next commit replace this entry
         return {tp: None if found[key].initial else as_offset(found[key]) for tp, key in keys.items()}
 
     # -- records ------------------------------------------------------------------------------------------
@@ -326,7 +326,7 @@ class GroupConsumer(Consumer[K, V]):
             self._fetcher.state.read_again(self._chunk.state)
 
     def _read_again(self) -> None:
-        """What the handlers have not finished is not passed over by who asks for records next."""
+        """Rewind to the first records that the handlers did not finish, so that the next read does not skip them."""
         if self._closed or self._fetcher is None:
             return
         for owned in self._session.assignments.by_tp.values():
@@ -336,7 +336,7 @@ class GroupConsumer(Consumer[K, V]):
         self._fetcher.changed()
 
     async def _poll(self, limit: int) -> dict[AssignedPartition, list[AnyRecord]]:
-        """For `run`: records that are nobody's yet."""
+        """Collect records for `run`, without marking them as delivered."""
         found = PollBuffer()
         await self._gather(found, limit, None, only_first=True)
         if self._discovery is not None:
@@ -417,8 +417,10 @@ class GroupConsumer(Consumer[K, V]):
             super()._give_back(tp, offset)
 
     def _still_assigned(self, found: _Records) -> dict[AssignedPartition, list[AnyRecord]]:
-        """What may be handed out at this moment (O3): a call may have waited since it took them. The others are read
-        again, should their partitions stay here."""
+        """Return the records that may still be delivered (O3), since the poll may have waited after collecting them.
+
+        The others are fetched again if their partitions stay assigned.
+        """
         kept: dict[AssignedPartition, list[AnyRecord]] = {}
         for tp, records in found.items():
             owned = self._session.assignments.by_tp.get(tp)
@@ -448,7 +450,7 @@ class GroupConsumer(Consumer[K, V]):
             while True:
                 try:
                     chunk = await super()._next_chunk(deadline)
-                except UndecodableRecord as error:  # it waits like a record: the listener may still seek past it
+                except UndecodableRecord as error:  # held back like a record: the listener may still seek past it
                     owned = session.assignments.by_tp.get(TopicPartition(error.record.topic, error.record.partition))
                     if owned is not None and session.may_hand_out(owned):
                         raise
@@ -467,7 +469,7 @@ class GroupConsumer(Consumer[K, V]):
                 membership.is_busy()
 
     def _raise_pending_error(self) -> None:
-        if not self._found.count:  # else the next call tells it: what was gathered comes first
+        if not self._found.count:  # otherwise the collected records come first, and the next call raises
             self._session.check()
 
     @property

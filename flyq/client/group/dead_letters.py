@@ -16,7 +16,7 @@ _MOST_TEXT = 1_000
 
 
 class DeadLetters:
-    """`topic` None: there is no such topic, and the handler's error is raised."""
+    """Writes failed records to `topic`. If `topic` is None, `send` raises the handler's error instead."""
 
     def __init__(self, cluster: Cluster, topic: str | None) -> None:
         self._cluster = cluster
@@ -31,7 +31,7 @@ class DeadLetters:
             await self._cluster.refresh((self._topic,))
         except FlyqError as failure:
             if failure.retriable:
-                return  # a run outlasts an outage
+                return  # an outage must not end the run
             raise
         error = None if self._topic in self._cluster.cache.topics else self._cluster.cache.errors.get(self._topic)
         if isinstance(error, UnknownTopic):
@@ -40,8 +40,10 @@ class DeadLetters:
             raise type(error)(f"dead-letter topic {self._topic!r} cannot be used: {error.message}", error.details)
 
     async def send(self, record: ConsumerRecord, attempts: int, error: Exception) -> None:
-        """Written to all in-sync replicas when it returns. Raises `error` when there is no topic, or what hinders
-        writing; the record is not done then."""
+        """Write the record, and wait until all in-sync replicas have it.
+
+        Raises `error` if no topic is configured, or the producer's error. The record then stays unprocessed.
+        """
         if self._topic is None:
             raise error
         added = [

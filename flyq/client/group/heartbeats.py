@@ -28,11 +28,11 @@ from flyq.model.messages.offset import FindCoordinatorRequest, FindCoordinatorRe
 from flyq.protocol import apis
 
 SILENCE_SECONDS = 1.5
-"""A coordinator that does not answer for so long may have moved: others are asked. Its answer still counts."""
+"""After this long without a response, the coordinator is looked up again. A late response is still accepted."""
 ANSWER_SECONDS = 10.0
 FIND_AGAIN_SECONDS = 0.3
 LOOK_SECONDS = 1.0
-"""Longest sleep: the boot clock goes on while the machine is suspended, the loop's clock does not."""
+"""The longest sleep. The boot clock advances while the machine is suspended, but the event loop's clock does not."""
 CLOSE_SECONDS = 2.0
 
 
@@ -44,7 +44,7 @@ class _CountingNotifier(Notifier):
 
 
 class Heartbeats:
-    """Made once for a client, started by its first member. `make_cluster` is called in the thread's loop."""
+    """A client's heartbeat thread, started by its first member. `make_cluster` is called in the thread's event loop."""
 
     def __init__(self, make_cluster: Callable[[Notifier], Cluster], clock: Callable[[], float]) -> None:
         self.clock = clock
@@ -57,7 +57,7 @@ class Heartbeats:
         self._started = threading.Event()
 
     def add(self, membership: Membership) -> None:
-        """Keep it in its group until it has left. From any thread."""
+        """Send heartbeats for a membership until it has left its group. May be called from any thread."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._run, name="flyq-heartbeats", daemon=True)
             self._thread.start()
@@ -65,7 +65,7 @@ class Heartbeats:
         self._call(self._begin, membership)
 
     def drop(self, membership: Membership) -> None:
-        """Send nothing more for it, whether it has left or not."""
+        """Stop sending heartbeats for a membership, whether or not it has left its group."""
         self._call(self._end, membership)
 
     def _call(self, function: Callable[..., None], *args: Any) -> None:
@@ -76,7 +76,7 @@ class Heartbeats:
             return  # the thread has ended
 
     async def aclose(self) -> None:
-        """End the thread, within `CLOSE_SECONDS` or a little more."""
+        """Stop the thread, waiting at most a second longer than `CLOSE_SECONDS`."""
         if self._thread is None:
             return
         self._call(self._set_stop)
@@ -93,7 +93,7 @@ class Heartbeats:
             with asyncio.Runner() as runner:
                 runner.run(self._main())
         finally:
-            self._started.set()  # also when it could not begin: nobody shall wait for it
+            self._started.set()  # unblocks `add` if startup failed
 
     async def _main(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -132,7 +132,7 @@ class _Driver:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def begin(self, ended: Callable[[], None]) -> None:
-        """Until it has left, or `end` is called."""
+        """Drive the membership until it has left or `end` is called, then call `ended`."""
         self._spawn(self._drive()).add_done_callback(lambda _: ended())
 
     def wake(self) -> None:
@@ -177,7 +177,7 @@ class _Driver:
     # -- heartbeats ------------------------------------------------------------------------------------------
 
     async def _send(self, request: GroupHeartbeatRequest) -> None:
-        """One heartbeat. When it stays without an answer the coordinator is looked for, and the answer still counts."""
+        """Send one heartbeat. If the response is overdue, look up the coordinator again while still waiting for it."""
         asked = self._loop.create_task(self._ask(request))
         try:
             done, _ = await asyncio.wait([asked], timeout=SILENCE_SECONDS)
@@ -195,7 +195,7 @@ class _Driver:
             response = await asked
         except FlyqError as error:
             if isinstance(error, RequestTimedOut):
-                return  # told before
+                return  # `_send` has already reported the silence
             if error.retriable:
                 self._coordinator = None
                 self._carry_out(self.membership.failed(request, error))
@@ -228,7 +228,7 @@ class _Driver:
             self._finding = self._spawn(self._find())
 
     async def _find(self) -> None:
-        """Ask until somebody tells, not more often than every `FIND_AGAIN_SECONDS`."""
+        """Look up the coordinator until it is found, at most once every `FIND_AGAIN_SECONDS`."""
         while not self.membership.has_left:
             wait = self._found_at + FIND_AGAIN_SECONDS - self._loop.time()
             if wait > 0:
@@ -247,7 +247,7 @@ class _Driver:
             except FlyqError as error:
                 self.membership.troubled(error)
                 continue
-            if found.leader_epoch >= self.membership.leader_epoch:  # older: of a broker that is behind
+            if found.leader_epoch >= self.membership.leader_epoch:  # an older epoch comes from a lagging broker
                 self._coordinator = found.coordinator
                 self.membership.coordinator_is(found.leader_epoch)
                 self.wake()

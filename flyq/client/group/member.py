@@ -38,11 +38,11 @@ from flyq.model.messages.group import (
 )
 
 RETRY_SECONDS = 1.0
-"""A heartbeat without an answer is repeated after that."""
+"""The delay before an unanswered heartbeat is repeated."""
 BACKOFF_SECONDS = 0.3
-"""After a refusal that may pass."""
+"""The delay after a retriable error."""
 MOST_OPEN = 16
-"""Heartbeats without an answer whose sending is remembered."""
+"""The most unanswered heartbeats whose send times are kept."""
 _PENDING_HEARTBEAT_MS = 300
 
 PartitionKey: TypeAlias = tuple[int, int]
@@ -53,42 +53,42 @@ class State(Enum):
     MEMBER = "member"
     LEAVING = "leaving"
     IDLE = "idle"
-    """Not in the group, because nobody polls (max_poll); `polled` joins again."""
+    """Out of the group because `max_poll_interval_ms` was exceeded. `polled` rejoins."""
     LEFT = "left"
 
 
 class Send(NamedTuple):
-    """To the coordinator; the answer goes to `answered` with the same request."""
+    """Send this heartbeat to the coordinator, and pass the request and its response to `answered`."""
 
     request: GroupHeartbeatRequest
 
 
 class Find(NamedTuple):
-    """Ask who the coordinator is, and tell `coordinator_is`."""
+    """Look up the coordinator, then call `coordinator_is`."""
 
 
 class Adopted(NamedTuple):
-    """These are the member's from now on. Read their committed offsets (behind a barrier, O2) before anything else."""
+    """These partitions were assigned. Fetch their committed offsets first, with a read barrier (O2)."""
 
     partitions: tuple[PartitionKey, ...]
     epoch: int
 
 
 class Revoked(NamedTuple):
-    """Finish what is under way there, commit, then call `released`. They are the member's until then."""
+    """Finish the work on these partitions, commit, then call `released`. The member owns them until then."""
 
     partitions: tuple[PartitionKey, ...]
 
 
 class Lost(NamedTuple):
-    """These are somebody else's already: drop everything, commit nothing."""
+    """These partitions may already belong to another member: drop them without committing."""
 
     partitions: tuple[PartitionKey, ...]
     reason: str
 
 
 class Refused(NamedTuple):
-    """The group does not take this member, and may never; it goes on asking, slowly."""
+    """The coordinator rejected the member with an error that may be permanent. The member keeps retrying slowly."""
 
     error: FlyqError
 
@@ -99,8 +99,10 @@ _FOR_GOOD = (GroupFull, InvalidConfig, InvalidName, InvalidRequest, NotAuthorize
 
 
 class GroupMember:
-    """`take` gives what is to be done since the last call. Times are seconds of the boot clock;
-    `new_id` makes a random member id, a new one for every join."""
+    """One consumer's membership. `take` returns the outputs produced since its last call.
+
+    Times are seconds of the boot clock. `new_id` generates a random member id for each join.
+    """
 
     def __init__(
         self,
@@ -148,12 +150,12 @@ class GroupMember:
     # -- for the application --------------------------------------------------------------------------------
 
     def may_hand_out(self, partition: PartitionKey, now: float) -> bool:
-        """May a record of it be given to the application now? Ask before each one (O3)."""
+        """Whether a record of the partition may be delivered now. Check this before each record (O3)."""
         free = partition in self.owned and partition not in self.releasing
         return free and self.state is State.MEMBER and self.holds_lease(now)
 
     def holds_session(self, now: float) -> bool:
-        """Is what it owns still its own?"""
+        """Whether the session is still valid, so that the member still owns its partitions."""
         return self.state in (State.MEMBER, State.LEAVING) and now < self._session_until
 
     def holds_lease(self, now: float) -> bool:
@@ -167,18 +169,18 @@ class GroupMember:
         return min(self._session_until, self._lease_until) if is_member else float("-inf")
 
     def polled(self, now: float) -> None:
-        """The application asks for records, or says that it is alive."""
+        """Record that the application has polled or is otherwise alive. An idle member rejoins."""
         self._polled_at = now
         if self.state is State.IDLE:
             self._join_as_new_member(now)
 
     def commit_stamp(self) -> tuple[bytes, int, int]:
-        """(member, epoch, seq) of a new commit; a retry keeps them (O1)."""
+        """Return the (member, epoch, seq) of a new commit. Retries must reuse them (O1)."""
         self._commit_seq += 1
         return self.member_id, self.epoch, self._commit_seq
 
     def released(self, partitions: Iterable[PartitionKey], now: float) -> None:
-        """Nothing of these is under way any more, and what was done is committed, or never will be."""
+        """Give up these partitions. Their work must have ended, and their last commit succeeded or been abandoned."""
         gone = self.owned & set(partitions)
         if gone:
             self.owned -= gone
@@ -191,8 +193,10 @@ class GroupMember:
         self._beat_soon(now)
 
     def leave(self, now: float, *, static: bool = False) -> None:
-        """Go: nothing of what is owned may be under way any more, and nothing is handed out from here on. `static`: the
-        same instance comes back and wants it again."""
+        """Start leaving the group, and deliver no more records. Work on the owned partitions must have ended.
+
+        With `static`, a static member keeps its partitions for the next process with the same instance id.
+        """
         if self.state in (State.LEFT, State.LEAVING):
             return
         if self.state is State.IDLE:
@@ -205,12 +209,12 @@ class GroupMember:
     # -- time -----------------------------------------------------------------------------------------------
 
     def tick(self, now: float) -> None:
-        """Call it when `next_due` has come, and after everything else."""
+        """Apply timeouts and send a due heartbeat. Call this at `next_due` and after every other input."""
         if self.state is State.MEMBER and now >= self._session_until:
             self._lose("the session timed out without a heartbeat response", now)
         if (
             self.state is State.MEMBER and now - self._polled_at >= self._rebalance_timeout_ms / 1000
-        ):  # max_poll: others shall have what nobody works on here
+        ):  # max_poll_interval_ms: let other members take over the stalled partitions
             self._drop("the time between polls exceeded max_poll_interval_ms")
             self._leave_epoch = LEAVE
             self._send(LEAVE, now)
@@ -220,7 +224,7 @@ class GroupMember:
 
     @property
     def next_due(self) -> float:
-        """When `tick` has something to do."""
+        """The time at which `tick` must next be called."""
         if self.state in (State.IDLE, State.LEFT):
             return float("inf")
         if self.state is State.MEMBER:
@@ -256,10 +260,10 @@ class GroupMember:
             )
         )
 
-    # -- answers --------------------------------------------------------------------------------------------
+    # -- responses ------------------------------------------------------------------------------------------
 
     def answered(self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, now: float) -> None:
-        """The answer to `request`. What an older coordinator, epoch or heartbeat says counts no more (O4)."""
+        """Apply the response to `request`, unless its leader epoch, member epoch or `seq` is stale (O4)."""
         sent = self._sent.pop(request.seq, None)
         if request.member != self.member_id or sent is None or self.state in (State.LEFT, State.IDLE):
             return
@@ -280,7 +284,7 @@ class GroupMember:
             self.progress = (frozenset(request.topics or ()), response.progress or _guess_progress(response))
 
     def no_answer(self, request: GroupHeartbeatRequest, now: float) -> None:
-        """It was not sent, or its connection broke: the coordinator may be another one."""
+        """Handle a heartbeat that failed or is overdue: the coordinator may have moved."""
         if request.member == self.member_id and self.state not in (State.LEFT, State.IDLE):
             self._next = min(self._next, now + BACKOFF_SECONDS)
             self._out.append(Find())
@@ -290,7 +294,7 @@ class GroupMember:
         self._beat_soon(now)
 
     def _well(self, response: GroupHeartbeatResponse, sent: float, now: float) -> None:
-        """One more session, from when the heartbeat was sent."""
+        """Apply a successful response: extend the session from the heartbeat's send time, and take the assignment."""
         self._session_until = max(self._session_until, sent + response.session_ms / 1000)
         self._lease_until = max(self._lease_until, sent + self._lease_seconds)
         self._interval = max(0.01, min(response.heartbeat_ms / 1000, self._lease_seconds / 3))
@@ -310,7 +314,7 @@ class GroupMember:
             self.epoch = response.epoch
             news = told - self.owned
             self.owned |= news
-            self._beat_soon(now)  # what it owns in this epoch is waited for
+            self._beat_soon(now)  # the coordinator waits for the owned partitions at this epoch
             if news:
                 self._out.append(Adopted(tuple(sorted(news)), self.epoch))
         unwanted = self.owned - told - self.releasing
@@ -324,7 +328,7 @@ class GroupMember:
             return
         if isinstance(error, FencedMember) or (isinstance(error, NotAuthorized) and self.state is State.MEMBER):
             self._drop(error.message)
-            self._send(LEAVE, now)  # others need not wait for the rest of its session
+            self._send(LEAVE, now)  # so that the group need not wait for the session to expire
             self._join_as_new_member(now)
         elif isinstance(error, UnknownMember) and request.epoch != JOIN:
             self._lose(error.message, now)
@@ -343,7 +347,7 @@ class GroupMember:
         self.state = State.LEFT
 
     def _lose(self, reason: str, now: float) -> None:
-        """Everything is somebody else's; join under a new id."""
+        """Drop all partitions and rejoin with a new id."""
         self._drop(reason)
         self._join_as_new_member(now)
 

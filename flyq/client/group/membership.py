@@ -18,11 +18,11 @@ from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
 Serials: TypeAlias = Mapping[PartitionKey, int]
-"""Partitions, and under which adoption."""
+"""Partitions, each with the serial number of its assignment."""
 
 
 class PartitionsAssigned(NamedTuple):
-    """These are the consumer's from now on; read their committed offsets first (O2)."""
+    """These partitions were assigned. Fetch their committed offsets first (O2)."""
 
     partitions: Serials
 
@@ -45,14 +45,14 @@ class Joined(NamedTuple):
 
 
 class HeartbeatFailed(NamedTuple):
-    """The group does not answer, or does not take the member; it goes on trying. `fatal`: trying cannot help."""
+    """The coordinator is unreachable or rejects the member, which keeps retrying. If `fatal`, retries cannot help."""
 
     error: FlyqError
     fatal: bool = False
 
 
 class Left(NamedTuple):
-    """It is out of the group."""
+    """The member has left the group."""
 
 
 class Progress(NamedTuple):
@@ -66,7 +66,7 @@ Event: TypeAlias = Progress | PartitionsAssigned | PartitionsRevoked | Partition
 
 
 class CommitIdentity(NamedTuple):
-    """What a commit says of who makes it (O1); `held`: the partitions that it may name."""
+    """The sender of a commit (O1). `held` contains the partitions that the commit may include."""
 
     member: bytes
     epoch: int
@@ -75,7 +75,7 @@ class CommitIdentity(NamedTuple):
 
 
 class View(NamedTuple):
-    """What may be handed out, and until when (seconds of the boot clock)."""
+    """The partitions whose records may be delivered, and until when (seconds of the boot clock)."""
 
     serials: Serials
     until: float
@@ -86,7 +86,10 @@ _NOTHING = View(MappingProxyType({}), float("-inf"), State.JOINING)
 
 
 class Membership:
-    """`tell` gets what has happened, in order, and must not block; `kick` wakes who calls `step`."""
+    """A thread-safe wrapper of `GroupMember`.
+
+    `tell` receives the events in order, and must not block. `kick` wakes the task that calls `step`.
+    """
 
     def __init__(self, member: GroupMember, clock: Callable[[], float], tell: Callable[[list[Event]], None]) -> None:
         self.group = member.group
@@ -105,33 +108,33 @@ class Membership:
         self._busy_since: float | None = clock()
         self._idle_at = float("-inf")
 
-    # -- for the user's loop, without the lock ---------------------------------------------------------------
+    # -- for the application's loop, without the lock --------------------------------------------------------
 
     def may_hand_out(self, key: PartitionKey, serial: int) -> bool:
-        """O3: asked before each record."""
+        """Whether a record of this assignment may be delivered now. Check this before each record (O3)."""
         view = self.view
         return view.serials.get(key) == serial and self._clock() < view.until
 
     def may_finish(self, key: PartitionKey, serial: int) -> bool:
-        """Is it still this consumer's, though perhaps asked back?"""
+        """Whether the member still owns the partition, even if it is being revoked."""
         return self._serials.get(key) == serial and self._clock() < self.view.until
 
     def is_busy(self, since: float | None = None) -> None:
-        """The user works on records since then (None = now): after max_poll_interval of that the member goes."""
+        """Count `max_poll_interval_ms` from `since` (by default now), when the application began processing."""
         self._busy_since = self._clock() if since is None else since
         if self.view.state is State.IDLE:
             self.kick()
 
     def is_waiting(self) -> None:
-        """The user waits for records: no interval runs."""
+        """Suspend `max_poll_interval_ms` while the application waits for records."""
         self._busy_since = None
         if self.view.state is State.IDLE:
             self.kick()
 
-    # -- for the user's loop ---------------------------------------------------------------------------------
+    # -- for the application's loop --------------------------------------------------------------------------
 
     def stamp(self, wanted: Serials) -> CommitIdentity:
-        """Of a new commit of these. A retry keeps it."""
+        """Return the identity for a new commit of these partitions. Retries must reuse it."""
         with self._lock:
             held = frozenset(key for key, serial in wanted.items() if self._serials.get(key) == serial)
             if not held:
@@ -139,7 +142,7 @@ class Membership:
             return CommitIdentity(*self._member.commit_stamp(), held)
 
     def released(self, partitions: Serials) -> None:
-        """Nothing of these is under way any more."""
+        """Give up these partitions. All work on them must have ended."""
         with self._lock:
             gone = [key for key, serial in partitions.items() if self._serials.get(key) == serial]
             for key in gone:
@@ -155,7 +158,7 @@ class Membership:
         self.kick()
 
     def leave(self, *, static: bool = False) -> None:
-        """Release everything and go; `Left` tells when it is done. `static`: the instance keeps its partitions."""
+        """Start leaving the group; a `Left` event follows. With `static`, the instance keeps its partitions."""
         with self._lock:
             now = self._clock()
             if not static:
@@ -165,10 +168,10 @@ class Membership:
             self._publish()
         self.kick()
 
-    # -- for the thread of heartbeats ------------------------------------------------------------------------
+    # -- for the heartbeat thread ----------------------------------------------------------------------------
 
     def step(self) -> tuple[list[Send | Find], float]:
-        """What is to be sent now, and when to call again if nothing else happens (boot clock)."""
+        """Return the requests to send now, and the latest time (boot clock) at which to call this again."""
         with self._lock:
             now = self._clock()
             self._poll(now)
@@ -181,7 +184,7 @@ class Membership:
             return self._act(), due
 
     def _poll(self, now: float) -> None:
-        """Hand on when the user was last seen. One that fell out because of it comes back with the next call."""
+        """Pass the application's last poll time to the member. An idle member rejoins only after a new poll."""
         busy = self._busy_since
         if self._member.state is not State.IDLE:
             self._member.polled(now if busy is None else busy)
@@ -196,19 +199,19 @@ class Membership:
             return self._act()
 
     def failed(self, request: GroupHeartbeatRequest, error: FlyqError) -> list[Send | Find]:
-        """It has no answer, or not yet."""
+        """Handle a heartbeat that failed or is overdue."""
         with self._lock:
             self._member.no_answer(request, self._clock())
             return self._act(self._troubles(error))
 
     def troubled(self, error: FlyqError) -> None:
-        """Nobody coordinates the group now, or no broker says who does. Without a right to the group none ever will."""
+        """Report a failed coordinator lookup. `NotAuthorized` is fatal."""
         with self._lock:
             fatal = isinstance(error, NotAuthorized)
             self._act([HeartbeatFailed(error, fatal=True)] if fatal else self._troubles(error))
 
     def _troubles(self, error: FlyqError) -> list[Event]:
-        """Told once of each kind, until the group answers again."""
+        """Return an event for the error, unless the previous one since the last success had the same type."""
         if self._trouble is type(error):
             return []
         self._trouble = type(error)
@@ -220,18 +223,18 @@ class Membership:
 
     @property
     def leader_epoch(self) -> int:
-        """The newest coordinator's that is known."""
+        """The leader epoch of the newest known coordinator."""
         return self._member.leader_epoch
 
     @property
     def has_left(self) -> bool:
-        """Nothing more is to be sent."""
+        """Whether the member has left, so that no more heartbeats are needed."""
         return self._member.state is State.LEFT
 
     # -- with the lock ---------------------------------------------------------------------------------------
 
     def _act(self, events: list[Event] | None = None) -> list[Send | Find]:
-        """Sort what the member wants: requests for the caller, news for the user's loop."""
+        """Drain the member's outputs: publish the view, send events to the application's loop, and return requests."""
         news: list[Event] = [] if events is None else events
         requests: list[Send | Find] = []
         for out in self._member.take():

@@ -47,17 +47,19 @@ from flyq.model.messages.offset import (
 from flyq.protocol import apis
 
 RETRY_SECONDS = 1.0
-"""A commit without an answer is sent again after that, with the same epoch and seq (O1); after that ever later."""
+"""The initial timeout after which a commit is resent with the same epoch and seq (O1). It doubles up to three times."""
 
 _OFFSETS = 2**62
-"""No log comes near: what is above is a mistake."""
+"""No log comes near this offset, so anything from here on is a caller's mistake."""
 
 
 async def fetch_committed(
     cluster: Cluster, group: bytes, keys: Iterable[PartitionKey] | None, *, timeout: float | None = None
 ) -> dict[PartitionKey, CommittedPartition]:
-    """What the group has committed for these partitions (None = for all), as it is after the call began. Raises the
-    last error when no broker answers in time."""
+    """Fetch the group's offsets for these partitions, or for all if `keys` is None.
+
+    The result includes every commit acknowledged before the call. Raises the last error if no broker responds in time.
+    """
     found: dict[PartitionKey, CommittedPartition] = {}
     refs = None if keys is None else [PartitionRef(*key) for key in keys]
     if refs == []:
@@ -95,8 +97,10 @@ def as_partition(key: PartitionKey, offset: OffsetAndMetadata, previous: int | N
 async def send_commit(
     cluster: Cluster, request: OffsetCommitRequest, deadline: float
 ) -> dict[PartitionKey, OffsetCommitResult | FlyqError]:
-    """One commit, repeated as it is until it is answered or the deadline (the loop's time) is over. What each partition
-    met; `RequestTimedOut` where nobody knows whether it was done."""
+    """Send a commit, retrying with the same epoch and seq until `deadline` (event loop time).
+
+    Returns each partition's result or error. With `RequestTimedOut`, the commit may have been applied.
+    """
     loop = asyncio.get_running_loop()
     outcome: dict[PartitionKey, OffsetCommitResult | FlyqError] = {}
     left, tries = {(p.topic_id, p.partition): p for p in request.partitions}, 0
@@ -140,7 +144,7 @@ def checked_offset(offset: object) -> OffsetAndMetadata:
 
 
 def beyond_what_was_read(wanted: Mapping[AssignedPartition, OffsetAndMetadata]) -> dict[TopicPartition, int]:
-    """Offsets that may be past the end, for all that this consumer knows: ends are to be asked for."""
+    """Return the offsets beyond both the position and the known high watermark, which the leader must verify."""
     return {
         owned.tp: at.offset
         for owned, at in wanted.items()
@@ -150,7 +154,7 @@ def beyond_what_was_read(wanted: Mapping[AssignedPartition, OffsetAndMetadata]) 
 
 
 def refuse_past_end(offsets: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]) -> None:
-    """Raises `OffsetOutOfRange` (details: offset, end)."""
+    """Raise `OffsetOutOfRange`, with details `offset` and `end`, if an offset is past the end of its partition."""
     for tp, offset in offsets.items():
         if offset > ends[tp]:
             raise OffsetOutOfRange(
@@ -160,7 +164,7 @@ def refuse_past_end(offsets: Mapping[TopicPartition, int], ends: Mapping[TopicPa
 
 
 def refuse_lost(partitions: Collection[TopicPartition]) -> None:
-    """Raises `CommitFailed`, if there are any that the consumer has no more."""
+    """Raise `CommitFailed` for these partitions, if any, which are no longer assigned to the consumer."""
     if partitions:
         raise CommitFailed(
             f"{', '.join(map(str, partitions))} cannot be committed: no longer assigned to this consumer. Uncommitted "
@@ -176,7 +180,7 @@ async def store_log_ends(
     An unavailable partition must not keep the others from being consumed, so failures are left to the consumer that
     is assigned the partition. Return a lookup by the current time for each partition whose end is unknown.
     """
-    timeout = cluster.settings.request_timeout_ms / 4000  # three steps, and time is left to join
+    timeout = cluster.settings.request_timeout_ms / 4000  # a quarter for each of three steps, and one for joining
     keys = {tp: (topic_id, tp.partition) for tp, topic_id in topic_ids.items()}
     unknown = set(keys.values())
     with suppress(FlyqError):

@@ -43,7 +43,7 @@ _FETCH_SECONDS = 10.0
 
 
 class Rebalance:
-    """`changed` is called after each step that the user's calls may be waiting for."""
+    """Handles membership events. Each step that other tasks may wait for calls `settle`, which wakes `changed`."""
 
     def __init__(
         self,
@@ -122,10 +122,10 @@ class Rebalance:
         if event.progress == ASSIGNED:
             self._seeks = {key: self._seeks[key] for key in self._unplaced() & self._seeks.keys()}
 
-    # -- news ------------------------------------------------------------------------------------------------
+    # -- events ----------------------------------------------------------------------------------------------
 
     def heard(self, events: list[Event]) -> None:
-        """What the membership tells, in order."""
+        """Handle the membership's events in order."""
         for event in events:
             if isinstance(event, PartitionsAssigned):
                 self._given(event)
@@ -149,13 +149,13 @@ class Rebalance:
         self.settle()
 
     def settle(self) -> None:
-        """Something that others wait for may have come to pass."""
+        """Wake the tasks that wait for a change, so that they check their conditions again."""
         self._pulse.set()
         self._pulse = asyncio.Event()
         self._fetcher.changed()
 
     async def changed(self, seconds: float | None) -> None:
-        """Wait for the next `settle`, or until the time is over."""
+        """Wait for the next `settle`, for at most `seconds`."""
         try:
             async with asyncio.timeout(seconds):
                 await self._pulse.wait()
@@ -167,7 +167,7 @@ class Rebalance:
         self._cluster.events.emit(kind, f"group {group}: {message}", group=group, **facts)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """A task that ends with the consumer."""
+        """Start a task that is cancelled when the consumer closes."""
         task = self._cluster.spawn(work, "flyq-rebalance")
         self._tasks.add(task)
         task.add_done_callback(self._ended)
@@ -182,7 +182,7 @@ class Rebalance:
         for task in self._tasks:
             task.cancel()
 
-    # -- given -----------------------------------------------------------------------------------------------
+    # -- assigned partitions ---------------------------------------------------------------------------------
 
     def _given(self, event: PartitionsAssigned) -> None:
         new = [AssignedPartition(key, serial) for key, serial in sorted(event.partitions.items())]
@@ -191,7 +191,7 @@ class Rebalance:
         self.spawn(self._begin(new))
 
     async def _begin(self, new: list[AssignedPartition]) -> None:
-        """Learn where the group stands in them, and begin; asked until it is known, as long as they are held."""
+        """Fetch the committed offsets and start reading. Retry for as long as the partitions stay assigned."""
         tries, told = 0, False
         while wanted := [h for h in new if not h.gone and not h.revoked and h.tp is None]:
             tries += 1
@@ -213,7 +213,7 @@ class Rebalance:
             await asyncio.sleep(self._cluster.backoff.delay(tries))
 
     async def _names(self, keys: Collection[PartitionKey]) -> dict[PartitionKey, str]:
-        """The topics' names, of those partitions that the brokers know by now."""
+        """Return each partition's topic name, leaving out those that are still missing from refreshed metadata."""
         names: dict[PartitionKey, str] = {}
         for refresh in (False, True):
             if refresh:
@@ -277,10 +277,10 @@ class Rebalance:
             state.move(reading, offset)
             owned.moved(offset)
 
-    # -- asked back, and lost --------------------------------------------------------------------------------
+    # -- revoked and lost partitions -------------------------------------------------------------------------
 
     def _unread(self, gone: list[AssignedPartition]) -> None:
-        """Hand nothing more out of these."""
+        """Stop fetching these partitions and discard their prefetched records."""
         for owned in gone:
             self._seeks.pop(owned.key, None)
         states = {h.state for h in gone if h.state is not None}
@@ -298,7 +298,7 @@ class Rebalance:
             self.spawn(self._release(back))
 
     async def _release(self, back: list[AssignedPartition]) -> None:
-        """Finish, let the listener finish, commit, give back; whatever fails on the way, they are given back."""
+        """Wait for processing to end, call the listener, and commit. The partitions are released even on failure."""
         placed = [owned for owned in back if owned.tp is not None]
         try:
             while any(not h.gone and not h.is_settled for h in placed):
@@ -317,7 +317,7 @@ class Rebalance:
         self.settle()
 
     async def commit_due(self, some: Iterable[AssignedPartition] | None = None) -> None:
-        """Commit what is done (of these), if the consumer commits by itself. What is refused is told, not raised."""
+        """Auto-commit the processed offsets of `some` or all partitions. Rejections become events, not exceptions."""
         if not self.commits_itself:
             return
         chosen = None if some is None else set(some)
@@ -341,7 +341,7 @@ class Rebalance:
             self.spawn(self._tell("on_partitions_lost", placed))
 
     async def _tell(self, name: str, assignments: list[AssignedPartition]) -> None:
-        """Call the listener; its mistakes are logged."""
+        """Call a listener method, one call at a time. Its exceptions are logged."""
         if self._listener is None:
             return
         async with self._one_at_a_time:
@@ -351,10 +351,10 @@ class Rebalance:
             except Exception:
                 log.exception("the rebalance listener's %s failed", name)
 
-    # -- the end ---------------------------------------------------------------------------------------------
+    # -- closing ---------------------------------------------------------------------------------------------
 
     async def finish(self, deadline: float) -> None:
-        """Give everything back. At the deadline (the loop's time) the listener and the commit are given up."""
+        """Revoke all partitions. The listener and the final commit are abandoned at `deadline` (event loop time)."""
         held = [owned for owned in self._assignments.by_key.values() if not owned.revoked]
         placed = [owned for owned in held if owned.tp is not None]
         for owned in held:

@@ -92,7 +92,7 @@ class _Pass:
 
 
 class Runner:
-    """`poll(limit)` gives records that are this consumer's."""
+    """Runs a handler over the records from `poll(limit)`, which returns only those of owned partitions."""
 
     def __init__(
         self,
@@ -122,7 +122,7 @@ class Runner:
         self._dead_letters = DeadLetters(cluster, settings.dead_letter_topic)
         self._scheduler: KeyedScheduler[_Item] = KeyedScheduler(settings.concurrency)
         self._most = max(1_000, 16 * settings.concurrency)
-        """Records that were read and are not committable: so many are read again after a crash, at most."""
+        """The limit on records that were polled but are not yet committable. It bounds redelivery after a crash."""
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
         self._backlog: deque[_Polled] = deque()
@@ -136,14 +136,14 @@ class Runner:
         self._error: BaseException | None = None
         self._ending = False
         self._abandoned: set[tuple[CommitTracker, Hashable]] = set()
-        """Lanes with a record that will not finish in this run: their later records must not start."""
+        """Order keys with a record that will not finish in this run: their later records must not start."""
         self._warn_if_plain = settings.concurrency > 1
         self._again: asyncio.TimerHandle | None = None
 
-    # -- life ------------------------------------------------------------------------------------------------
+    # -- lifecycle -------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Until it is stopped, cancelled, or has failed."""
+        """Handle records until the run is stopped, is cancelled or fails."""
         self._session.commits_itself = True
         if self._session.rebalance is not None:
             self._session.rebalance.commits_itself = True
@@ -170,7 +170,7 @@ class Runner:
             raise self._error
 
     async def stop(self, deadline: float) -> None:
-        """End it, and wait for that until the deadline (the loop's time)."""
+        """Stop the run and wait for it to end. At `deadline` (event loop time), cancel the remaining handlers."""
         self._stopping.set()
         try:
             async with asyncio.timeout_at(deadline):
@@ -190,7 +190,7 @@ class Runner:
             self._loop.call_soon(task.cancel)  # a task cancelled before its first step would skip its cleanup
 
     def _on_sigterm(self) -> Callable[[], None] | None:
-        """SIGTERM ends the run, unless the application has a handler of its own. Gives what undoes it."""
+        """Stop on SIGTERM, unless the application has its own handler. Return a function that undoes this, or None."""
         if threading.current_thread() is not threading.main_thread():
             return None
         if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
@@ -199,7 +199,7 @@ class Runner:
         return lambda: (self._loop.remove_signal_handler(signal.SIGTERM), None)[1]
 
     async def _finish(self, feeder: asyncio.Task[None]) -> None:
-        """Let what is under way finish, in bounded time, and commit."""
+        """Let the handlers in flight finish within the shutdown timeout, then commit."""
         await asyncio.wait([feeder])
         error = None if feeder.cancelled() else feeder.exception()
         if error is not None and not isinstance(error, ClientClosed):
@@ -216,7 +216,7 @@ class Runner:
             async with asyncio.timeout(min(_COMMIT_SECONDS, self._cluster.settings.close_timeout_ms / 1000)):
                 await self._session.commit_due()
         except (TimeoutError, ClientClosed):
-            pass  # the consumer's close tries again, and tells
+            pass  # closing the consumer retries the commit and reports a failure
         await self._dead_letters.aclose()
         for owned in self._session.assignments.by_key.values():
             owned.tracked()
@@ -249,7 +249,7 @@ class Runner:
     def _take(self, owned: AssignedPartition, records: list[ConsumerRecord]) -> None:
         owned.goes_on()
         tracker = owned.tracker
-        if tracker is None or tracker.last >= records[0].offset:  # the user has sought back
+        if tracker is None or tracker.last >= records[0].offset:  # the first records, or the position moved back
             owned.begins_at(records[0].offset)
             tracker = owned.tracker = CommitTracker()
             owned.top = -1
@@ -357,7 +357,7 @@ class Runner:
         return (*place, record.key) if record.key is not None else (*place, record.offset, "no key")
 
     def _begin(self) -> None:
-        """Begin what may begin. What is not this consumer's any more is dropped before its handler sees it (O3)."""
+        """Start the records that may run. Those of lost partitions are dropped before a handler sees them (O3)."""
         if self._ending:
             return
         self._end_pass()
@@ -368,7 +368,7 @@ class Runner:
             order_key, item = found
             owned = item.owned
             ends = self._stopping.is_set() or owned.revoked
-            fills_gap = ends and item.record.offset < owned.top  # what comes behind it is done, or is being done
+            fills_gap = ends and item.record.offset < owned.top  # a later record has already started
             if item.is_stale or (ends and (not fills_gap or (item.tracker, order_key) in self._abandoned)):
                 self._scheduler.done(order_key)
                 self._room.set()
@@ -393,7 +393,7 @@ class Runner:
         self._begin()
 
     async def _handle(self, order_key: Hashable, item: _Item, replay: Handler | None = None) -> None:
-        """Handle a record to its end. `replay` gives the outcome of a first attempt that a pass has made."""
+        """Handle a record, including retries. `replay` gives the outcome of a first attempt that a pass has made."""
         done = False
         try:
             await self._attempts(item, replay)
@@ -401,7 +401,7 @@ class Runner:
         except Exception as error:
             self._fail(item, error)
         except BaseException as error:
-            if not self._ending:  # nobody else would say that this record is not done
+            if not self._ending:  # the unfinished record would otherwise go unreported
                 self._fail(item, error)
             raise
         finally:
@@ -439,7 +439,7 @@ class Runner:
                     self._warn_plain()
                 return
             except user_code.ExecutorFailed:
-                raise  # not the record's fault, so it is no dead letter
+                raise  # not the record's fault, so it must not go to the dead-letter topic
             except Exception as error:
                 if item.owned.gone or self._ending:
                     raise _Stopped from error  # the partition's next owner gets the record
@@ -459,7 +459,7 @@ class Runner:
             await self._pause(pause)
 
     async def _pause(self, seconds: float) -> None:
-        """Between two attempts; a run that ends does not wait for it."""
+        """Wait between two attempts. Raises `_Stopped` as soon as the run is stopping."""
         try:
             async with asyncio.timeout(seconds):
                 await self._stopping.wait()
@@ -479,7 +479,7 @@ class Runner:
         self._stopping.set()
 
     def _tell_membership(self) -> None:
-        """O3: since when the oldest handler is at work."""
+        """Report the start time of the oldest running handler, for `max_poll_interval_ms` (O3)."""
         self._end_pass()
         membership = self._session.membership
         if membership is None:
@@ -505,4 +505,4 @@ def _is_current(context: Context) -> bool:
 
 
 class _Stopped(Exception):
-    """The run ends before another attempt."""
+    """The record gets no further attempt, because the run is stopping or the record is stale."""

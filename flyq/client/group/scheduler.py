@@ -18,11 +18,11 @@ class KeyedScheduler(Generic[T]):
         self._ready: deque[Hashable] = deque()
         self._at_work: set[Hashable] = set()
         self.waiting = 0
-        """Items that wait."""
+        """The number of queued items that have not started."""
 
     @property
     def at_work(self) -> int:
-        """Items that were taken and are not done."""
+        """The number of running items."""
         return len(self._at_work)
 
     @property
@@ -47,7 +47,7 @@ class KeyedScheduler(Generic[T]):
         self.waiting += 1
 
     def take(self) -> tuple[Hashable, T] | None:
-        """What may begin now; None = nothing."""
+        """Return the next item that may start, with its key, or None."""
         if len(self._at_work) >= self._concurrency or not self._ready:
             return None
         order_key = self._ready.popleft()

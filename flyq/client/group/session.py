@@ -32,11 +32,11 @@ _LISTENER_DELAY = 0.3
 """Seconds from the end of `start` to the first listener call, unless records are requested earlier. Listeners use the
 variable that `with ... as` binds, possibly from another thread."""
 _COMMIT_SHARE = 0.7
-"""Of the time to close: for the listener and the last commit; the rest is for leaving."""
+"""The share of the close timeout for the listener and the final commit. The rest is for leaving the group."""
 
 
 class GroupSession:
-    """`topics` empty: without membership (then partitions are given by `assign`)."""
+    """A consumer's group state. `join` makes the consumer a member; `assign` reads partitions without membership."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class GroupSession:
         self.membership: Membership | None = None
         self.rebalance: Rebalance | None = None
         self.conflict: FlyqError | None = None
-        """What the next call raises."""
+        """An `OffsetConflict` from an automatic commit, which the next poll raises."""
         self.commits_itself = group.enable_auto_commit
         fetcher.resolver.resumes_at_log_start = not group.explicit_reset
         # An explicit "latest" without automatic commits asks for the end of the log on every start.
@@ -77,8 +77,10 @@ class GroupSession:
     # -- members ---------------------------------------------------------------------------------------------
 
     async def join(self, topics: Iterable[str]) -> None:
-        """Join the group and wait, for at most `request_timeout_ms`, for the partitions that no other member has to
-        release first. Joining then continues in the background. Raises if the group refuses this consumer."""
+        """Join the group and wait for the partitions that no other member has to release first.
+
+        After `request_timeout_ms`, joining continues in the background. Raises if the group rejects this consumer.
+        """
         deadline = self._loop.time() + self._cluster.settings.request_timeout_ms / 1000
         views = await self._prepare(list(topics))
         if self._closing:
@@ -137,11 +139,11 @@ class GroupSession:
             self._start_times.update(await store_log_ends(self._cluster, self._group.group_id, topic_ids))
 
     def _tell(self, events: list[Event]) -> None:
-        """In the thread of heartbeats."""
+        """Forward events from the heartbeat thread to the application's event loop."""
         try:
             self._loop.call_soon_threadsafe(self._heard, events)
         except RuntimeError:
-            return  # the user's loop has ended
+            return  # the application's loop is closed
 
     def _heard(self, events: list[Event]) -> None:
         if self.rebalance is not None:
@@ -183,7 +185,7 @@ class GroupSession:
     # -- without membership ----------------------------------------------------------------------------------
 
     async def assign(self, wanted: Mapping[TopicPartition, int]) -> None:
-        """Read these partitions (and topic ids) and no others, the new ones from where the group stands."""
+        """Replace the manual assignment. `wanted` gives the topic ids; new partitions start at the group's offsets."""
         gone = [h for tp, h in self.assignments.by_tp.items() if wanted.get(tp) != h.key[0]]
         if gone and self.commits_itself:
             due = self.assignments.due()
@@ -210,25 +212,25 @@ class GroupSession:
         return CommitIdentity(self._alone, 0, self._alone_seq, frozenset(wanted))
 
     def now(self) -> float:
-        """Seconds of the clock that memberships count by."""
+        """Return the time in seconds on the membership's clock."""
         return self._heartbeats.clock()
 
     # -- records ---------------------------------------------------------------------------------------------
 
     def may_hand_out(self, owned: AssignedPartition) -> bool:
-        """O3."""
+        """Whether a record of this partition may be delivered now (O3)."""
         if not owned.ready or owned.gone or owned.revoked:
             return False
         return self.membership is None or self.membership.may_hand_out(owned.key, owned.serial)
 
     def may_finish(self, owned: AssignedPartition) -> bool:
-        """May what comes before records that are done already be done, too, though the partition is asked back?"""
+        """Whether the partition is still owned, even if revoked, so that records before started ones may be handled."""
         if not owned.ready or owned.gone:
             return False
         return self.membership is None or self.membership.may_finish(owned.key, owned.serial)
 
     def finish(self) -> None:
-        """The next call is made: what was handed out is done."""
+        """Mark the delivered records as processed, and wake any revocation that waits for them."""
         if self.assignments.in_hand:
             waits = any(owned.revoked for owned in self.assignments.in_hand)
             self.assignments.finish()
@@ -236,8 +238,7 @@ class GroupSession:
                 self.rebalance.settle()
 
     def check(self) -> None:
-        """Raise what the user has to know: another consumer commits for the same partitions, or the group does not take
-        this one."""
+        """Raise a pending `OffsetConflict`, or the group's rejection of a member that has no partitions."""
         if self.conflict is not None:
             error, self.conflict = self.conflict, None
             raise error
@@ -245,7 +246,7 @@ class GroupSession:
             raise self.rebalance.refused
 
     async def changed(self, seconds: float) -> None:
-        """Wait until something is heard of the group, or the time is over."""
+        """Wait for a change in the group, for at most `seconds`."""
         if self.rebalance is not None:
             await self.rebalance.changed(seconds)
         else:
@@ -266,7 +267,7 @@ class GroupSession:
                 self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)
 
     async def commit_due(self) -> None:
-        """What is done; what is refused is told, not raised."""
+        """Commit the processed offsets. Rejections become events, not exceptions."""
         await self._commit(self.assignments.due())
 
     async def _commit(self, due: Mapping[AssignedPartition, Any]) -> None:
@@ -283,11 +284,13 @@ class GroupSession:
             if error is not None:
                 self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)
 
-    # -- the end ---------------------------------------------------------------------------------------------
+    # -- closing ---------------------------------------------------------------------------------------------
 
     async def close(self, deadline: float) -> None:
-        """Commit what is done, give everything back, leave; at the deadline (the loop's time) whatever is left is given
-        up. A static member leaves so that it finds its partitions again when it comes back."""
+        """Auto-commit, release the partitions and leave the group, giving up at `deadline` (event loop time).
+
+        A static member leaves temporarily, so that it gets the same partitions when it returns.
+        """
         if self._closing:
             return
         self._closing = True
