@@ -9,7 +9,7 @@ import sys
 
 def main() -> None:
     """Run the command line; does not return."""
-    if os.getpid() == 1:  # of a container: the kernel ignores SIGTERM there until somebody listens
+    if os.getpid() == 1:  # in a container, the kernel ignores SIGTERM for PID 1 unless it has a handler
         signal.signal(signal.SIGTERM, lambda number, frame: os._exit(128 + number))
     from flyq.cli.root import run
     from flyq.host.standard_streams import configure_output_encoding, occupy_standard_streams

@@ -26,13 +26,13 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _EXIT_GRACE = 2.0
-"""Seconds on top of the longest `close_timeout_ms` that the end of the interpreter may take."""
+"""Seconds that interpreter exit may take beyond the longest `close_seconds` of the open clients."""
 _LEFT_TO_MAIN = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM}
-"""Python handles signals in the main thread; these shall find it waiting, not the loop."""
+"""Signals blocked in the loop thread, so that they interrupt the main thread, where Python runs signal handlers."""
 
 
 class Closable(Protocol):
-    """What is closed at exit."""
+    """An object that is closed at interpreter exit."""
 
     @property
     def close_seconds(self) -> float: ...
@@ -41,7 +41,7 @@ class Closable(Protocol):
 
 
 class Background:
-    """Made by `current`. `run`, `do` and `tell` may be called from any thread."""
+    """The background event loop and its thread; get it from `current`. Any thread may call `run`, `do` and `tell`."""
 
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
@@ -55,7 +55,10 @@ class Background:
     # -- calls --------------------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """May this thread wait for the loop now? Raises `ClientForked`, `UsageError` inside an event loop."""
+        """Check that this thread may block on the loop.
+
+        Raises `ClientClosed` at interpreter exit, `ClientForked` after a fork, and `UsageError` inside an event loop.
+        """
         if self.stopped:
             raise ClientClosed("the interpreter is shutting down")
         if self.forked:
@@ -67,11 +70,11 @@ class Background:
             refuse_in_loop()
 
     def run(self, call: Callable[P, Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Await `call(...)` in the loop. Raises what it raises; `TimeoutError` within `timeout`."""
+        """Run `call(...)` in the loop and wait for its result. Raises `TimeoutError` if `flyq.sync.timeout` expires."""
         return self.run_taking(partial(call, *args, **kwargs), None)
 
     def run_taking(self, make: Callable[[], Coroutine[Any, Any, T]], unwanted: Callable[[T], None] | None) -> T:
-        """The same; `unwanted` gets, in the loop, a result that nobody waited for any more."""
+        """Like `run`. If a result arrives after the caller stopped waiting, `unwanted` receives it in the loop."""
         self.check()
         pending = Call(make, unwanted)
         self.tell(pending.begin)
@@ -86,13 +89,13 @@ class Background:
         return self.run_taking(call, None)
 
     def tell(self, function: Callable[[], object]) -> None:
-        """Call a function in the loop soon, without waiting. Raises `ClientClosed` when the interpreter ends."""
+        """Schedule a function in the loop, without waiting. Raises `ClientClosed` if the loop is closed."""
         try:
             self.loop.call_soon_threadsafe(function)
         except RuntimeError:
             raise ClientClosed("the interpreter is shutting down; FlyQ's background thread has stopped") from None
 
-    # -- life ---------------------------------------------------------------------------------------------
+    # -- lifecycle ----------------------------------------------------------------------------------------
 
     def _work(self) -> None:
         signal.pthread_sigmask(signal.SIG_BLOCK, _LEFT_TO_MAIN)
@@ -108,8 +111,10 @@ class Background:
             self.loop.close()
 
     def shut_down(self) -> None:
-        """The interpreter ends: deliver what was sent, close all, stop. Takes no longer than the longest
-        `close_timeout_ms` and two seconds."""
+        """Flush and close all clients at interpreter exit, then stop the loop.
+
+        Takes at most the longest `close_seconds` plus `_EXIT_GRACE`.
+        """
         open_now = list(self.open)
         if open_now:
             limit = max(one.close_seconds for one in open_now)
@@ -130,11 +135,11 @@ class Background:
 _current: Background | None = None
 _starting = threading.Lock()
 _inherited: list[Background] = []
-"""Of the processes before this one. Kept, because collecting a loop that another process runs is not safe."""
+"""Loops inherited through forks. They are kept, because it is unsafe to collect a loop that another process runs."""
 
 
 def current() -> Background:
-    """The process's loop thread, started at its first use. Raises `UsageError` inside an event loop."""
+    """Return the process's background loop, starting it on first use. Raises `UsageError` inside an event loop."""
     global _current
     if _get_running_loop() is not None:
         refuse_in_loop()
@@ -148,7 +153,7 @@ def current() -> Background:
 
 
 def refuse_in_loop() -> None:
-    """Raises `UsageError`."""
+    """Raise the `UsageError` for a blocking call inside an event loop."""
     raise UsageError(
         "flyq.sync would block the event loop running in this thread; use the asyncio client here: "
         "`async with flyq.connect(...) as client`, or call from a worker thread (asyncio.to_thread)"
@@ -161,7 +166,7 @@ def _at_exit() -> None:
 
 
 def _after_fork() -> None:
-    """In the child: no thread runs the loop; whoever held the lock is not here either."""
+    """Reset the state in a forked child, which has neither the loop's thread nor any thread that held the lock."""
     global _current, _starting
     _starting = threading.Lock()
     if _current is not None:

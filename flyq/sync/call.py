@@ -13,12 +13,14 @@ from flyq.sync.deadline import seconds_left
 T = TypeVar("T")
 
 _GRACE = 1.0
-"""Seconds that a call whose time is over may take to say whether it was done after all."""
+"""Seconds that a timed-out call waits for the loop to confirm whether it completed after all."""
 
 
 class Call(Generic[T]):
-    """`begin` and `give_up` run in the loop, `wait` in the thread. `unwanted` gets, in the loop, a result that came
-    when the thread had gone."""
+    """One blocking call. `begin` and `give_up` run in the loop, and `wait` in the calling thread.
+
+    If a result arrives after the caller stopped waiting, `unwanted` receives it in the loop.
+    """
 
     __slots__ = ("_done", "_error", "_gone", "_make", "_result", "_task", "_unwanted")
 
@@ -39,7 +41,7 @@ class Call(Generic[T]):
             self._task.add_done_callback(self._finished)
 
     def give_up(self) -> None:
-        """Nobody waits any more."""
+        """Cancel the call, or pass its result to `unwanted`, because the caller has stopped waiting."""
         if self._gone:
             return
         self._gone = True
@@ -64,8 +66,10 @@ class Call(Generic[T]):
             self._unwanted(self._result[0])
 
     def wait(self, tell: Callable[[Callable[[], None]], None]) -> T:
-        """The outcome. `tell` runs a function in the loop soon. Raises what the call raised, `TimeoutError`, and
-        KeyboardInterrupt at once."""
+        """Block until the call completes, and return its result or raise its exception.
+
+        `tell` schedules a function in the loop. Also raises `TimeoutError`, and `KeyboardInterrupt` without delay.
+        """
         limit = seconds_left()
         try:
             if not self._done.acquire(timeout=limit):
@@ -77,11 +81,11 @@ class Call(Generic[T]):
             try:
                 raise self._error
             finally:
-                self._error = None  # else it, its traceback and this frame would hold each other
+                self._error = None  # break the reference cycle of the error, its traceback and this frame
         return self._result[0]
 
     def _take_back(self, tell: Callable[[Callable[[], None]], None]) -> None:
-        """The time is over. What was done at that moment counts as done."""
+        """Cancel a timed-out call and raise `TimeoutError`, unless the call has just succeeded."""
         tell(self._give_up_unless_done)
         self._done.acquire(timeout=_GRACE)
         if not self._result or self._gone:

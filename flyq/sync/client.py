@@ -36,7 +36,7 @@ from flyq.sync.serializing import SerializingProducer
 from flyq.sync.wrappers import same_doc
 
 _AT_ONCE = 500
-"""Records that `lookup` brings with one call into the loop."""
+"""The number of records that `lookup` fetches per call into the loop."""
 
 
 class Client:
@@ -99,7 +99,7 @@ class Client:
             if self._closed:
                 raise ClientClosed("the client is closed")
             if self._background is None:
-                inner, self._inner = self._inner, self._make()  # a client is started once: the next attempt has its own
+                inner, self._inner = self._inner, self._make()  # a client starts only once, so a retry needs a new one
                 background.run(inner.start)
                 self._inner = inner
                 self._end = ClientCloser(self, inner, background)
@@ -292,16 +292,16 @@ class ClientCloser:
         self._inboxes: list[Inbox] = []
 
     def add(self, inbox: Inbox) -> None:
-        """A new producer's."""
+        """Register a new producer's inbox, and drop those that have closed."""
         self._inboxes = [*(one for one in self._inboxes if not one.has_ended), inbox]
 
     @property
     def close_seconds(self) -> float:
-        """How long that may take: producers side by side, then the connections."""
+        """The time to allow for closing: one timeout for all producers concurrently, and one for the connections."""
         return 2 * self._inner.settings.close_timeout_ms / 1000
 
     async def finish(self) -> None:
-        """Close, in the loop; once more does nothing."""
+        """Close the producers and the client. Runs in the loop; repeated calls are harmless."""
         client = self._client()
         if client is not None:
             client._closed = True
@@ -321,7 +321,7 @@ _clients: weakref.WeakSet[Client] = weakref.WeakSet()
 
 
 def _after_fork() -> None:
-    """In the child: whoever held a lock is not here."""
+    """Reset the clients' locks in a forked child, where the threads that held them do not exist."""
     for client in list(_clients):
         client._starting = threading.Lock()
         client._in_child = None

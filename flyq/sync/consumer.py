@@ -31,7 +31,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _AT_ONCE = 500
-"""Records that `backwards` brings with one call into the loop."""
+"""The number of records that `backwards` fetches per call into the loop."""
 
 _BUSY = "another thread is reading from this consumer; use one consumer per thread"
 _NO_RECORDS: Iterable[AnyRecord] = ()
@@ -52,7 +52,7 @@ class Consumer(Generic[K, V]):
         self._polling = threading.Lock()
         self._cursor = _NO_RECORDS
 
-    # -- life ---------------------------------------------------------------------------------------------
+    # -- lifecycle ----------------------------------------------------------------------------------------
 
     @property
     def settings(self) -> ConsumerSettings:
@@ -92,7 +92,7 @@ class Consumer(Generic[K, V]):
             self._background.run(self._finish, GeneratorExit)
 
     async def _finish(self, kind: type[BaseException] | None) -> None:
-        """`kind` None: the block was left well, so what is in hand is done."""
+        """Close the consumer. If `kind` is None, the block ended normally, so returned records count as processed."""
         self._cursor = _NO_RECORDS
         await self._inner.__aexit__(kind, None, None)
 
@@ -287,7 +287,7 @@ class Consumer(Generic[K, V]):
         if runner is not None:
             self._background.tell(runner._stopping.set)
 
-    # -- how ----------------------------------------------------------------------------------------------
+    # -- internals ----------------------------------------------------------------------------------------
 
     def _run(self, call: Callable[P, Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs) -> T:
         async def invoke() -> T:  # invalid arguments must raise in the task, which reports to the caller
@@ -301,7 +301,7 @@ class Consumer(Generic[K, V]):
             self.start()
 
     def _poll_lock(self) -> _PollLock:
-        """For a call that asks for records. Raises `UsageError` when another thread does, `ClientForked`."""
+        """Return the lock for reading records. Raises `ClientForked`; entering it may raise `UsageError`."""
         self._background.check()
         self._ready()
         return _PollLock(self._polling)
@@ -325,13 +325,13 @@ class Consumer(Generic[K, V]):
             polling.release()
 
     def _rewind(self, firsts: Iterable[AnyRecord]) -> None:
-        """A call was interrupted while its result came: the records are handed out again."""
+        """Rewind to the first record of each partition that an interrupted call fetched, so that none is skipped."""
         if not self._inner.is_closed:
             for record in firsts:
                 self._inner._give_back(TopicPartition(record.topic, record.partition), record.offset)
 
     def _end(self, inner: AsyncIterator[Any]) -> None:
-        """The thread left a `for`: let the loop end its side."""
+        """Close an asynchronous iterator in the loop, after the calling thread has left its `for` loop."""
         close = getattr(inner, "aclose", None)
         if close is not None and not self._background.forked:
             loop = self._background.loop
@@ -383,7 +383,7 @@ def first_of_each(found: Iterable[AnyRecord]) -> list[AnyRecord]:
 
 
 class ThreadListener:
-    """A rebalance listener whose methods may wait, and call the consumer."""
+    """Runs a rebalance listener's methods in a worker thread, so that they may block and call the consumer."""
 
     def __init__(self, listener: Any) -> None:
         check_listener(listener)
@@ -417,7 +417,7 @@ def refuse_coroutine(function: Any, what: str) -> None:
 
 @contextmanager
 def on_sigterm(stop: Callable[[], None], *, active: bool = True) -> Iterator[None]:
-    """Within the block SIGTERM calls `stop`, unless the program has a handler of its own; only in the main thread."""
+    """Make SIGTERM call `stop` within the block, if in the main thread and no other handler is installed."""
     in_main = threading.current_thread() is threading.main_thread()
     if not active or not in_main or signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         yield

@@ -42,7 +42,7 @@ def timeout(seconds: float | timedelta) -> Iterator[None]:
 
 
 def seconds_left(most: float | None = None) -> float:
-    """How long this thread may wait now, at most `most` seconds; -1 = for ever, as `Lock.acquire` has it."""
+    """Return the seconds until this thread's deadline, capped at `most`. -1 means no limit, as in `Lock.acquire`."""
     until: float | None = getattr(_of_thread, "until", None)
     if until is None:
         return -1 if most is None else max(0.0, most)

@@ -150,7 +150,7 @@ class Delivery:
             )
 
     def _wake(self, waiter: Callable[[], None]) -> None:
-        """Before it is given to the inbox: call this when it is done."""
+        """Set a completion callback and mark the record urgent. Call this before putting it into the inbox."""
         self._tell = [waiter]
         self._urgent = True
 
@@ -187,11 +187,11 @@ class Delivery:
 
     @property
     def _is_open(self) -> bool:
-        """It waits in the inbox."""
+        """Whether the record is still waiting in the inbox."""
         return self._inner is None and self._error is None
 
     def _take(self, producer: AsyncProducer) -> None:
-        """Give the record to the producer. Raises `BufferFull`; everything else is the delivery's."""
+        """Pass the record to the producer. Raises only `BufferFull`; any other error fails the delivery."""
         if self._error is not None:
             return  # withdrawn
         try:
@@ -209,7 +209,7 @@ class Delivery:
         except FlyqError as error:
             self._fail(error)
             return
-        except Exception as error:  # of whatever kind: those behind it must not wait for ever
+        except Exception as error:  # any escaping error would block the later records forever
             self._fail(UsageError(f"the record cannot be sent: {error!r}"))
             return
         self._value, self._key, self._headers = None, None, b""
@@ -222,7 +222,7 @@ class Delivery:
                 self._inbox.expedite(inner)
 
     def _fail(self, error: FlyqError) -> None:
-        """It never got to the producer."""
+        """Fail a record that never reached the producer."""
         self._value, self._key, self._headers = None, None, b""
         self._error = _own(error).with_traceback(None)  # its frames would form a cycle with this object
         tell, self._tell = self._tell, None
@@ -230,7 +230,7 @@ class Delivery:
             one()
 
     def _withdraw(self) -> None:
-        """Its sender was interrupted while it waited for room."""
+        """Fail the record if it is still in the inbox, because its sender was interrupted or timed out."""
         if self._is_open:
             self._fail(ClientClosed("the record was not sent: the call was interrupted while waiting for buffer space"))
 
@@ -252,7 +252,7 @@ def _call_when_done(inner: batch.Delivery, tell: Callable[[], None]) -> None:
 
 
 def _own(error: FlyqError) -> FlyqError:
-    """The records of a batch share its error; each who raises it gets one of his own, with his own traceback."""
+    """Copy an error. The records of a batch share one, and each caller that raises it needs its own traceback."""
     own = type(error)(error.message, error.details)
     own.__cause__ = error.__cause__
     return own.with_traceback(error.__traceback__)
@@ -267,7 +267,7 @@ Entry: TypeAlias = "Delivery | asyncio.Future[None]"
 
 
 class Inbox:
-    """Of one producer. `put` and `has_room` are for threads, the rest runs in the loop."""
+    """Queues records for one producer. Any thread may call `put` and `has_room`; other methods run in the loop."""
 
     __slots__ = (
         "_awake", "_close_timeout_ms", "_end", "_entries", "_most", "_producer", "_put_bytes", "_room", "_taken_bytes",
@@ -306,7 +306,7 @@ class Inbox:
         self._producer._sender.arm(machine.wake_at)
 
     def has_room(self, size: int) -> bool:
-        """Would a record fit now? Threads may be wrong by what others do at the same moment."""
+        """Whether a record of this size fits now. The result is approximate while other threads are sending."""
         held = self.waiting_bytes + self._producer.buffered_bytes
         return held + size <= self._most or not held
 
@@ -337,15 +337,17 @@ class Inbox:
         await turn
 
     def when_taken(self, delivery: Delivery, tell: Callable[[], None]) -> None:
-        """Call `tell` when the record is with the producer."""
+        """Call `tell` once the record has been passed to the producer or has failed."""
         if delivery._is_open:
             self._when_taken[delivery] = tell
         else:
             tell()
 
     async def finish(self, timeout_ms: int | None = None) -> None:
-        """Deliver what is here and in the producer, and close both, within `timeout_ms`; the rest fails. Whoever calls
-        again waits for the same end."""
+        """Flush and close the inbox and the producer. Records not delivered within `timeout_ms` fail.
+
+        Repeated calls wait for the same shutdown.
+        """
         with self.lock:
             self.closed = True
         if self._end is None:
@@ -354,7 +356,7 @@ class Inbox:
 
     @property
     def has_ended(self) -> bool:
-        """Both are closed, and the outcome of everything is known."""
+        """Whether the inbox and the producer are closed, so that every delivery has completed."""
         return self._end is not None and self._end.done()
 
     async def _finish_all(self, timeout_ms: int | None) -> None:
@@ -370,7 +372,7 @@ class Inbox:
             await self._producer.aclose(max(0, round((until - loop.time()) * 1000)))
 
     def _fail(self, error: FlyqError) -> None:
-        """What still waits has failed."""
+        """Fail all records that are still in the inbox."""
         with self.lock:
             left = list(self._entries)
             self._entries.clear()
@@ -428,10 +430,10 @@ class Inbox:
             self._when_taken.pop(delivery)()
 
     async def _wait_for_room(self, entry: Delivery) -> None:
-        with suppress(ClientClosed):  # the entry meets that itself
+        with suppress(ClientClosed):  # the record fails with the same error when it is taken
             await self._producer.room(entry._size)
         self._room = None
-        self._take()  # now: the room is kept only until something else runs
+        self._take()  # immediately, because the space is reserved only until another task runs
 
     def _finish(self, entry: Entry, error: FlyqError | None) -> None:
         if not isinstance(entry, Delivery):

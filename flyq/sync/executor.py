@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class DaemonExecutor(ThreadPoolExecutor):
-    """As its base, with threads of its own making, at most `most`."""
+    """A `ThreadPoolExecutor` that starts its own daemon threads, at most `most` of them."""
 
     def __init__(self, most: int = 4, name: str = "flyq-sync") -> None:
         super().__init__(max_workers=most)
@@ -28,7 +28,7 @@ class DaemonExecutor(ThreadPoolExecutor):
         self._started = 0
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Run it in a worker. Called by the loop's thread alone."""
+        """Run `fn` in a worker thread. Only the loop's thread may call this."""
         future: Future[T] = Future()
 
         def run() -> None:
@@ -52,7 +52,7 @@ class DaemonExecutor(ThreadPoolExecutor):
             free.release()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> Any:
-        """Nothing is waited for: threads end when they have done what was submitted before, or with the process."""
+        """Stop the workers without waiting. They exit after the work already submitted, or with the process."""
         for _ in range(self._started):
             self._work.put(None)
         self._started = 0
@@ -60,7 +60,7 @@ class DaemonExecutor(ThreadPoolExecutor):
 
 
 def _for_a_loop(error: BaseException) -> BaseException:
-    """What an event loop may be told: it would end itself by `SystemExit` and such, and never get a `StopIteration`."""
+    """Wrap exceptions unsafe for an event loop: `SystemExit` and the like stop it; futures reject `StopIteration`."""
     if isinstance(error, Exception) and not isinstance(error, StopIteration):
         return error
     told = RuntimeError(f"a call in a worker thread raised {error!r}")

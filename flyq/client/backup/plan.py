@@ -39,7 +39,7 @@ class TopicPlan(NamedTuple):
 
 
 class RestorePlan:
-    """The constructor raises `TopicExists` or `GroupHasMembers`. `principal` is the operator."""
+    """The changes that a restore will make. Raises `TopicExists` or `GroupHasMembers`. `principal` is the operator."""
 
     def __init__(
         self, manifest: Manifest, target: ClusterMetadata, options: RestoreOptions, principal: str, now_ms: int

@@ -34,7 +34,7 @@ from flyq.records.header import parse_header
 T = TypeVar("T")
 
 _ITEMS_PER_REQUEST = 50
-"""So many offsets or ACLs of the largest size fit into a request."""
+"""The number of maximum-size offsets or ACLs that fit into one request."""
 _LONGEST_HOLE = 2**31 - 1
 
 
