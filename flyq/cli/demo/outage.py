@@ -91,7 +91,7 @@ class Kill:
         await self._task
 
     def begin(self, unfinished: Mapping[int, int]) -> None:
-        """Kill the leader of the partition with most left to do, but none of the spared; only the first call does."""
+        """Kill the non-`spare` leader of the partition with the most work left. Only the first call has an effect."""
         if self._task is None:
             self._task = asyncio.ensure_future(self._run(unfinished))
 
