@@ -88,7 +88,7 @@ class MetadataCache:
         return self.hint(topic, partition, leader, epoch)
 
     def hint(self, topic: str, partition: int, leader: int, leader_epoch: int) -> bool:
-        """Apply a leader that a broker named, if its epoch is newer and its address is known. Returns whether so."""
+        """Apply a leader hint and return True, unless its epoch is not newer or the leader's address is unknown."""
         view = self.topics.get(topic)
         if view is None or not 0 <= partition < len(view.partitions) or leader not in self.brokers:
             return False
