@@ -95,10 +95,10 @@ def health(target: Target, form: str) -> int:
 
 
 async def _reasons(target: Target) -> list[tuple[str, str, str]]:
-    """(what, code, why) of everything that is not as it should be. Raises when no broker can be asked."""
+    """Return (subject, code, reason) for each health problem. Raises `FlyqError` if no broker responds."""
     async with target.connect() as client:
         described = await client.admin.describe_cluster()
-        # side by side: each waits for brokers that do not answer
+        # Run concurrently, because each call may wait for unresponsive brokers.
         told, nodes, states = await asyncio.gather(
             broker_reasons(client), client.admin.describe_raft(), client.admin.describe_partitions(unhealthy_only=True)
         )
@@ -124,7 +124,7 @@ async def _reasons(target: Target) -> list[tuple[str, str, str]]:
 
 
 async def broker_reasons(client: Client) -> dict[int, list[tuple[str, str]]]:
-    """For every broker (code, why) of what needs attention. An older one, that gives no codes, is asked as it can."""
+    """Return each broker's problems as (code, reason). Older brokers report reasons only, and get `NOT_TOLD`."""
     answers = await client.admin.describe_brokers()
     told: dict[int, list[tuple[str, str]]] = {}
     for broker, answer in answers.items():
@@ -140,7 +140,7 @@ async def broker_reasons(client: Client) -> dict[int, list[tuple[str, str]]]:
 
 
 def _of_brokers(told: Mapping[int, list[tuple[str, str]]], fenced: set[int]) -> list[tuple[str, str, str]]:
-    """What metadata and each broker say of it."""
+    """Combine fencing from the metadata with each broker's self-reported problems."""
     found: list[tuple[str, str, str]] = []
     for broker in sorted({*told, *fenced}):
         if broker in fenced:

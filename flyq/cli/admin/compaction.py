@@ -75,7 +75,10 @@ def describe(
 
 
 async def _copies(client: Client, names: list[str] | None) -> tuple[list[BrokerCompaction], dict[int, FlyqError]]:
-    """All that the brokers tell, and those that do not. Raises when none does, and for a topic that there is not."""
+    """Return the replicas' compaction state and each failed broker's error.
+
+    Raises if all brokers fail or a topic does not exist.
+    """
     answers = await client.admin.compaction_by_broker(names, compacted_only=names is None)
     silent = {broker: answer for broker, answer in answers.items() if isinstance(answer, FlyqError)}
     for error in silent.values():
@@ -88,7 +91,7 @@ async def _copies(client: Client, names: list[str] | None) -> tuple[list[BrokerC
 def _chosen(
     copies: list[BrokerCompaction], numbers: list[int] | None, brokers: list[int] | None
 ) -> list[BrokerCompaction]:
-    """Raises `UnknownPartition`, `UnknownBroker` when the choice leaves nothing of what there is."""
+    """Filter replicas by partition and broker. Raises `UnknownPartition` or `UnknownBroker` if that excludes all."""
     some = [one for one in copies if numbers is None or one.info.partition in numbers]
     if copies and not some:
         raise UnknownPartition(f"no selected topic has a partition {', '.join(map(str, numbers or ()))}")
@@ -118,7 +121,7 @@ def _row(one: BrokerCompaction) -> dict[str, Any]:
 
 
 def _pass(done: CompactionPass | None) -> dict[str, Any] | None:
-    """With what it gave back, and how fast it was (bytes read and written, per second)."""
+    """Describe a pass, adding reclaimed bytes, removed records and throughput (bytes read and written per second)."""
     if done is None:
         return None
     moved = done.read_bytes + done.written_bytes

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from flyq.model.messages.core import ConfigValue
 
 CLUSTER = "(cluster)"
-"""What stands for the cluster where a topic's name would stand: no topic can be called that."""
+"""Labels cluster-wide defaults in place of a topic name. It is not a valid topic name, so it cannot collide."""
 
 cluster_option = click.option("--cluster", "cluster_wide", is_flag=True, help="Select the cluster-wide topic defaults.")
 
@@ -86,7 +86,7 @@ def _rows(name: str, values: Mapping[str, ConfigValue], *, changed: bool) -> lis
 
 
 def meaning_of(key: str) -> str:
-    """What a configuration key means; keys of a newer broker are not known here."""
+    """Return a configuration key's description, or "" for an unknown key from a newer broker."""
     known = TOPIC_CONFIG_KEYS.get(key)
     return known.meaning if known is not None else ""
 

@@ -17,7 +17,7 @@ OFFSETS_AND_TIMES = "offset,time"
 
 
 def in_order(found: Iterable[BrokerIndex]) -> list[BrokerIndex]:
-    """The offset and time index of a replica before its secondary ones, which keep their order."""
+    """Sort by replica. The sort is stable, so a replica's offset and time index stays before its secondary ones."""
     return sorted(found, key=lambda each: (each.index.topic, each.index.partition, each.broker_id))
 
 
@@ -32,7 +32,7 @@ def secondary_rows(rows: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _secondary_state(row: dict[str, Any]) -> str:
-    """Of the newest segment the last records are always about to be indexed: that is no work that was left."""
+    """Summarize the state. `follows` is not a backlog: the active segment's newest records always await indexing."""
     if not row["rebuilding"]:
         return "ok" if row["health"] == "ok" else "follows"
     return f"building, {100 * (1 - row['stale_bytes'] / max(row['log_size'], 1)):.0f}% done"

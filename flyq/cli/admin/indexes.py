@@ -117,7 +117,7 @@ async def _found(
 
 
 def _chosen(found: Iterable[BrokerIndex], kinds: Sequence[str]) -> list[BrokerIndex]:
-    """Those of `kinds` (none = all), in order. Raises `UnknownIndex`."""
+    """Sort the indexes and keep those of `kinds` (all if empty) or with an error. Raises `UnknownIndex`."""
     there = in_order(found)
     chosen = [each for each in there if not kinds or each.index.kind in kinds or each.index.error]
     if unknown := set(kinds) - {each.index.kind for each in there}:
@@ -236,7 +236,7 @@ def rebuild(
 
 
 def _would_rebuild(found: Iterable[BrokerIndex]) -> list[IndexRebuild]:
-    """One for each replica."""
+    """Build the dry-run result for each replica."""
     from flyq.client.admin.indexes import IndexRebuild
 
     by_replica: dict[tuple[int, str, int], list[str]] = {}
@@ -257,8 +257,8 @@ def _would_rebuild(found: Iterable[BrokerIndex]) -> list[IndexRebuild]:
 
 
 async def _built(client: Client, states: Sequence[PartitionDescription]) -> None:
-    """Return when nothing is left to build, as far as brokers answer."""
-    pause = _LOOK_SECONDS / 16  # little is built in no time
+    """Wait until no responding broker has an index left to rebuild."""
+    pause = _LOOK_SECONDS / 16  # poll quickly at first: small rebuilds finish almost immediately
     while True:
         if not any(found.index.rebuilding for found in await client.admin.describe_indexes(states)):
             return

@@ -127,8 +127,10 @@ async def partition_states(
     regex: bool = False,
     changing: bool = False,
 ) -> list[PartitionDescription]:
-    """Of topics by name or expression (none = all but FlyQ's own). Raises `UnknownTopic`, `UnknownPartition`, and
-    `InternalTopic` for what is `changing` them."""
+    """Describe the partitions of the selected topics, or of all non-internal topics if `names` is empty.
+
+    Raises `UnknownTopic`, `UnknownPartition`, or `InternalTopic` if `changing` is set and an internal topic is named.
+    """
     wanted = await select_topics(client, names, regex=regex, changing=changing) if names else None
     if changing:
         for name in wanted or ():
@@ -191,7 +193,7 @@ async def _described(
 
 
 def _replica_rows(state: PartitionDescription) -> Iterable[dict[str, Any]]:
-    """One for each replica, in their order."""
+    """Yield a row for each replica, in assignment order."""
     followers = {follower.broker_id: follower for follower in state.followers}
     for broker in state.replicas:
         follower = followers.get(broker)
@@ -340,7 +342,7 @@ def delete_records(
 
 
 async def _before(client: Client, tps: Sequence[TopicPartition], kind: From, value: int) -> dict[TopicPartition, int]:
-    """The first offset to keep of each partition."""
+    """Return the first offset to keep in each partition."""
     if kind is From.OFFSET:
         return dict.fromkeys(tps, value)
     ends = await client.admin.list_offsets(dict.fromkeys(tps, "latest"))

@@ -55,8 +55,10 @@ def status(target: Target, form: str) -> None:
 
 
 def node_rows(found: dict[int, DescribeRaftResponse | FlyqError]) -> list[dict[str, Any]]:
-    """One for each voter, those too that never registered. `behind`: entries that the leader has and it has not, as the
-    leader knows."""
+    """Build a row for each Raft node, including voters that never registered.
+
+    `behind` is the number of entries that the node lacks, according to the leader.
+    """
     answers = {node: answer for node, answer in found.items() if not isinstance(answer, FlyqError)}
     leading = [answer for answer in answers.values() if answer.role == "leader"]
     leader = max(leading, key=lambda answer: answer.term, default=None)

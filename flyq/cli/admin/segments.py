@@ -75,8 +75,10 @@ def chosen(
     *,
     all_replicas: bool,
 ) -> list[tuple[int, int | None, LogInfo | FlyqError]]:
-    """(partition, broker, its log or why that is not known) of the leader's copy, or of those that are asked for.
-    Raises `UnknownBroker` when `broker` has none."""
+    """Return (partition, broker, log or error) for the selected replicas, by default the leaders.
+
+    Raises `UnknownBroker` if `broker` has no replica.
+    """
     found: list[tuple[int, int | None, LogInfo | FlyqError]] = []
     for state in states:
         holders: list[int] = state.replicas if all_replicas or broker is not None else []
@@ -104,7 +106,7 @@ def _copy(copies: Mapping[tuple[int, int], LogInfo], partition: int, holder: int
 
 
 def compacted(log: LogInfo, segment: SegmentInfo) -> int:
-    """The offset up to which compaction has seen the segment: at most its next offset, at least its base offset."""
+    """Return the offset up to which the segment is compacted, clamped to the segment's range."""
     return min(max(log.compacted_to, segment.base_offset), segment.next_offset)
 
 

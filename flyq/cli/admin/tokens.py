@@ -163,7 +163,10 @@ def delete_token(target: Target, token_id: str, dry_run: bool, yes: bool, form: 
 
 
 def _expires_ms(text: str) -> int:
-    """Time since 1970; 0 = never. A bare number is milliseconds: whoever meant days must not get a dead token."""
+    """Convert a lifetime to an expiry in Unix milliseconds, or 0 for never.
+
+    A bare number means milliseconds, so very short lifetimes are rejected: the user probably meant days.
+    """
     if text == NEVER:
         return 0
     duration_ms = parse_duration_ms(text, months_plausible=True)

@@ -308,7 +308,7 @@ def delete(
 
 
 async def _why_not(client: Client, names: Sequence[str]) -> dict[str, FlyqError | None]:
-    """Each topic with the error that says that it is not there, or cannot be changed."""
+    """Map each topic to the error that prevents changing it (such as being missing or internal), or to None."""
     found = await client.admin.describe_topics(names, raise_errors=False)
     errors: dict[str, FlyqError | None] = dict.fromkeys(names)
     for name in names:

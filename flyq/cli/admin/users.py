@@ -171,7 +171,7 @@ def _password(path: str | None, *, no_password: bool) -> str | None:
 def one_change(
     target: Target, name: str, done: str, change: Callable[[Client], Awaitable[None]], *, dry_run: bool
 ) -> Results:
-    """The one row of a command that changes one thing. Raises what keeps it from reaching a broker."""
+    """Apply one change and return its result. Failure to connect is raised instead of recorded."""
     done = f"would be {done}" if dry_run else done
 
     async def work() -> Results:
@@ -189,8 +189,10 @@ def one_change(
 
 
 def new_password(path: str | None) -> str:
-    """The password for somebody: the first line of the file `path` (`-` = standard input), else from the environment,
-    else typed twice. Raises `UsageError`."""
+    """Read a new password. Raises `UsageError`.
+
+    It comes from the first line of `path` (`-` is standard input), else from the environment, else from a prompt.
+    """
     password = _read_password(path)
     if saslprep(password) != password:
         click.echo(f"warning: {SASLPREP_WARNING}", err=True)

@@ -96,7 +96,7 @@ def list_(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int
 
 
 def listing_row(listing: GroupListing) -> dict[str, Any]:
-    """A group in a list; `partitions` are those with a committed offset."""
+    """Build a group's list row. `partitions` counts those with a committed offset."""
     return {
         "group": id_text(listing.group),
         "state": listing.state,
@@ -155,7 +155,7 @@ async def _describe(
 
 
 async def describe_selected(client: Client, names: Sequence[str], *, regex: bool) -> list[GroupInfo]:
-    """The groups asked for, those too that are not there. Raises `UnknownGroup` when an expression fits none."""
+    """Describe the selected groups; a missing one carries an error. Raises `UnknownGroup` if no pattern matches."""
 
     expected: Mapping[bytes, int] | Iterable[bytes]
     if regex:
@@ -426,7 +426,7 @@ async def _work(
 def _of_file(
     offsets: Sequence[FileOffset], group: bytes, keep: frozenset[TopicPartition] | None, numbers: list[int] | None
 ) -> list[FileOffset]:
-    """What a file says of the group. Raises `UsageError` when that is nothing."""
+    """Select the file's offsets for this group and these partitions. Raises `UsageError` if there are none."""
     found = [
         at
         for at in offsets

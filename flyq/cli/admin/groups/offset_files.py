@@ -30,7 +30,7 @@ _NEEDED = ("topic", "partition", "offset")
 
 
 class FileOffset(NamedTuple):
-    """An offset of a file; `group` None = the file does not say whose."""
+    """One committed offset in a file. `group` is None if the file names no group."""
 
     group: bytes | None
     topic: str
@@ -50,7 +50,7 @@ def csv_text(offsets: Iterable[FileOffset]) -> str:
 
 
 def json_document(offsets: Iterable[FileOffset]) -> dict[str, Any]:
-    """The JSON of these offsets, their groups in the order in which they come."""
+    """Build the JSON document, with groups in order of first appearance."""
     groups: dict[bytes, list[dict[str, Any]]] = {}
     for at in offsets:
         groups.setdefault(at.group or b"", []).append(
@@ -85,7 +85,7 @@ class _Document(msgspec.Struct):
 
 
 def parse_offsets(data: bytes) -> list[FileOffset]:
-    """The offsets of a file of either form. Raises `UsageError` naming the place that is wrong."""
+    """Parse a CSV or JSON offsets file. Raises `UsageError` with the location of the error."""
     text = decode_text(data, "the CSV or JSON file")
     if text.lstrip().startswith(("{", "[")):
         found = _from_json(text)
@@ -147,7 +147,7 @@ def _checked(group: str | None, entry: _Entry) -> FileOffset:
 
 
 def read_file(path: str) -> bytes:
-    """A file as a whole, `-` is standard input. Raises `UsageError`."""
+    """Read a whole file, or standard input for `-`. Raises `UsageError`."""
     from flyq.cli.common.input import open_input
 
     source = open_input(path)

@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from flyq.model.messages.offset import GroupInfo
 
 _SHOWN = 50
-"""Lines of a plan before the question."""
+"""Maximum number of plan lines shown before the confirmation prompt."""
 
 
 class GroupPlan(NamedTuple):
-    """What is to be done to a group, or why it cannot be."""
+    """A group's planned offset changes, or the error that prevents them."""
 
     group: bytes
     moves: Sequence[Move] = ()
@@ -33,7 +33,7 @@ class GroupPlan(NamedTuple):
 
 
 class Topics(NamedTuple):
-    """All that the plans need of the cluster's topics."""
+    """Topic names by ID, and IDs and partition counts by name."""
 
     names: Mapping[int, str]
     ids: Mapping[str, int]
@@ -50,7 +50,7 @@ async def topics_of(client: Client) -> Topics:
 
 
 def current_of(info: GroupInfo, topics: Topics) -> dict[TopicPartition, CurrentOffset]:
-    """What a group has committed, of topics that exist."""
+    """Return a group's committed offsets, omitting deleted topics."""
     return {
         TopicPartition(topics.names[entry.topic_id], entry.partition): CurrentOffset(
             entry.offset, entry.index, entry.metadata
@@ -61,7 +61,7 @@ def current_of(info: GroupInfo, topics: Topics) -> dict[TopicPartition, CurrentO
 
 
 async def bounds_of(client: Client, tps: Iterable[TopicPartition], goal: ResetTarget) -> dict[TopicPartition, Bounds]:
-    """Raises what keeps a partition from being asked: nothing is moved blindly."""
+    """Fetch each partition's bounds. Raises if any lookup fails, so that no offset is reset unchecked."""
     wanted = list(dict.fromkeys(tps))
     starts = await client.admin.list_offsets(dict.fromkeys(wanted, "earliest"))
     ends = await client.admin.list_offsets(dict.fromkeys(wanted, "latest"))
@@ -86,7 +86,7 @@ async def plan_goal(
     goal: ResetTarget,
     topics: Topics,
 ) -> list[GroupPlan]:
-    """Of each group: the `chosen` partitions, None = all that it has committed."""
+    """Plan each group's reset for the `chosen` partitions or, if None, for those with a committed offset."""
     infos = await client.admin._groups.describe(groups)
     now = {group: current_of(info, topics) for group, info in infos.items()}
     parts: dict[bytes, list[TopicPartition]] = {}
@@ -108,7 +108,7 @@ async def plan_goal(
 
 
 async def plan_file(client: Client, wanted: Mapping[bytes, Sequence[FileOffset]], topics: Topics) -> list[GroupPlan]:
-    """Of each group: what a file says. A file's topic or partition that is not there keeps its group as it is."""
+    """Plan each group's reset from a file. A missing topic or partition fails that group's whole plan."""
     goal = ResetTarget(To.FILE)
     infos = await client.admin._groups.describe(list(wanted))
     plans: list[GroupPlan] = []
@@ -128,7 +128,7 @@ async def plan_file(client: Client, wanted: Mapping[bytes, Sequence[FileOffset]]
 
 
 def _hindrance(info: GroupInfo, *, new: bool) -> FlyqError | None:
-    """Why a group cannot be reset; `new`: one that is not there is made."""
+    """Return the error that prevents a reset, if any. With `new`, a missing group is allowed and will be created."""
     if info.members:
         return GroupHasMembers(
             f"the group has {len(info.members)} members; stop them or use remove-members, then retry"
@@ -150,13 +150,13 @@ def _missing(offsets: Sequence[FileOffset], topics: Topics) -> FlyqError | None:
     return None
 
 
-# -- doing ------------------------------------------------------------------------------------------------
+# -- applying ---------------------------------------------------------------------------------------------
 
 
 async def apply_plans(
     client: Client, plans: Sequence[GroupPlan], topics: Topics, *, timeout_ms: int, dry_run: bool, yes: bool
 ) -> Results:
-    """Ask, unless told not to, and move. Each group is moved only from where it was seen."""
+    """Confirm and apply the plans. A group's reset fails if its offsets have changed since planning."""
     going = [one for one in plans if one.error is None]
     for one in going:
         if one.group != one.group.strip():
@@ -242,7 +242,7 @@ MOVE_COLUMNS = (
 
 
 def finish(results: Results, form: str) -> int:
-    """Print what became of each partition, and return the exit code."""
+    """Print each partition's result, and return the exit code."""
     if form == JSON:
         emit_json({"results": results.rows})
     else:

@@ -27,7 +27,7 @@ class ResetTarget(NamedTuple):
 
 
 class CurrentOffset(NamedTuple):
-    """What is committed; `entry` names it."""
+    """A committed offset. `entry` identifies the commit, so that a reset can detect a concurrent change."""
 
     offset: int
     entry: int
@@ -35,7 +35,7 @@ class CurrentOffset(NamedTuple):
 
 
 class Bounds(NamedTuple):
-    """What a partition has, and the first offset that is not older than the goal's time (None = there is none)."""
+    """A partition's offset range. `at_time` is the first offset at or after the target time, if there is one."""
 
     start: int
     end: int
@@ -43,8 +43,10 @@ class Bounds(NamedTuple):
 
 
 class Move(NamedTuple):
-    """Of one partition. `asked` differs from `after` where the log does not have it. `entry` 0 = nothing was
-    committed."""
+    """One partition's offset change.
+
+    `after` is `asked` clamped to the log's range. `entry` identifies the current commit, or is 0 if there is none.
+    """
 
     tp: TopicPartition
     before: int | None
@@ -56,7 +58,7 @@ class Move(NamedTuple):
 
     @property
     def lag(self) -> int:
-        """Records to read from there on."""
+        """The lag in records after the reset."""
         return self.end - self.after
 
 
@@ -66,8 +68,11 @@ def plan(
     current: Mapping[TopicPartition, CurrentOffset],
     wanted: Mapping[TopicPartition, tuple[int, bytes]] | None = None,
 ) -> list[Move]:
-    """The move of each partition, kept within what the log has. `wanted` are offsets and metadata of a file. With a
-    shift, partitions of which nothing is committed are left as they are; raises `UsageError` if those are all."""
+    """Compute each partition's move, clamped to the log's range.
+
+    `wanted` holds the offsets and metadata from a file. A shift skips partitions without a committed offset, and
+    raises `UsageError` if that leaves none.
+    """
     moves = []
     for tp, there in sorted(bounds.items()):
         now = current.get(tp)

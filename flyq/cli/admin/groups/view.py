@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from flyq.model.messages.offset import GroupInfo
 
 _STANDING_SECONDS = 3.0
-"""Partitions whose leader does not answer are not waited for any longer."""
+"""Timeout for measuring lag, so that an unresponsive leader cannot block the command."""
 
 Key = tuple[int, int]
 """Topic id, partition."""
@@ -35,8 +35,7 @@ async def topic_names(client: Client) -> dict[int, str]:
 
 
 def positions(info: GroupInfo, names: Mapping[int, str]) -> dict[TopicPartition, int]:
-    """Where the group goes on in each partition that it has committed, or that a member has (-1 = nothing is
-    committed)."""
+    """Return the committed offset of each committed or assigned partition, or -1 if nothing is committed."""
     found: dict[TopicPartition, int] = {}
     for member in info.members:
         for topic_id, partition in member.assigned:
@@ -51,8 +50,7 @@ def positions(info: GroupInfo, names: Mapping[int, str]) -> dict[TopicPartition,
 async def group_standings(
     client: Client, infos: Sequence[GroupInfo], names: Mapping[int, str]
 ) -> dict[tuple[bytes, TopicPartition], OffsetLag | FlyqError]:
-    """Of all their positions. What several groups have in common is asked once, and of each partition one position at
-    a time."""
+    """Measure the lag at every position of these groups. A position shared by several groups is measured once."""
     calls, gate = client.admin._groups, asyncio.Semaphore(4)
     wanted = {info.group: positions(info, names) for info in infos}
 
@@ -75,7 +73,7 @@ async def group_standings(
 
 
 def layers(wanted: Iterable[Mapping[TopicPartition, int]]) -> list[dict[TopicPartition, int]]:
-    """All different positions, each partition at most once in a layer; nothing committed counts as 0."""
+    """Split the distinct positions into requests with at most one offset per partition. No commit counts as 0."""
     different: dict[TopicPartition, dict[int, None]] = {}
     for there in wanted:
         for tp, offset in there.items():
@@ -90,7 +88,7 @@ def layers(wanted: Iterable[Mapping[TopicPartition, int]]) -> list[dict[TopicPar
 
 
 def group_document(info: GroupInfo, names: Mapping[int, str], found: Standings, now_ms: int) -> dict[str, Any]:
-    """A group as `describe` shows it. A lag that is not known is null, and so is a sum with such a part."""
+    """Build a group's `describe` document. An unknown lag is None, as is any total that includes it."""
     offsets = offset_rows(info, names, found, now_ms)
     committed = [row for row in offsets if row["committed"] is not None]
     known = [row for row in committed if row["lag_records"] is not None]
@@ -123,7 +121,7 @@ def member_row(member: MemberInfo, names: Mapping[int, str]) -> dict[str, Any]:
 
 
 def offset_rows(info: GroupInfo, names: Mapping[int, str], found: Standings, now_ms: int) -> list[dict[str, Any]]:
-    """One for each partition that is committed or assigned."""
+    """Build a row for each committed or assigned partition."""
     entries = {
         TopicPartition(names[entry.topic_id], entry.partition): entry
         for entry in info.offsets
@@ -160,7 +158,7 @@ def offset_rows(info: GroupInfo, names: Mapping[int, str], found: Standings, now
 
 
 def lag_seconds(standing: OffsetLag | None, now_ms: int) -> float | None:
-    """Since when the next record has been waiting: 0 at the end, None where it cannot be told."""
+    """Return the age of the next unread record: 0 at the end of the log, None if unknown."""
     if standing is None:
         return None
     if not standing.lag:
@@ -177,7 +175,7 @@ def assigned_text(assigned: Sequence[Mapping[str, Any]]) -> str:
 
 
 def ranges(numbers: Sequence[int]) -> str:
-    """`0-3,7` of ascending numbers."""
+    """Format ascending numbers as ranges, such as `0-3,7`."""
     found: list[list[int]] = []
     for number in numbers:
         if found and found[-1][1] == number - 1:
