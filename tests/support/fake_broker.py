@@ -1,7 +1,7 @@
-"""A broker in memory that speaks real frames over real sockets, and can misbehave.
+"""An in-memory broker that speaks the native protocol over real sockets and can be scripted to misbehave.
 
-It holds topics with plain lists of batches; it has no disk, no leases, no flushes. A test bends it with `script`:
-per API a queue of actions that are used up one per request, or a function for all of them.
+Partitions are plain lists of batches; there is no disk, lease or flush. `script` queues actions for an API, one per
+request. `always` sets the action for an API whose queue is empty.
 """
 
 from __future__ import annotations
@@ -33,28 +33,30 @@ from flyq.storage.producers.state import ProducerTable
 HANG = "hang"
 DROP = "drop"
 DROP_AFTER = "drop-after"
-"""Actions of a script: never answer; close the connection instead of doing it; do it, then close instead of
-answering. A FlyqError is answered as an error frame, a callable gets the request and returns the answer, "ok" is no
-misbehaviour."""
+"""Script actions: never respond, close the connection before handling the request, or close it instead of responding.
+
+Other actions: a `FlyqError` is sent as an error frame, a callable maps the request to a response, and "ok" handles the
+request normally.
+"""
 
 Answer = tuple[m.Message, Sequence[Buffer]]
 
 
 class Watch:
-    """Something that changes: tests wait for a condition without polling."""
+    """Lets tests wait for a condition without polling."""
 
     def __init__(self) -> None:
         self._waiting: list[asyncio.Future[None]] = []
 
     def poke(self) -> None:
-        """It may have changed."""
+        """Wake the waiters so that they recheck their conditions."""
         waiting, self._waiting = self._waiting, []
         for future in waiting:
             if not future.done():
                 future.set_result(None)
 
     async def until(self, condition: Callable[[], Any], seconds: float = 10.0) -> None:
-        """Wait until `condition()` is true; it is looked at after every change. Raises `TimeoutError`."""
+        """Wait until `condition()` is true, rechecking after each `poke`. Raises `TimeoutError`."""
         async with asyncio.timeout(seconds):
             while not condition():
                 future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -63,7 +65,7 @@ class Watch:
 
 
 class Events(Watch):
-    """An `on_state` hook that remembers."""
+    """An `on_state` hook that records its events."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -74,11 +76,11 @@ class Events(Watch):
         self.poke()
 
     def of(self, kind: str) -> list[StateEvent]:
-        """Those of one kind."""
+        """Return the events of one kind."""
         return [event for event in self.all if event.kind == kind]
 
     async def wait_for(self, kind: str, count: int = 1) -> list[StateEvent]:
-        """Wait until so many of a kind have come."""
+        """Wait until at least `count` events of `kind` have arrived, and return them."""
         await self.until(lambda: len(self.of(kind)) >= count)
         return self.of(kind)
 
@@ -95,7 +97,7 @@ class FakeLog:
         self.producers = ProducerTable()
 
     def append(self, data: bytes) -> list[int]:
-        """Take batches, those that have numbers once (P3); returns the offset of each. Raises what P3 says."""
+        """Append batches and return their base offsets. Duplicates and sequence errors are handled as in P3."""
         found = list(iter_headers(data))
         places = check_sequences(self.producers, found, 0) or [NEW] * len(found)
         for i, (at, header) in enumerate(found):
@@ -112,7 +114,7 @@ class FakeLog:
         return places
 
     def read(self, offset: int, max_bytes: int) -> bytes:
-        """Whole batches from the one that holds `offset`."""
+        """Return whole batches, starting with the one that contains `offset`."""
         out = b""
         for header, batch in self.batches:
             if header.last_offset >= offset:
@@ -122,7 +124,7 @@ class FakeLog:
         return out
 
     def read_backwards(self, before: int, max_bytes: int) -> bytes:
-        """Whole batches right before the offset."""
+        """Return the whole batches that immediately precede offset `before`."""
         out = b""
         for header, batch in reversed(self.batches):
             if header.base_offset < before and header.last_offset >= self.start:
@@ -132,12 +134,12 @@ class FakeLog:
         return out
 
     def records(self) -> list[Any]:
-        """Everything in the log."""
+        """Return all records in the log."""
         return list(read_records(b"".join(batch for _, batch in self.batches)))
 
 
 class FakeTopic:
-    """A topic."""
+    """A topic's id, settings and partition logs."""
 
     def __init__(self, topic_id: int, partitions: int, partitioner: str = "", max_message_bytes: int = 8 * MIB) -> None:
         self.topic_id = topic_id
@@ -179,13 +181,13 @@ class FakeBroker(Watch):
         await self.stop()
 
     async def listen(self, port: int = 0) -> None:
-        """Listen on a free port of loopback, or again on the old one."""
+        """Listen on a loopback port; 0 picks a free one."""
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(lambda: _FakeConnection(self), "127.0.0.1", port)
         self.port = self._server.sockets[0].getsockname()[1]
 
     async def stop(self) -> None:
-        """Refuse connections and close those there are."""
+        """Stop listening and abort the open connections."""
         server, self._server = self._server, None
         if server is not None:
             await close_port(server)
@@ -195,24 +197,23 @@ class FakeBroker(Watch):
 
     @property
     def is_paused(self) -> bool:
-        """As by SIGSTOP?"""
         return not self.running.is_set()
 
     def pause(self) -> None:
-        """As SIGSTOP: the kernel takes connections and bytes, nobody looks at them."""
+        """Simulate SIGSTOP: the kernel still accepts connections and data, but nothing is read."""
         self.running.clear()
         for connection in self.connections:
             connection.transport.pause_reading()
 
     def resume(self) -> None:
-        """As SIGCONT."""
+        """Simulate SIGCONT."""
         self.running.set()
         for connection in self.connections:
             if not connection.transport.is_reading():
                 connection.transport.resume_reading()
 
     def action_for(self, api: apis.Api) -> Any:
-        """What the next request of this API meets."""
+        """Consume and return the action for the next request to `api`."""
         script = self.scripts.get(api.name)
         return script.popleft() if script else self.always.get(api.name, "ok")
 
@@ -222,7 +223,7 @@ class FakeBroker(Watch):
         return f"127.0.0.1:{self.port}"
 
     def drop_connections(self) -> None:
-        """As a crash would."""
+        """Abort all connections, as a crash would."""
         for connection in list(self.connections):
             connection.transport.abort()
 
@@ -233,15 +234,15 @@ class FakeBroker(Watch):
         return topic
 
     def script(self, api: apis.Api, *actions: Any) -> None:
-        """What the next requests of this API meet."""
+        """Queue actions for the next requests to `api`."""
         self.scripts.setdefault(api.name, deque()).extend(actions)
 
     def seen(self, api: apis.Api) -> list[Any]:
-        """Requests of this API, so far."""
+        """Return the requests to `api` received so far."""
         return [message for name, message in self.requests if name == api.name]
 
     def changed(self) -> None:
-        """Data came: long polls look again."""
+        """Wake the waiting long polls after a change."""
         self.poke()
         waiting, self._changed = self._changed, []
         for future in waiting:
@@ -251,7 +252,7 @@ class FakeBroker(Watch):
     # -- APIs ---------------------------------------------------------------------------------------------
 
     async def handle(self, api: apis.Api, message: m.Message, payload: memoryview) -> Answer | None:
-        """Do what a broker does."""
+        """Handle a request normally, without a scripted action."""
         if api is apis.FETCH:
             return await self._fetch(message)  # type: ignore[arg-type]
         handler = getattr(self, f"_{api.name}")
@@ -274,7 +275,7 @@ class FakeBroker(Watch):
         return c.DescribeClusterResponse(self.cluster_id, self.index, 1, brokers), ()
 
     def _describe_partitions(self, message: c.DescribePartitionsRequest, payload: memoryview) -> Answer:
-        """A page holds one partition; the leader knows how far the end is."""
+        """Return one partition per page. Only the leader reports the end offsets."""
         found = []
         for name in sorted(self.topics if message.topics is None else message.topics):
             topic = self.topics[name]
@@ -347,7 +348,7 @@ class FakeBroker(Watch):
                 async with asyncio.timeout_at(deadline):
                     await future
             except TimeoutError:
-                if future in self._changed:  # something may have changed in that very moment
+                if future in self._changed:  # `changed` may have removed it just as the timeout fired.
                     self._changed.remove(future)
 
     def _fetch_now(self, message: m.FetchRequest) -> tuple[list[m.FetchResult], list[bytes]]:

@@ -1,8 +1,8 @@
-"""Three fake brokers with leaders that move, epochs, kills, pauses and cuts: what a client sees of a cluster.
+"""A client's view of a cluster: fake brokers with leader changes, epochs, kills, pauses and network partitions.
 
-The log of a partition is one, as the acknowledged part of a replicated log is: a leader that is paused or cut off from
-the others cannot add to it, and knows only the leadership of the time when that happened. A request that it takes as a
-leader of the past hangs until it hears of the new one, and then has an unknown outcome (L1, F7).
+All brokers share one log per partition, which stands for the acknowledged part of a replicated log. A paused or
+isolated leader cannot append to it, and keeps the view of leadership that it had when the fault began. A produce
+request to such a stale leader hangs until the broker catches up, and then fails with an unknown outcome (L1, F7).
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from flyq.protocol import apis
 from tests.support.fake_broker import DROP, DROP_AFTER, Answer, FakeBroker, FakeLog
 
 CATCH_UP_SECONDS = 0.02
-"""A broker that comes back serves so long with what it knew before."""
+"""How long a recovered broker keeps serving with stale metadata."""
 
 Leadership = tuple[int, int]
 
 
 class ClusterBroker(FakeBroker):
-    """One of them. `stale` is the leadership that it knows while it is behind, None = it is not."""
+    """A broker of a `FakeCluster`. `stale` is its outdated view of leadership, or None if it is up to date."""
 
     def __init__(self, broker_id: int, beside: FakeBroker | None) -> None:
         super().__init__(broker_id, beside=beside)
@@ -38,18 +38,18 @@ class ClusterBroker(FakeBroker):
         self.fresh.set()
 
     def action_for(self, api: apis.Api) -> Any:
-        """Produce requests may be lost, before or after they are done."""
+        """With probability `lost_answers`, drop the connection before or after handling a produce request."""
         if api is apis.PRODUCE and self.lost_answers and self.random.random() < self.lost_answers:
             return self.random.choice((DROP, DROP_AFTER))
         return super().action_for(api)
 
     @property
     def is_up(self) -> bool:
-        """Does it listen?"""
+        """Whether the broker is listening."""
         return self._server is not None
 
     def fall_behind(self) -> None:
-        """From now on it hears nothing of the others."""
+        """Freeze this broker's view of leadership and of the log end offsets."""
         if self.stale is None:
             parts = [(t.topic_id, n, log) for t in self.topics.values() for n, log in enumerate(t.logs)]
             self.stale = {(topic_id, n): (log.leader, log.leader_epoch) for topic_id, n, log in parts}
@@ -57,20 +57,20 @@ class ClusterBroker(FakeBroker):
             self.fresh.clear()
 
     def catch_up(self, index: int) -> None:
-        """It knows what the others know."""
+        """Bring this broker's metadata up to date."""
         self.stale, self.index = None, index
         self.fresh.set()
         self.changed()
 
     def leadership(self, topic_id: int, partition: int) -> Leadership:
-        """As it knows it."""
+        """Return (leader, leader epoch) as this broker sees them."""
         if self.stale is not None and (topic_id, partition) in self.stale:
             return self.stale[topic_id, partition]
         log = self.log_of(topic_id, partition)
         return log.leader, log.leader_epoch
 
     def log_of(self, topic_id: int, partition: int) -> FakeLog:
-        """The one log."""
+        """Return the partition's shared log."""
         for topic in self.topics.values():
             if topic.topic_id == topic_id:
                 return topic.logs[partition]
@@ -84,7 +84,7 @@ class ClusterBroker(FakeBroker):
         return await super().handle(api, message, payload)
 
     async def _produce_behind(self, message: m.ProduceRequest) -> Answer | None:
-        """A leader of the past: nothing of it lasts, nobody is told before it hears of the new one."""
+        """Handle a produce on a stale broker: append nothing, and fail at once for acks=1 or else after catching up."""
         if message.acks == 1:
             lease = error_fields(LeaseExpired("cut off"))
             return m.ProduceResponse([m.ProduceResult(**lease) for _ in message.partitions]), ()
@@ -126,7 +126,7 @@ class ClusterBroker(FakeBroker):
             at += bool(result.size)
             if result.error:
                 continue
-            end = self.ends.get((part.topic_id, part.partition), 0)  # it has no more than there was then
+            end = self.ends.get((part.topic_id, part.partition), 0)  # The log end when this broker fell behind.
             result.lease = False
             result.high_watermark = end
             if part.offset >= end:
@@ -137,7 +137,7 @@ class ClusterBroker(FakeBroker):
 
 
 class FakeCluster:
-    """A cluster; `seed` decides what is left to chance."""
+    """A cluster of fake brokers. `seed` determines all random choices."""
 
     def __init__(self, brokers: int = 3, *, seed: int = 0) -> None:
         self.random = Random(seed)
@@ -163,28 +163,28 @@ class FakeCluster:
             await broker.stop()
 
     def lose_answers(self, probability: float) -> None:
-        """From now on."""
+        """Make every broker drop the connection of a produce request with this probability."""
         for broker in self.brokers.values():
             broker.lost_answers, broker.random = probability, self.random
 
     @property
     def bootstrap(self) -> list[str]:
-        """All addresses."""
+        """The addresses of all brokers."""
         return [broker.address for broker in self.brokers.values()]
 
     def add_topic(self, name: str, partitions: int, *, leaders: Sequence[int] = ()) -> None:
-        """Leaders are spread, or as told."""
+        """Create a topic with the given `leaders` (default: round robin)."""
         topic = self.brokers[1].add_topic(name, partitions)
         for n, log in enumerate(topic.logs):
             log.leader = leaders[n] if leaders else 1 + n % len(self.brokers)
         self._news()
 
     def log(self, partition: int, topic: str = "t") -> FakeLog:
-        """The one log of a partition."""
+        """Return the partition's shared log."""
         return self.topics[topic].logs[partition]
 
     def lead(self, partition: int, broker: int, topic: str = "t") -> None:
-        """A new leader (0 = none) of a new epoch."""
+        """Make `broker` the partition's leader (0 for none) in a new leader epoch."""
         log = self.log(partition, topic)
         log.leader = broker
         log.leader_epoch += 1
@@ -198,45 +198,45 @@ class FakeCluster:
                 broker.changed()
 
     def fail_over(self, broker_id: int) -> None:
-        """Others lead what it has led."""
+        """Move the broker's leaderships to other live, up-to-date brokers."""
         others = [b for b, broker in self.brokers.items() if b != broker_id and broker.is_up and broker.stale is None]
         for name, topic in self.topics.items():
             for n, log in enumerate(topic.logs):
                 if log.leader == broker_id:
                     self.lead(n, self.random.choice(others) if others else 0, name)
 
-    # -- what happens to brokers --------------------------------------------------------------------------
+    # -- broker faults ------------------------------------------------------------------------------------
 
     async def kill(self, broker_id: int) -> None:
-        """kill -9: connections are reset, new ones refused."""
+        """Simulate kill -9: reset open connections and refuse new ones."""
         broker = self.brokers[broker_id]
         broker.resume()
         await broker.stop()
 
     async def restart(self, broker_id: int) -> None:
-        """On the same port."""
+        """Restart the broker on the same port."""
         broker = self.brokers[broker_id]
         await broker.listen(broker.port)
         self._soon_fresh(broker)
 
     def pause(self, broker_id: int) -> None:
-        """SIGSTOP: the kernel still takes connections and bytes."""
+        """Simulate SIGSTOP: the kernel still accepts connections and data."""
         broker = self.brokers[broker_id]
         broker.fall_behind()
         broker.pause()
 
     def resume(self, broker_id: int) -> None:
-        """SIGCONT: what the kernel kept is served, at first with what was known before."""
+        """Simulate SIGCONT: buffered requests are served, at first with stale metadata."""
         broker = self.brokers[broker_id]
         broker.resume()
         self._soon_fresh(broker)
 
     def cut(self, broker_id: int) -> None:
-        """Its clients reach it, the other brokers do not."""
+        """Isolate the broker from the other brokers. Clients can still reach it."""
         self.brokers[broker_id].fall_behind()
 
     def heal(self, broker_id: int) -> None:
-        """The end of a cut."""
+        """Undo `cut`."""
         self._soon_fresh(self.brokers[broker_id])
 
     def _soon_fresh(self, broker: ClusterBroker) -> None:
@@ -250,10 +250,10 @@ class FakeCluster:
         task.add_done_callback(self._tasks.discard)
 
     def values(self, partition: int, topic: str = "t") -> list[bytes]:
-        """What is in the log."""
+        """Return the values of the partition's records."""
         return [record.value or b"" for record in self.log(partition, topic).records()]
 
 
 def is_unknown(error: FlyqError | None) -> bool:
-    """Did the client say that it does not know?"""
+    """Return whether the error reports an unknown outcome."""
     return error is not None and error.details.get("outcome") == "unknown"

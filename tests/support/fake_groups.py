@@ -1,7 +1,7 @@
-"""Consumer groups on fake brokers: the real coordinator and the real metadata, in process, without consensus or disks.
+"""Consumer groups for fake brokers: the real coordinator and metadata in process, without consensus or disks.
 
-`FakeGroups` answers the group calls of one or more `FakeBroker`s; a test moves coordinators by fencing brokers, and
-bends the calls with the brokers' scripts. `commits` are all that were applied, in order.
+`FakeGroups` handles the group requests of one or more `FakeBroker`s. A test moves the coordinator by fencing a broker,
+and injects request faults with the brokers' scripts.
 """
 
 from __future__ import annotations
@@ -38,16 +38,16 @@ from tests.support.metadata_cluster import MetadataCluster
 
 
 class FakeGroups(Watch):
-    """An async context manager. The brokers' topics must be there before; their ids become the metadata's."""
+    """An async context manager. Create the brokers' topics first: entering gives them the ids from the metadata."""
 
     def __init__(self, *brokers: FakeBroker, session_ms: int = 2_000, heartbeat_ms: int = 100) -> None:
         super().__init__()
         self.brokers = {broker.broker_id: broker for broker in brokers}
         self.metadata = MetadataCluster(max(self.brokers))
         self.commits: list[tuple[bytes, CommittedOffset]] = []
-        """(member, offset) of each that was accepted."""
+        """(member, offset) of each accepted commit, in order."""
         self.refused: list[int] = []
-        """The codes of the others."""
+        """Error codes of the rejected commits."""
         self.lease = True
         self.session_ms = session_ms
         self._configs = {"heartbeat.interval.ms": str(heartbeat_ms)}
@@ -76,12 +76,12 @@ class FakeGroups(Watch):
     async def _propose(self, command: bytes) -> Applied:
         await asyncio.sleep(0)
         wanted = decode_command(command)
-        if isinstance(wanted, JoinGroup):  # a group has no configuration before it has members
+        if isinstance(wanted, JoinGroup):  # A group cannot be configured before its first member joins.
             wanted = msgspec.structs.replace(wanted, session_ms=self.session_ms)
         return self._apply(wanted)
 
     def do(self, command: Command) -> None:
-        """Apply it; raises what it is refused for."""
+        """Apply a command, and raise its error if it is rejected."""
         outcome = self._apply(command).result
         assert isinstance(outcome, Outcome)
         outcome.reply.unwrap()
@@ -107,25 +107,25 @@ class FakeGroups(Watch):
 
     @property
     def coordinator(self) -> int | None:
-        """Of all groups: there is one partition of offsets."""
+        """The coordinator of all groups, since the offsets topic has one partition."""
         assert self.metadata.image.groups is not None
         return self.metadata.image.groups.partitions[0].coordinator
 
     def group(self, name: bytes = b"g") -> GroupState:
-        """As metadata shows it."""
+        """Return the group's state in the metadata."""
         assert self.metadata.image.groups is not None
         return self.metadata.image.groups.group(name) or GroupState()
 
     def offsets(self, name: bytes = b"g") -> dict[int, int]:
-        """What is committed, by partition, of whatever topic."""
+        """Return the committed offsets by partition number, ignoring the topic."""
         return {key[1]: entry.offset for key, entry in self.group(name).offsets.items()}
 
     def assigned(self, name: bytes = b"g") -> list[list[int]]:
-        """Partitions of each member, sorted."""
+        """Return each member's partition numbers, sorted."""
         return sorted(sorted(key[1] for key in member.assigned) for member in self.group(name).members.values())
 
     def configure(self, name: bytes = b"g", **more: str) -> None:
-        """Short times; a group must be there."""
+        """Set the short heartbeat interval and the configs in `more`. The group must exist."""
         epoch = self._partition().leader_epoch
         self.do(SetGroup(epoch, name, self._configs | {k.replace("_", "."): v for k, v in more.items()}))
 
@@ -134,7 +134,7 @@ class FakeGroups(Watch):
         return self.metadata.image.groups.partitions[0]
 
     def move(self) -> None:
-        """The coordinator is fenced: another broker coordinates. The old one answers on as what it is now."""
+        """Move the coordinator to another broker by briefly fencing the current one, which keeps serving."""
         before = self.coordinator
         assert before is not None
         self.metadata.fence(before)
@@ -144,18 +144,18 @@ class FakeGroups(Watch):
         self.news()
 
     def news(self) -> None:
-        """Metadata has changed by other ways: every broker sees it."""
+        """Notify every broker of a change made directly to `metadata`."""
         image = self.metadata.image
         for driver in self._shells.values():
             driver.changed(image, image, None)
         self.poke()
 
     def fence_member(self, member: bytes, name: bytes = b"g") -> None:
-        """As an operator does."""
+        """Fence a member, as an operator would."""
         assert self.coordinator is not None
         assert self._shells[self.coordinator].fence(name, [member]) == 1
 
-    # -- answers ---------------------------------------------------------------------------------------------
+    # -- request handlers ------------------------------------------------------------------------------------
 
     def _answer(self, broker: FakeBroker) -> None:
         async def handle(api: apis.Api, message: Any, payload: memoryview) -> Answer | None:

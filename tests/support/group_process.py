@@ -1,5 +1,6 @@
-"""A member of a consumer group as a process of its own, so that it can be killed and paused. It writes a line
-`partition offset` for each record that it has handled, before the record is done; and ends cleanly on SIGTERM.
+"""A consumer group member in its own process, so that tests can kill or pause it.
+
+It appends `partition offset` to FILE for each record before the record can be committed, and exits cleanly on SIGTERM.
 
     python -m tests.support.group_process BOOTSTRAP TOPIC GROUP FILE MODE
 """
@@ -16,7 +17,7 @@ from flyq.client.records import ConsumerRecord
 
 
 async def main(bootstrap: str, topic: str, group: str, path: str, mode: str) -> None:
-    """MODE: `iterate` or `run`."""
+    """Consume with `async for` (mode `iterate`) or with `consumer.run` (mode `run`)."""
     file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
 
     def handled(record: ConsumerRecord) -> None:

@@ -1,4 +1,4 @@
-"""Members of consumer groups as tests play them: heartbeats and commits as raw requests over one connection."""
+"""Test-driven consumer group members that send raw heartbeat and commit requests."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ BEAT = 0.01
 
 
 class PlayedMember:
-    """One member; `beat` is one heartbeat. `owned` is what it was told last, so it releases at once."""
+    """A group member driven by the test. `owned` is its latest assignment, so it releases partitions immediately."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class PlayedMember:
     ) -> None:
         self.connection = connection
         self.heart = connection
-        """Heartbeats go to the coordinator."""
+        """The connection for heartbeats, which must go to the coordinator."""
         self.group, self.topics = group, list(topics)
         self.member = member or secrets.token_bytes(16)
         self.instance, self.assignor = instance, assignor
@@ -52,7 +52,7 @@ class PlayedMember:
         self.last: g.GroupHeartbeatResponse = g.GroupHeartbeatResponse()
 
     async def send(self, epoch: int) -> g.GroupHeartbeatResponse:
-        """One heartbeat as it is."""
+        """Send one heartbeat with `epoch`, without adopting the response."""
         self.seq += 1
         message = g.GroupHeartbeatRequest(
             self.group, self.member, epoch, self.seq, 0, self.owned, self.topics, self.rebalance_timeout_ms,
@@ -61,11 +61,11 @@ class PlayedMember:
         return await self.heart.call(apis.GROUP_HEARTBEAT, message, g.GroupHeartbeatResponse, timeout=20)
 
     def use(self, connection: ClientConnection) -> None:
-        """Another broker, for everything."""
+        """Send all further requests over `connection`."""
         self.connection = self.heart = connection
 
     async def coordinator(self) -> tuple[str, int]:
-        """Host and port of the group's coordinator; waits until there is one."""
+        """Wait until the group has a coordinator, and return its host and port."""
         async with asyncio.timeout(30):
             while True:
                 message = o.FindCoordinatorRequest(self.group)
@@ -77,7 +77,7 @@ class PlayedMember:
                 await asyncio.sleep(BEAT)
 
     async def beat(self) -> g.GroupHeartbeatResponse:
-        """One heartbeat; epoch and assignment are taken over."""
+        """Send one heartbeat and adopt the returned epoch and assignment."""
         found = self.last = await self.send(self.epoch)
         if not found.error:
             self.epoch = found.epoch
@@ -88,7 +88,7 @@ class PlayedMember:
         return await self.send(epoch)
 
     async def commit(self, *offsets: tuple[int, int, int], epoch: int | None = None, seq: int = 0) -> list[Any]:
-        """(topic id, partition, offset) each; the results."""
+        """Commit (topic id, partition, offset) tuples and return the per-partition results."""
         self.commits = seq or self.commits + 1
         message = o.OffsetCommitRequest(
             self.group, self.member, self.epoch if epoch is None else epoch, self.commits,
@@ -99,8 +99,10 @@ class PlayedMember:
 
 
 async def settle(members: list[PlayedMember], partitions: int, timeout: float = 20.0) -> None:
-    """Beat until every partition is owned once and the coordinator expects no more changes: it asks for eager
-    heartbeats as long as it does."""
+    """Send heartbeats until every partition has one owner and the rebalance is over.
+
+    The coordinator asks for a short heartbeat interval for as long as it expects changes.
+    """
     calm = 0
     async with asyncio.timeout(timeout):
         while True:
@@ -117,7 +119,7 @@ async def settle(members: list[PlayedMember], partitions: int, timeout: float = 
 
 
 async def fetch_offsets(connection: ClientConnection, group: bytes) -> dict[tuple[int, int], int]:
-    """What is committed."""
+    """Return the group's committed offsets by (topic id, partition)."""
     found = await connection.call(apis.OFFSET_FETCH, o.OffsetFetchRequest(group), o.OffsetFetchResponse, timeout=20)
     return {(p.topic_id, p.partition): p.offset for p in found.partitions}
 
@@ -127,7 +129,7 @@ Key = tuple[bytes, int, int]
 
 
 def state_of(image: MetadataImage) -> dict[Key, OffsetEntry]:
-    """Every committed offset that metadata has."""
+    """Return every committed offset in the metadata."""
     groups = image.groups
     return {
         (group_id, *key): entry
@@ -138,7 +140,7 @@ def state_of(image: MetadataImage) -> dict[Key, OffsetEntry]:
 
 
 async def read_log(connection: ClientConnection, topic_id: int, partition: int) -> list[StoredRecord]:
-    """All records of one partition of `__consumer_offsets`, as this broker has them."""
+    """Read all records of one `__consumer_offsets` partition from this broker."""
     found: list[StoredRecord] = []
     offset = 0
     while True:
@@ -154,7 +156,7 @@ async def read_log(connection: ClientConnection, topic_id: int, partition: int) 
 
 
 def last_offset(payload: Buffer) -> int:
-    """Of the last batch, holes included."""
+    """Return the last offset of the last batch, counting hole batches too."""
     at, last = 0, -1
     while at < len(payload):
         header = parse_header(payload, at)
@@ -163,7 +165,7 @@ def last_offset(payload: Buffer) -> int:
 
 
 async def fold_of(connection: ClientConnection, topic_id: int, partitions: int = 16) -> dict[Key, OffsetEntry]:
-    """The fold of the logs: the newest record of each key, without tombstones. Waits while a log is written anew."""
+    """Replay the offsets logs into the newest entry per key, dropping tombstones. Waits while a log is rebuilt."""
     folded: dict[Key, OffsetEntry] = {}
     for number in range(partitions):
         async with asyncio.timeout(20):
@@ -184,7 +186,7 @@ async def fold_of(connection: ClientConnection, topic_id: int, partitions: int =
 
 
 async def logs_follow(connection: ClientConnection, image: Callable[[], MetadataImage], timeout: float = 20.0) -> None:
-    """Wait until the fold of this broker's logs is its state (O5); the logs follow metadata a moment later."""
+    """Wait until replaying this broker's offsets logs gives the offsets in its metadata, which they trail (O5)."""
     deadline = asyncio.get_running_loop().time() + timeout
     while True:
         groups = image().groups

@@ -1,5 +1,7 @@
-"""A group of member processes at work on a topic of a cluster, and what must hold of it: every acknowledged record
-handled at least once, committed offsets that never go back, and at the end nothing left to do."""
+"""Runs a consumer group of separate processes against a cluster, and checks its guarantees.
+
+Every acknowledged record is processed at least once, committed offsets never decrease, and the final lag is zero.
+"""
 
 from __future__ import annotations
 
@@ -22,42 +24,42 @@ from tests.support.warm_process import WarmProcess
 
 _LOOK_SECONDS = 0.1
 _BURST = 10
-"""Records that go to a partition at once, before the next one has its turn."""
+"""Records sent to one partition before moving on to the next."""
 
 
 class MemberProcess:
-    """One member."""
+    """A group member running `group_process`."""
 
     def __init__(self, path: Path, process: WarmProcess) -> None:
         self.path = path
         self.process = process
 
     def handled(self) -> list[tuple[int, int]]:
-        """(partition, offset) of what it has handled; a line that a kill has cut does not count."""
+        """Return (partition, offset) of each processed record, ignoring a last line truncated by a kill."""
         lines = self.path.read_bytes().split(b"\n")[:-1] if self.path.exists() else []
         return [(int(p), int(o)) for p, o in (line.split() for line in lines)]
 
     async def kill(self) -> None:
-        """kill -9."""
+        """Send SIGKILL and wait for the process to exit."""
         self.process.send_signal(signal.SIGKILL)
         await self.process.wait()
 
     async def stop(self) -> int:
-        """SIGTERM; the exit code."""
+        """Send SIGTERM and return the exit code."""
         self.process.send_signal(signal.SIGTERM)
         return await asyncio.wait_for(self.process.wait(), 20)
 
     def pause(self) -> None:
-        """SIGSTOP."""
+        """Send SIGSTOP."""
         self.process.send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """SIGCONT."""
+        """Send SIGCONT."""
         self.process.send_signal(signal.SIGCONT)
 
 
 class GroupAtWork:
-    """An async context manager: a topic with traffic, and as many members as `start` has begun."""
+    """An async context manager that creates a topic and produces to it. `start` adds group members."""
 
     def __init__(
         self, cluster: ProcessCluster, partitions: int = 12, *, rate: float = 600.0, heartbeat_ms: int = 0
@@ -70,7 +72,7 @@ class GroupAtWork:
         self.looks = 0
         self._rate = rate
         self._heartbeat_ms = heartbeat_ms
-        """How often members ask for what is new; 0 = the group's default."""
+        """The members' heartbeat interval; 0 keeps the group's default."""
         self._numbers = itertools.count(1)
         self._client: Client = flyq.connect(cluster.bootstrap, client_id="work", request_timeout_ms=10_000)
         self._tasks: list[asyncio.Task[None]] = []
@@ -81,7 +83,7 @@ class GroupAtWork:
         await self._client.admin.create_topics(
             {"work": {"num_partitions": self.partitions, "replication_factor": len(self.cluster.nodes)}}
         )
-        if self._heartbeat_ms:  # a group that has committed something can be configured before it has members
+        if self._heartbeat_ms:  # A group without members can be configured only once it has a committed offset.
             await self._client.admin.reset_group_offsets("crew", {TopicPartition("work", 0): 0})
             await self._client.admin.alter_group("crew", {"heartbeat.interval.ms": self._heartbeat_ms})
         self._tasks = [asyncio.ensure_future(self._produce()), asyncio.ensure_future(self._watch())]
@@ -99,7 +101,7 @@ class GroupAtWork:
         await self._client.aclose()
 
     async def start(self, count: int, mode: str = "iterate") -> list[MemberProcess]:
-        """More members."""
+        """Start `count` more members and return them."""
         new = []
         for _ in range(count):
             number = next(self._numbers)
@@ -131,7 +133,7 @@ class GroupAtWork:
             self.acked.add((meta.partition, meta.offset))
 
     async def _watch(self) -> None:
-        """Offsets never go back."""
+        """Poll the committed offsets and record any decrease in `went_back`."""
         last: dict[TopicPartition, int] = {}
         while True:
             try:
@@ -141,21 +143,20 @@ class GroupAtWork:
                     last[tp] = max(at.offset, last.get(tp, 0))
                 self.looks += 1
             except FlyqError:
-                pass  # nobody answers now; the next look tells
+                pass  # The cluster is unavailable; the next poll will show any decrease.
             await asyncio.sleep(_LOOK_SECONDS)
 
     def handled(self) -> Counter[tuple[int, int]]:
-        """By how often."""
+        """Count how often each (partition, offset) was processed."""
         return Counter(place for member in self.members for place in member.handled())
 
     async def progress(self, records: int, timeout: float = 60.0) -> None:
-        """Wait until so many more were handled."""
+        """Wait until `records` more distinct records have been processed."""
         target = len(self.handled()) + records
         await self.cluster.until(lambda: len(self.handled()) >= target, f"{records} more records are handled", timeout)
 
     async def at_work(self, members: Sequence[MemberProcess] = ()) -> None:
-        """Wait until each of these (none = all that run) has handled something more: they have joined, and have their
-        share."""
+        """Wait until each of `members` (default: all running) processes another record, proving it has partitions."""
         chosen = [*members] or [member for member in self.members if member.process.returncode is None]
         before = [len(member.handled()) for member in chosen]
 
@@ -165,8 +166,11 @@ class GroupAtWork:
         await self.cluster.until(all_have, "every member handles records")
 
     async def verify(self, harmed: Sequence[MemberProcess] = (), timeout: float = 90.0) -> dict[str, int]:
-        """End the traffic, let the group finish, and judge: nothing is skipped, offsets do not go back, and only what a
-        `harmed` member (killed or paused) had handled is handled again. Gives figures."""
+        """Stop producing, wait for the group to catch up, check the outcome and return statistics.
+
+        No record may be skipped and no committed offset may decrease. A record may be processed again only if a
+        `harmed` (killed or paused) member processed it.
+        """
         self._stopping = True
         await self._tasks[0]
 

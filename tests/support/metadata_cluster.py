@@ -1,4 +1,4 @@
-"""The metadata of a cluster without its brokers: commands in, images out, behind the face of consensus."""
+"""A cluster's metadata state machine without brokers, with the part of the `Consensus` interface that tests need."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from flyq.raft.interfaces import Applied
 
 
 class MetadataCluster:
-    """Brokers 1 to `count`, registered. Leads Raft as `node_id`."""
+    """Metadata with brokers 1 to `count` registered. It acts as the Raft leader `node_id`."""
 
     def __init__(self, count: int = 3, node_id: int = 1) -> None:
         self.node_id = node_id
@@ -45,17 +45,17 @@ class MetadataCluster:
 
     @property
     def image(self) -> MetadataImage:
-        """The newest."""
+        """The current metadata image."""
         return self.machine.image
 
     def do(self, command: Command) -> dict[str, Any]:
-        """Apply a command; its payload, or raise its error."""
+        """Apply a command and return its payload, or raise its error."""
         self.index += 1
         self.proposed.append(command)
         return self.machine.apply(self.index, encode_command(command)).reply.unwrap()
 
     def register(self, broker: int, **more: Any) -> None:
-        """A new life of a broker."""
+        """Register a new incarnation of a broker."""
         known = self.image.brokers.get(broker)
         incarnation = known.incarnation + 1 if known else 1
         nonce = bytes([broker]) * 8
@@ -66,11 +66,11 @@ class MetadataCluster:
         self.do(RegisterBroker(broker, incarnation, nonce, endpoints, **({"tried": tried} | more)))
 
     def fence(self, broker: int) -> None:
-        """Nobody heard it."""
+        """Fence the broker, as if its session had expired."""
         self.do(FenceBroker(broker, self.image.brokers[broker].incarnation))
 
     def unfence(self, broker: int) -> None:
-        """It was heard again."""
+        """Unfence the broker, as if its heartbeats had resumed."""
         self.do(UnfenceBroker(broker, self.image.brokers[broker].incarnation))
 
     def set_disk_state(self, broker: int, *, full: bool = False, stalled: bool = False) -> None:
@@ -78,7 +78,7 @@ class MetadataCluster:
         self.do(SetDiskState(broker, self.image.brokers[broker].incarnation, full, stalled))
 
     def create(self, name: str = "orders", partitions: int = 1, **configs: str) -> TopicState:
-        """A topic with three replicas; `min_insync_replicas="1"` sets min.insync.replicas."""
+        """Create a topic with up to three replicas. `min_insync_replicas="1"` sets min.insync.replicas."""
         factor = min(3, len(self.image.brokers))
         values = {key.replace("_", "."): value for key, value in configs.items()}
         self.do(CreateTopic(name, partitions, factor, values))
@@ -87,13 +87,13 @@ class MetadataCluster:
         return topic
 
     def state(self, name: str = "orders", partition: int = 0) -> PartitionState:
-        """A partition as it is now."""
+        """Return the partition's current state."""
         topic = self.image.topic(name)
         assert topic is not None
         return topic.partitions[partition]
 
     def set_isr(self, isr: list[int], name: str = "orders", partition: int = 0) -> None:
-        """The leader proposes it."""
+        """Change the ISR, as the partition's leader would."""
         state = self.state(name, partition)
         assert state.leader is not None
         lives = {str(b): self.image.brokers[b].incarnation for b in isr}

@@ -1,4 +1,4 @@
-"""One Raft machine on a bench: the test plays its writer, its peers and its clock."""
+"""A test bench for one Raft state machine. The test acts as its disk writer, its peers and its clock."""
 
 from __future__ import annotations
 
@@ -30,16 +30,17 @@ LONG = 10**12
 
 
 def life(node: int) -> bytes:
+    """Return a fixed process id for `node`."""
     return b"life %04d" % node
 
 
 def log(*terms: int) -> tuple[Entry, ...]:
-    """Entries from index 1 on, one for each term."""
+    """Return one entry per given term, with indexes from 1."""
     return tuple(Entry(index, term, KIND_COMMAND, b"%d/%d" % (index, term)) for index, term in enumerate(terms, 1))
 
 
 class Bench:
-    """Node 0 of `voters`, connected to all others. Steps wait for `write`; messages collect in `sent`."""
+    """Node 0 of `voters`, connected to all others. Disk steps wait for `write`; outgoing messages collect in `sent`."""
 
     def __init__(self, voters: int = 3, boot: LoadedState | None = None, **options: int) -> None:
         self.now = 1_000_000
@@ -54,7 +55,7 @@ class Bench:
             self.give(PeerUp(peer, 1, life(peer), False))
 
     def give(self, *events: Event) -> None:
-        """Events, then what comes of them."""
+        """Feed events to the machine and collect its output."""
         for event in events:
             self.machine.handle(event, self.now)
         self._take()
@@ -73,7 +74,7 @@ class Bench:
         self.give(*(Received(peer, life(peer), message) for message in messages))
 
     def write(self, count: int | None = None) -> list[Step]:
-        """The writer finishes `count` steps, or all, also those that come of it; returns them."""
+        """Complete `count` disk steps (default: all, including those that follow from them) and return them."""
         finished: list[Step] = []
         while self.steps and (count is None or len(finished) < count):
             step = self.steps.pop(0)
@@ -82,7 +83,7 @@ class Bench:
         return finished
 
     def wait(self, ms: int) -> None:
-        """Time passes, with ticks as they are due."""
+        """Advance the clock, delivering ticks as they fall due."""
         until = self.now + ms * MS
         while self.machine.deadline() <= until:
             self.now = max(self.now + 1, self.machine.deadline())
@@ -90,19 +91,19 @@ class Bench:
         self.now = max(self.now, until)
 
     def sleep(self, ms: int) -> None:
-        """Time passes, and the process does not run."""
+        """Advance the clock without ticks, as if the process were paused."""
         self.now += ms * MS
 
     def take(self, kind: type[M], peer: int | None = None) -> list[M]:
-        """The messages of a kind sent so far (to `peer`), taken out."""
+        """Remove and return the sent messages of type `kind`, optionally only those to `peer`."""
         found = [m for to, m in self.sent if isinstance(m, kind) and peer in (None, to)]
         self.sent = [(to, m) for to, m in self.sent if not (isinstance(m, kind) and peer in (None, to))]
         return found
 
-    # -- the short ways ---------------------------------------------------------------------------------------
+    # -- shortcuts --------------------------------------------------------------------------------------------
 
     def lead(self) -> int:
-        """Win an election; the term."""
+        """Win an election and return the term."""
         self.write()
         self.wait(1000)
         self._vote(pre=True)
@@ -121,19 +122,19 @@ class Bench:
         self.give(Propose(ticket, command, self.now + expires_in_ms * MS))
 
     def append(self, peer: int, term: int, prev: tuple[int, int], *terms: int, commit: int = 0, last: int = 0) -> None:
-        """An append behind `prev` = (index, term), with one entry for each of `terms`."""
+        """Receive an append after `prev` = (index, term), with one entry for each of `terms`."""
         index = prev[0]
         entries = tuple(Entry(index + n, t, KIND_COMMAND, b"%d/%d" % (index + n, t)) for n, t in enumerate(terms, 1))
         end = max(last, index + len(entries))
         self.receive(peer, Append(term, *prev, commit, end, self.now, entries))
 
     def accept(self, peer: int, matched: int, **fields: int) -> None:
-        """A peer says that it has all up to `matched`, on its disk."""
+        """Receive a peer's reply that its log is durable up to `matched`."""
         values = {"prev_index": matched, "received": matched, "hint": 0, "sent_at": self.now, **fields}
         self.receive(peer, AppendReply(self.machine.term, True, matched=matched, rejoin=False, **values))
 
     def last_reply(self) -> AppendReply:
-        """The newest answer to an append."""
+        """Remove all sent append replies and return the newest."""
         return self.take(AppendReply)[-1]
 
     @property
@@ -153,7 +154,7 @@ def follower(*terms: int, term: int = 1, voters: int = 3, **options: int) -> Ben
 
 
 def quiet(bench: Bench) -> Bench:
-    """No leader was heard for the minimum election timeout, and it does not stand itself yet."""
+    """Let the minimum election timeout pass without ticks, so that the node hears no leader but does not campaign."""
     bench.sleep(1100)
     return bench
 

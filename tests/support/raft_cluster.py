@@ -1,4 +1,4 @@
-"""Clusters of real processes for tests and benchmarks: start, kill, pause, cut, wipe, propose, compare."""
+"""Raft clusters of real processes (`raft_node`), with fault injection and load, for tests and benchmarks."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ TIMEOUT = 60.0
 
 
 class NodeGone(Exception):
-    """The process ended, or never answered."""
+    """The node's process exited, is paused or failed to start."""
 
 
 class NodeProcess:
-    """One node: a folder, an address, and a process that comes and goes."""
+    """One Raft node: its directory, its control connection and its current process, if any."""
 
     def __init__(self, cluster: RaftCluster, node_id: int) -> None:
         self.cluster, self.node_id = cluster, node_id
@@ -44,13 +44,13 @@ class NodeProcess:
         self._pump: asyncio.Task[None] | None = None
         self.said: dict[str, Any] = {}
         self.incarnation = 0
-        """Rises with every start (RF19), as a broker's does."""
+        """Increases with every start, like a broker's incarnation (RF19)."""
         self.paused = False
 
-    # -- life -----------------------------------------------------------------------------------------------
+    # -- lifecycle ------------------------------------------------------------------------------------------
 
     async def start(self, **options: Any) -> None:
-        """Run it; returns when its control port answers. Raises `NodeGone` with what it said."""
+        """Start the node and connect to its control port. Raises `NodeGone` with the reason if it exits."""
         await self.launch(**options)
         await self.ready()
 
@@ -86,24 +86,24 @@ class NodeProcess:
         self.process.send_signal(number)
 
     def pause(self) -> None:
-        """SIGSTOP. Nobody waits for its answers meanwhile: those under way end as `NodeGone`."""
+        """Send SIGSTOP. Calls in flight, and new calls until `resume`, fail with `NodeGone`."""
         self.signal(signal.SIGSTOP)
         self.paused = True
         self._fail_waiting()
 
     def resume(self) -> None:
-        """The end of `pause`."""
+        """Undo `pause`."""
         self.paused = False
         self.signal(signal.SIGCONT)
 
     async def kill(self) -> None:
-        """SIGKILL, and wait for the end."""
+        """Send SIGKILL and wait for the process to exit."""
         if self.running:
             self.signal(signal.SIGKILL)
         await self.gone()
 
     async def gone(self) -> int:
-        """Waits for the process's end; its code."""
+        """Wait for the process to exit and return its exit code."""
         assert self.process is not None
         code = await asyncio.wait_for(self.process.wait(), TIMEOUT)
         rest = await self._output.read()
@@ -113,14 +113,14 @@ class NodeProcess:
         return code
 
     async def stop(self) -> int:
-        """SIGTERM, and wait for the end."""
+        """Send SIGTERM and return the exit code."""
         if self.running:
             self.signal(signal.SIGCONT)
             self.signal(signal.SIGTERM)
         return await self.gone()
 
     def wipe(self) -> None:
-        """The disk was replaced."""
+        """Delete the node's directory, as if the disk had been replaced."""
         shutil.rmtree(self.folder)
 
     def _drop(self) -> None:
@@ -150,7 +150,7 @@ class NodeProcess:
         return future
 
     async def call(self, op: str, *, timeout: float = TIMEOUT, **fields: Any) -> dict[str, Any]:
-        """The answer. Raises `NodeGone`, or `TimeoutError`."""
+        """Send a control request and return its response. Raises `NodeGone` or `TimeoutError`."""
         return await asyncio.wait_for(self.start_call(op, **fields), timeout)
 
     async def _read_answers(self, reader: asyncio.StreamReader) -> None:
@@ -166,7 +166,7 @@ class NodeProcess:
 
 
 class RaftCluster:
-    """`size` nodes with certificates, each on a loopback address of its own."""
+    """`size` nodes with certificates, each on its own loopback address."""
 
     def __init__(self, folder: Path, size: int = 3, **options: Any) -> None:
         self.folder = folder
@@ -177,7 +177,7 @@ class RaftCluster:
         net = f"127.{random.randrange(1, 250)}.{random.randrange(1, 250)}"
         self.addresses = {n: (f"{net}.{n + 1}", 7173) for n in range(size)}
         self.routes: dict[tuple[int, int], tuple[str, int]] = {}
-        """(dialer, target) -> where the dialer finds it, when that is not the target's own address."""
+        """Maps (dialer, target) to an address, such as a proxy's, that the dialer uses instead of the target's."""
         self.nodes = [NodeProcess(self, n) for n in range(size)]
 
     def options_of(self, node_id: int) -> dict[str, Any]:
@@ -210,7 +210,7 @@ class RaftCluster:
                 node._drop()
 
     async def leader(self, timeout: float = 30.0, *, but: int | None = None) -> NodeProcess:
-        """The node that leads for certain; polled, since it is another process."""
+        """Poll until a node other than `but` reports that it is the leader, and return that node."""
         deadline = time.monotonic() + timeout
         while time.monotonic() < deadline:
             for node in self.nodes:
@@ -226,7 +226,7 @@ class RaftCluster:
         raise TimeoutError(f"no leader in {timeout} s: {self.logs()}")
 
     async def equal_states(self, timeout: float = 30.0) -> dict[str, Any]:
-        """Waits until all running nodes have applied the same; the state."""
+        """Wait until all running nodes have the same state, and return it."""
         leader = await self.leader(timeout)
         await leader.call("barrier")
         deadline = time.monotonic() + timeout
@@ -243,7 +243,7 @@ class RaftCluster:
 
 
 class Load:
-    """Proposes numbers, each once, to whoever leads, and keeps what was confirmed."""
+    """Proposes unique numbers to the current leader and records their outcomes."""
 
     def __init__(self, cluster: RaftCluster, width: int = 16, size: int = 100) -> None:
         self.cluster = cluster
@@ -268,18 +268,18 @@ class Load:
         await asyncio.gather(*self._tasks)
 
     async def pause(self) -> None:
-        """Propose nothing until `go_on`; returns when nothing is under way."""
+        """Stop proposing until `go_on`, and wait for the proposals in flight."""
         self._may_go.clear()
         async with asyncio.timeout(TIMEOUT):
             while self._in_flight:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
 
     def go_on(self) -> None:
-        """End of `pause`."""
+        """Undo `pause`."""
         self._may_go.set()
 
     async def confirm(self, more: int, timeout: float = TIMEOUT) -> None:
-        """Waits until `more` numbers were confirmed from now on."""
+        """Wait until `more` further proposals are confirmed."""
         wanted = len(self.confirmed) + more
         deadline = time.monotonic() + timeout
         while len(self.confirmed) < wanted:
@@ -313,7 +313,7 @@ class Load:
             await asyncio.sleep(0.01)
 
     async def check(self) -> dict[str, Any]:
-        """Nothing confirmed is lost, nothing is applied twice, all states are equal, nothing came from nowhere."""
+        """Assert that all states are equal, and that no number was lost, applied twice or applied despite rejection."""
         state = await self.cluster.equal_states()
         assert state["twice"] == []
         node = next(node for node in self.cluster.nodes if node.running)
@@ -327,12 +327,12 @@ class Load:
 
 
 class Proxy:
-    """TCP between two nodes, that can be cut: what stands stalls, as behind a firewall that drops."""
+    """A TCP proxy between two nodes. Blocking it stalls open connections, like a firewall that drops packets."""
 
     def __init__(self, target: tuple[str, int]) -> None:
         self.target = target
         self.blocked: set[str] = set()
-        """`up` (dialer to target), `down`, or both."""
+        """The blocked directions: `up` (dialer to target), `down` or both."""
         self._server: asyncio.Server | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._open = asyncio.Condition()

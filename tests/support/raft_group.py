@@ -1,7 +1,7 @@
-"""A group of three in one process that looks like one node: what the conformance suite holds to the seam.
+"""Three in-process Raft nodes presented as one, so that the `Consensus` conformance suite can run against Raft.
 
-Node 0 is the one under test. The other two have disks of their own that never fail. Whoever wins the election hands
-over to node 0, so that the suite may propose to it.
+Node 0 is under test. The other two, its companions, have their own disks that never fail. The winner of an election
+transfers leadership to node 0, so that the suite can propose to it.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from tests.support.sim_filesystem import SimFileSystem
 CLUSTER = "cluster-1"
 VOTERS = (0, 1, 2)
 SKIP_SECONDS = 0.08
-"""Two of them in one tick are no stall yet (RF16)."""
+"""How far the clock skips per tick. Two skips in one tick must not count as a stall (RF16)."""
 NEW_SECONDS, FIRST_SECONDS, ALL_SECONDS = 0.08, 0.52, 1.0
-"""After a start of the group, node 0 stands in a new cluster, node 0 in one that has had a leader, and everybody."""
+"""Time from a start until a candidate stands: node 0 in a new cluster, node 0 in a restarted one, and every node."""
 HOLD_SECONDS = 20
 assert 2 * SKIP_SECONDS + TICK_SECONDS < LATE_SECONDS
 
@@ -50,7 +50,7 @@ class HurriedClock(SystemClock):
             return now + self._skipped
 
     def leap(self, seconds: float, nodes: Sequence[ClusterNode]) -> None:
-        """So much time is over. For these nodes it is no stall: they had nothing to do in it."""
+        """Advance the clock by `seconds` without `nodes` counting the jump as a stall."""
         with self._lock:
             self._skipped += seconds
         for node in nodes:
@@ -59,7 +59,7 @@ class HurriedClock(SystemClock):
 
     @contextlib.contextmanager
     def hurrying(self) -> Iterator[None]:
-        """Meanwhile time runs five times as fast."""
+        """Run the clock five times as fast inside the block."""
         self._next_skip()
         try:
             yield
@@ -76,7 +76,7 @@ class HurriedClock(SystemClock):
 
 
 class Silent:
-    """The state machine of a companion: counts."""
+    """A companion's state machine, which only counts commands."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -89,11 +89,11 @@ class Silent:
         return b"%d" % self.count
 
     def restore(self, data: bytes, index: int) -> None:
-        """A snapshot of node 0's machine says nothing to this one."""
+        """Ignore the snapshot, which may come from node 0's different state machine."""
 
 
 class Companions:
-    """Disks of nodes 1 and 2, that outlive a node."""
+    """The disks of nodes 1 and 2, which persist across restarts of the group."""
 
     def __init__(self) -> None:
         self.disks = {node: SimFileSystem(node) for node in VOTERS[1:]}
@@ -103,7 +103,7 @@ class Companions:
 
     @contextlib.contextmanager
     def held(self) -> Iterator[None]:
-        """Meanwhile their disks do nothing: they hear the leader and confirm no more than they have."""
+        """Block the companions' disks, so that they still hear the leader but acknowledge no new entries."""
         released = threading.Event()
         for fs in self.disks.values():
             fs.on_operation = lambda kind, path: _pass(released)
@@ -120,14 +120,17 @@ def _pass(released: threading.Event) -> None:
 
 
 def quick(node: int, **changes: Any) -> RaftConfig:
-    """Timeouts for tests: node 0 stands first, and a loop that others hold for a while loses no leader. Whoever waits
-    for an election hurries the clock."""
+    """Return a test configuration in which node 0 stands first.
+
+    The timeouts are long enough to keep the leader while the event loop is briefly blocked. Callers that wait for an
+    election speed up the clock instead.
+    """
     times = {"election_min_ms": 500, "election_max_ms": 550 if node == 0 else 1000, "heartbeat_ms": 40}
     return RaftConfig(node_id=node, voters=VOTERS, lease_ms=480, fallback_ms=800, **times, **changes)
 
 
 class Group:
-    """See the module and `seam.Consensus`."""
+    """Implements `Consensus` by delegating to node 0 of a three-node cluster."""
 
     def __init__(
         self,
@@ -201,7 +204,7 @@ class Group:
         self._started = True
 
     def _until_election(self) -> float:
-        """Seconds until somebody stands who may win."""
+        """Return the seconds until a node that can win starts an election."""
         own, *others = (node.driver.engine.machine for node in (self.node, *self.others))
         if not own.term:
             return NEW_SECONDS
@@ -209,7 +212,7 @@ class Group:
         return FIRST_SECONDS if (own.log.last_term, own.log.last_index) >= newest else ALL_SECONDS
 
     async def _lead(self) -> None:
-        """Bring the leadership to node 0, and it up to date."""
+        """Make node 0 the leader and wait until it has applied all committed entries."""
         while True:
             with self._clock.hurrying():
                 await self.node.driver.until(lambda: self.node.leader() is not None)
@@ -225,8 +228,10 @@ class Group:
 
     @contextlib.asynccontextmanager
     async def alone(self) -> AsyncIterator[None]:
-        """Node 0's disk has all that was proposed so far, which the others may have confirmed without it; meanwhile
-        they confirm nothing."""
+        """Inside the block, only node 0 can persist new entries.
+
+        First waits until node 0's log is durable, because the companions may have committed entries without it.
+        """
         await self.node.driver.until(lambda: self.node.status().durable == self.node.status().last_index)
         with self._companions.held():
             yield
@@ -259,7 +264,7 @@ class Group:
 
 
 class _Always(random.Random):
-    """Election timeouts that are always the shortest, or the longest."""
+    """A constant random source, which makes election timeouts always the shortest or always the longest."""
 
     def __init__(self, value: float) -> None:
         super().__init__(0)

@@ -1,4 +1,4 @@
-"""Transports of one process, with the cuts that a test asks for."""
+"""In-process Raft transports with injectable network partitions."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from flyq.net.peer.transport import Hello, Receiver
 
 
 class Hub:
-    """A network of nodes. Messages arrive in a later pass of the loop, in order."""
+    """A network of nodes. Messages arrive in order, in a later iteration of the event loop."""
 
     def __init__(self) -> None:
         self.ports: dict[int, HubTransport] = {}
         self.cut: set[tuple[int, int]] = set()
-        """Directed pairs (sender, receiver) that lose everything."""
+        """Directed (sender, receiver) pairs whose messages are dropped."""
 
     def port(self, node_id: int) -> HubTransport:
-        """A new transport; it takes the place of an earlier one of the same node."""
+        """Create a transport. Once started, it replaces the node's previous one."""
         return HubTransport(self, node_id)
 
     def isolate(self, node_id: int) -> None:
-        """Cut both ways, unseen: links stay up."""
+        """Silently drop all messages to and from the node. Its links stay up."""
         for other in self.ports:
             self.cut |= {(node_id, other), (other, node_id)}
 

@@ -1,13 +1,13 @@
-"""A node in a process of its own: `python -m tests.support.raft_node '<json>'`.
+"""A Raft node in its own process: `python -m tests.support.raft_node '<json>'`.
 
-Standard output gets one JSON line when the control port is open. There each line is a JSON request with an `id`, and
-each answer is a JSON line with the same `id`:
+The node prints one JSON line once its control port is open. On that port, each request is a JSON line with an `id`,
+and each response is a JSON line with the same `id`:
 
     {"op": "propose", "command": 7, "size": 100}   -> {"index": ...} or {"error": ..., "leader": ...}
     {"op": "load", "width": 16, "seconds": 2, "first": 1000}
-    {"op": "status" | "state" | "barrier" | "snapshot" | "stop" | "memory" | "stalls"}
+    {"op": "status" | "state" | "numbers" | "barrier" | "snapshot" | "stop" | "memory" | "stalls"}
 
-The state is the list of the numbers that were applied, in order; its digest covers their indexes too.
+The state is the ordered list of applied numbers. Its digest also covers their log indexes.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from tests.support.killing_filesystem import Kill, KillingFileSystem
 
 
 class NodeOptions(msgspec.Struct, kw_only=True):
-    """The command line."""
+    """The JSON argument on the command line."""
 
     node_id: int
     cluster_id: str
@@ -59,11 +59,11 @@ class NodeOptions(msgspec.Struct, kw_only=True):
     uvloop: bool = True
     initialise: bool = False
     kill: Kill | None = None
-    """Where the process dies (`killing_filesystem`)."""
+    """The file operation at which the process kills itself (see `killing_filesystem`)."""
 
 
 class Numbers:
-    """A state machine whose commands start with a number; knows each that it has applied."""
+    """A state machine that records the number at the start of each applied command, and detects duplicates."""
 
     def __init__(self) -> None:
         self.numbers = array("Q")
@@ -191,8 +191,8 @@ class Program:
         return self._told(op)
 
     async def _load(self, width: int, seconds: float, size: int, first: int) -> dict[str, Any]:
-        """`width` proposals under way in this process for `seconds`: how many, and their latencies in ms."""
-        clock = time.perf_counter  # uvloop's own time has milliseconds only
+        """Keep `width` proposals in flight for `seconds`, and return their count, rate and latencies in ms."""
+        clock = time.perf_counter  # uvloop's clock has only millisecond resolution.
         numbers = itertools.count(first)
         latencies: list[float] = []
         ends = clock() + seconds

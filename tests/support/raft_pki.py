@@ -1,4 +1,4 @@
-"""Certificates for tests: an authority and the files of its nodes."""
+"""A certificate authority and node certificates for tests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def now() -> datetime.datetime:
 
 
 class TestAuthority:
-    """An authority whose files lie in `folder`."""
+    """A certificate authority that writes its files to `folder`."""
 
     __test__ = False
 
@@ -28,7 +28,7 @@ class TestAuthority:
         self.file.write_bytes(self.pair.certificate)
 
     def files(self, node_id: int, cluster_id: str | None = None, authority: Path | None = None) -> PeerTlsFiles:
-        """A new certificate for a node; trusts `authority` instead of this one when it is given."""
+        """Issue a node certificate. If `authority` is given, the node trusts that CA file instead of this CA."""
         identity = Identity(cluster_id or self.cluster_id, node_id)
         pair = issue_node(self.pair, identity, now())
         stem = f"{identity.cluster_id}-{node_id}-by-{self.cluster_id}"
