@@ -1,1 +1,1 @@
-"""Figures of FlyQ on this machine, beside what the machine itself can do: `python -m bench --help`."""
+"""Benchmarks of FlyQ, compared with the limits of the machine: `python -m bench --help`."""

@@ -1,9 +1,9 @@
-"""How fast a log is compacted, and in how much memory: one thread, no broker, no bandwidth.
+"""Measure compaction speed and memory use, on one thread, without a broker or a bandwidth limit.
 
     python -m bench.compaction --size 100 --mib 64 --keys 50000 --folder /var/tmp
 
-Writes a log of random keys into a temporary folder, compacts it once, and prints MiB of log a second by the clock and
-by the CPU time of the thread. `--keys-only N` measures the table of keys alone.
+Writes a log of random keys into a temporary directory, compacts it once, and prints MiB of log per second of wall time
+and of thread CPU time. `--keys-only N` measures only the key map.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""FlyQ beside the other systems: a line for each of their figures, with FlyQ's figure for the same work and the ratio.
+"""Compare FlyQ with other systems: one line per result, with FlyQ's result for the same work and the ratio.
 
-The same work means the same workload, number of nodes and of connections, metric and durability, and a
-call of the same kind: `send_many` stands beside calls that take a list of records, `send_nowait` beside calls for each
-record.
+The same work means the same workload, node count, connection count, metric, durability and kind of call: `send_many`
+is compared with calls that take a list of records, and `send_nowait` with per-record calls.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""`python -m bench.compare_commits BASE`: is the working tree faster or slower than a commit?
+"""Compare the speed of the working tree with a commit: `python -m bench.compare_commits BASE`.
 
-The same benchmarks run on both, in turns; see "Two versions" in docs/benchmarks/method.md.
+The same benchmarks alternate between the two versions; see "Two versions" in docs/benchmarks/method.md.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""A FlyQ cluster as processes of their own, as a user makes and starts it: `flyq admin cluster init`, `flyq serve`,
-every setting at its default."""
+"""Run a FlyQ cluster in subprocesses with default settings, using `flyq admin cluster init` and `flyq serve`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A FlyQ broker as a process of its own, as a user starts it: `flyq dev`, every setting at its default."""
+"""Run a FlyQ broker in a subprocess with default settings, using `flyq dev`."""
 
 from __future__ import annotations
 

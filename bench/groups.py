@@ -1,7 +1,8 @@
-"""Consumer groups in the state machine of metadata, alone: `python -m bench.groups`.
+"""Measure consumer groups in the metadata state machine, without a broker: `python -m bench.groups`.
 
-10,000 idle groups with 100,000 committed offsets: memory, snapshot and restore. Commits of members, encoded, decoded,
-applied: how many a second of CPU, by commits that share a command. Figures are reported, never judged.
+Reports memory, snapshot time and restore time for 10,000 idle groups with 100,000 committed offsets. Then reports how
+many offset commits are encoded, decoded and applied per CPU second, by the number of commits per command. Slow results
+do not fail the run.
 """
 
 from __future__ import annotations

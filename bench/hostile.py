@@ -1,7 +1,7 @@
-"""Clients that are a burden, each kind a process of its own: `bench.neighbours` starts them beside a client that works.
+"""Abusive clients, which `bench.neighbours` runs next to a normal client, one process per kind.
 
-They know what anybody on the network knows; only those who read and produce have an account, without rights on others'
-topics.
+They use no privileged knowledge. Only those that produce or consume have an account, and that account has no
+permissions on other users' topics.
 """
 
 from __future__ import annotations

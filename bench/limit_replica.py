@@ -1,5 +1,7 @@
-"""The far end of the limit rows for three nodes: receives, appends, and sends on to two others, which are
-`bench.limit_server append` or `append-fsync`. It acknowledges what two of the three have.
+"""The leader in the three-node `limit` benchmarks: receives, appends and forwards messages to two followers.
+
+The followers run `bench.limit_server append` or `append-fsync`. A message is acknowledged once two of the three
+processes have it.
 
     python -m bench.limit_replica append|append-fsync SIZE PATH PORT PORT
 """

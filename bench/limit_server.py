@@ -1,12 +1,13 @@
-"""The far end of the limit rows, in a process of its own: what a broker in Python could do at best, without any
-protocol. Messages have one size, known to both sides; an acknowledgement is the number of messages so far, 8 bytes.
+"""The server process of the `limit` benchmarks: the best that a Python broker could do, without any protocol.
+
+Messages have a fixed size that both sides know. An acknowledgement is the 8-byte count of messages so far.
 
     python -m bench.limit_server sink|append|append-fsync SIZE PATH
     python -m bench.limit_server source SIZE PATH
 
-`sink` receives. `append` receives and appends to PATH. `append-fsync` acknowledges only what an fdatasync has covered:
-a thread forces to disk all that was written by then, as often as it can (with one message under way that is an
-fdatasync each). `source` sends PATH from the page cache whenever asked.
+`sink` only receives. `append` also appends to PATH. `append-fsync` acknowledges only messages covered by an fdatasync,
+which a thread calls as often as it can (once per message if only one is in flight). `source` sends PATH from the page
+cache on each request.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""System `limit`: what this machine, its loopback and its disk give to a Python program that does nothing else.
+"""The `limit` system: the performance of this machine's loopback and disk in a minimal Python program.
 
-The clients are blocking: this process has nothing to do meanwhile but to send and to wait for acknowledgements.
+The clients use blocking calls, because this process only sends and waits for acknowledgements.
 """
 
 from __future__ import annotations

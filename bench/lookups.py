@@ -1,11 +1,11 @@
-"""How long it takes to find one record in a large log by a secondary index, beside reading all of it.
+"""Compare finding one record in a large log by secondary index and by full scan.
 
     python -m bench.lookups --gib 0.25
     python -m bench.lookups --gib 10 --folder /var/tmp
 
-One broker and a topic of 6 partitions, indexed by key; every key is in it once. The log is filled, then indexed to the
-end; then keys are looked up one after the other, after some that are not counted. The full scan is a consumer that
-compares every key. Figures are reported, never judged. Needs a tenth more disk than the log, and removes all of it.
+One broker hosts a topic with 6 partitions and unique keys, indexed by key. Once the log is filled and fully indexed,
+keys are looked up sequentially, after a warm-up. The full scan is a consumer that compares every key. Slow results do
+not fail the run. Needs 10% more disk space than the log, and deletes the data afterwards.
 """
 
 from __future__ import annotations

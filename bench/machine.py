@@ -1,4 +1,4 @@
-"""What the figures were measured on and with."""
+"""Describe the hardware and software that a benchmark ran on."""
 
 from __future__ import annotations
 

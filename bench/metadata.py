@@ -1,7 +1,7 @@
-"""What 10,000 partitions in the metadata cost: `python -m bench.metadata [--partitions N] [--topics N]`.
+"""Measure the metadata cost of 10,000 partitions: `python -m bench.metadata [--partitions N] [--topics N]`.
 
-Prints the time of a command, the size of the snapshot and how long the event loop waits for it, the start of a node
-with that state (from the journal, from a snapshot), and memory. Times are medians of several runs, in ms.
+Prints the time per command, the snapshot size, how long a snapshot blocks the event loop, a node's startup time (from
+the journal and from a snapshot), and memory use. Times are medians of several runs, in ms.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""The same micro-benchmarks on two versions, in turns of milliseconds.
+"""Run the same micro-benchmarks on two versions, alternating every few milliseconds.
 
-Two processes go through the benchmarks side by side, on one core, but only one of them works at a time. On a machine
-that others use, the CPU time of the same work may be twice as much from one second to the next, or on the next core;
-within some ms it hardly changes. Each turn of a comparison has new processes: where Python's objects lie in memory
-makes a difference of some percent, too.
+Two processes share one core, and only one runs at a time. On a shared machine, the CPU time of the same work can double
+from one second or core to the next, but hardly changes within milliseconds. Each turn of a comparison starts new
+processes, because the memory layout of Python's objects also changes results by a few percent.
 """
 
 from __future__ import annotations

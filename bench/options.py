@@ -1,4 +1,4 @@
-"""What the user chose for a run."""
+"""The options of a benchmark run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values of records: random bytes, made before any clock starts, and how many of them travel together."""
+"""Random record values, generated before timing starts, and the number of values sent together."""
 
 from __future__ import annotations
 

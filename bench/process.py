@@ -1,4 +1,4 @@
-"""Child processes, and what the kernel says about them."""
+"""Child processes and their resource usage as reported by the kernel."""
 
 from __future__ import annotations
 

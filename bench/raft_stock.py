@@ -1,7 +1,7 @@
-"""A node of stock PySyncObj, for comparison: `python -m bench.raft_stock '<json>'`.
+"""A stock PySyncObj node, for comparison: `python -m bench.raft_stock '<json>'`.
 
-Standard input gets JSON lines `{"width": 16, "seconds": 2}`; each is answered by a line on standard output. A node
-that does not lead answers `{"leads": false}`. Its journal is a file that is never fsynced: that is what it offers.
+Reads JSON lines such as `{"width": 16, "seconds": 2}` from standard input, and writes one response line for each. A
+node that is not the leader responds with `{"leads": false}`. PySyncObj never fsyncs its journal file.
 """
 
 from __future__ import annotations

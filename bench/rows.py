@@ -1,4 +1,4 @@
-"""The result: rows of a fixed vocabulary in a document, checked before it is written and after it is read."""
+"""The results document and its rows, validated against a fixed vocabulary when written and when read."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Runs cases in turns, A B C A B C ..., so that what changes on the machine in the meantime meets all of them alike.
+"""Run cases interleaved (A B C A B C ...), so that changes in machine load affect all of them equally.
 
-A workload's cases come from providers, one for each system that takes part. A provider keeps its broker (or nothing)
-running while its workload is measured; a system that cannot be had here raises `Unavailable`, and is left out with the
+A workload has one provider of cases per system. A provider keeps its broker, if any, running while the workload is
+measured. If a system cannot run on this machine, its provider raises `Unavailable`, and the system is skipped with the
 reason.
 """
 

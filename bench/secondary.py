@@ -1,10 +1,10 @@
-"""What secondary indexes cost a producer: records a second with none, one and three of them, in turns.
+"""Measure produce throughput with zero, one and three secondary indexes, in interleaved runs.
 
     python -m bench.secondary --seconds 5 --runs 5
 
-One broker, one client process, acks=all. The records have a key and a JSON value of about 200 bytes. Prints
-medians, their share of what a topic without indexes takes, and what was not indexed yet when the last record was
-acknowledged. Figures are reported, never judged.
+One broker, one client process, acks=all. Records have a key and a JSON value of about 200 bytes. Prints median rates,
+their ratio to the rate without indexes, and the indexing backlog at the last acknowledgement. Slow results do not fail
+the run.
 """
 
 from __future__ import annotations

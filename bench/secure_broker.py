@@ -1,4 +1,4 @@
-"""A broker with TLS, passwords and rules, as `flyq admin cluster init` makes it, alone; and ways into it."""
+"""A single broker with TLS, passwords and ACLs, set up by `flyq admin cluster init`, and helpers to connect to it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Source trees of two versions in a temporary folder, and processes that measure them.
+"""Source trees of two versions in a temporary directory, and the processes that measure them.
 
 A tree has its version's `flyq/` and the working tree's `bench/`, or its own `bench/` if that cannot be imported there.
 Commits are unpacked from an archive, so an interrupted run leaves no worktree behind in the repository.

@@ -1,4 +1,4 @@
-"""Figures out of raw measurements."""
+"""Summary statistics of raw measurements."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rows as text: tables for a terminal and for Markdown pages."""
+"""Format result rows as tables for a terminal or for Markdown."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""Two versions measured in turns, and what may be said of their ratio.
+"""Measure two versions alternately, and compute a confidence interval for their ratio.
 
-Whatever else the machine does meets both versions of a turn about alike, so their ratio is worth more than either
-figure. The turns themselves show how much noise is left: the true ratio lies between the n-th lowest and the n-th
-highest of theirs but for one case in `ERROR`, whatever the noise looks like (the sign test). Only a range without 1 in
-it is a difference.
+Background load affects both measurements of a turn about equally, so their ratio is more reliable than either one. By
+the sign test, the true ratio lies between the n-th lowest and n-th highest of the turns' ratios, except with
+probability at most 1/`ERROR`, for any noise distribution. A difference counts only if this interval excludes 1.
 """
 
 from __future__ import annotations

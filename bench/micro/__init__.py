@@ -1,1 +1,1 @@
-"""Micro-benchmarks, by pytest-benchmark: `pytest bench/micro`; on two commits: `make bench-compare`."""
+"""Micro-benchmarks using pytest-benchmark. Run `pytest bench/micro`, or `make bench-compare` for two commits."""

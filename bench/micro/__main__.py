@@ -1,8 +1,8 @@
-"""Micro-benchmarks as `bench.compare_commits` runs them: in this process, while another one measures another version.
+"""Run the micro-benchmarks of one version under the control of `bench.compare_commits`.
 
-`python -m bench.micro SOCKET [pytest's arguments]`. `SOCKET` is the number of an inherited one; both ends send lines of
-JSON. For each benchmark: its name from here, then any number of times a number of calls from there and their CPU time
-in seconds from here, at last a 0 from there. In the end come the `Outcomes`.
+`python -m bench.micro SOCKET [pytest's arguments]`. `SOCKET` is an inherited file descriptor that carries JSON lines.
+For each benchmark, this process sends the name. The parent then repeatedly sends a call count and receives the CPU time
+of those calls in seconds; a count of 0 ends the benchmark. Finally, this process sends the `Outcomes`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What all micro-benchmarks keep to."""
+"""Require every micro-benchmark to state how much work one round does."""
 
 from __future__ import annotations
 

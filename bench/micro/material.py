@@ -1,4 +1,4 @@
-"""Records and batches that the micro-benchmarks work on: the same in every run."""
+"""Deterministic records and batches for the micro-benchmarks."""
 
 from __future__ import annotations
 

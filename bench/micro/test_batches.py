@@ -1,4 +1,4 @@
-"""Record batches: what a producer seals, what a broker asks of them, what a consumer makes of them."""
+"""Record batches: encoding in the producer, validation in the broker and decoding in the consumer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames out of a stream of bytes."""
+"""Parsing frames from a byte stream."""
 
 from __future__ import annotations
 

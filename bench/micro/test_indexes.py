@@ -1,4 +1,4 @@
-"""Look-ups in the index of a segment: in memory while it is active, in mapped files once it is sealed."""
+"""Segment index lookups: in memory for an active segment, in memory-mapped files for a sealed one."""
 
 from __future__ import annotations
 

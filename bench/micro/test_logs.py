@@ -1,4 +1,4 @@
-"""A partition's log on real files; nothing is flushed, so the disk has no say."""
+"""A partition log on real files. Nothing is flushed, so disk speed does not affect the results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Metadata of frames: structs to CBOR and back."""
+"""Encoding and decoding the CBOR metadata of frames."""
 
 from __future__ import annotations
 

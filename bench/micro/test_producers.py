@@ -1,4 +1,4 @@
-"""Is a producer's batch the next one, or in the log already (P3)?"""
+"""Sequence checks and duplicate detection for the batches of idempotent producers (P3)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pushes of a leader to a follower, as bytes and back (L3)."""
+"""Encoding and decoding a leader's pushes to a follower (L3)."""
 
 from __future__ import annotations
 

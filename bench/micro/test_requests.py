@@ -1,5 +1,4 @@
-"""Requests on their whole way through a broker, from the bytes that a socket gives to those that it takes; without the
-socket, and without a flush."""
+"""A broker's full request path, from request bytes to response bytes, without sockets or flushes."""
 
 from __future__ import annotations
 

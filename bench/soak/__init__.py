@@ -1,2 +1,4 @@
-"""An hour at half of full load on three brokers, and whether anything grows: `python -m bench.soak`,
-docs/benchmarks/soak.md."""
+"""Check three brokers for resource growth during an hour at half load.
+
+Run `python -m bench.soak`; see docs/benchmarks/soak.md.
+"""

@@ -1,6 +1,6 @@
-"""Does anything grow? Curves are compared with themselves: the last sixth of the time with the second one.
+"""Detect resource growth by comparing the last sixth of each time series with its second sixth.
 
-The first sixth is for warming up. Medians, so that a short pause of the machine decides nothing.
+The first sixth is warm-up. Medians are compared, so that a short machine stall cannot change the verdict.
 """
 
 from __future__ import annotations

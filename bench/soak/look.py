@@ -1,4 +1,4 @@
-"""What brokers use and how far their replicas are behind, from outside: /proc, /metrics and their folders."""
+"""Sample the brokers' resource usage and replica lag from /proc, /metrics and their data directories."""
 
 from __future__ import annotations
 

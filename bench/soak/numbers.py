@@ -1,5 +1,7 @@
-"""Numbered values: each record of a partition begins with its number, so that a reader sees what was lost, came twice
-or out of order without keeping anything but the number it waits for."""
+"""Record values that start with a per-partition sequence number.
+
+A reader can detect lost, duplicated and reordered records by tracking only the next expected number.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The results of a soak in docs/benchmarks/soak.md: a verdict, the curves, and the figures that were compared."""
+"""Write the soak test's verdict, plots and compared figures to docs/benchmarks/soak.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Curves over time as one SVG of small panels, each with its own unit and an axis that begins at 0."""
+"""Plot time series as one SVG of small panels, each with its own unit and an axis that starts at 0."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How long a record takes beside the load: one at a time, until it is acknowledged and until a consumer has it."""
+"""Measure acknowledgement latency and end-to-end latency under the soak load, one record at a time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a soak has found: a file for programs, a line for people, and the verdict."""
+"""The soak test's results: a machine-readable file, a summary line and the verdict."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""A soak from its start to its verdict: three brokers, the load, the probe, and a look at all of them every few
-seconds."""
+"""Run a soak test: start three brokers, the load and the latency probe, and sample them every few seconds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The systems that a user would take instead of FlyQ, started and asked by the same workloads."""
+"""Alternatives to FlyQ, adapted to run the same workloads."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""confluent-kafka: Python on librdkafka, whose threads do the sending. The calls here block; this process has nothing
-else to do meanwhile."""
+"""confluent-kafka: Python bindings for librdkafka, which sends from its own threads.
+
+The calls here block, which is harmless because this process has no other work.
+"""
 
 from __future__ import annotations
 

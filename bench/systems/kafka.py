@@ -1,4 +1,4 @@
-"""Apache Kafka in KRaft mode: each broker is its own controller, JVM and settings as Kafka's start script has them."""
+"""Apache Kafka in KRaft mode: every broker is also a controller, with the JVM settings of Kafka's start script."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""NATS JetStream. A partition is a stream in a file, with a subject of its own.
+"""NATS JetStream. A partition is a file-backed stream with its own subject.
 
-The server answers when the kernel has a message and syncs every two minutes; with `sync_interval: always` each message
-is on the disk first.
+By default, the server acknowledges a message once it is in the page cache, and syncs every two minutes. With
+`sync_interval: always`, it syncs each message before the acknowledgement.
 """
 
 from __future__ import annotations

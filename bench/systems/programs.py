@@ -1,8 +1,10 @@
-"""The programs and client libraries of other systems, in a cache folder of the user: nothing is installed on the
-machine or beside FlyQ, no service is started. What cannot be had raises `Unavailable` with the reason.
+"""Download other systems' programs and client libraries into the user's cache directory.
 
-Jars come through Maven, Python clients through pip into a virtual environment of their own. Debian packages are fetched
-with `apt-get download` and unpacked, with those that they need and the machine lacks.
+Nothing is installed system-wide or in FlyQ's environment, and no service is started. If something cannot be obtained,
+`Unavailable` is raised with the reason.
+
+Jars come from Maven, and pip installs Python clients into a separate virtual environment. Debian packages and their
+missing dependencies are fetched with `apt-get download` and unpacked.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""RabbitMQ streams. A partition is a stream; the server answers when the kernel has a message and never syncs: there is
-no other durability to choose.
+"""RabbitMQ streams. A partition is a stream.
+
+The server acknowledges a message once it is in the page cache and never syncs. It offers no other durability level.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Redis Streams. A partition is a stream, a key of its own; a record is an entry with one field.
+"""Redis Streams. A partition is a stream with its own key, and a record is an entry with one field.
 
-Redis answers when it has an entry in memory and saves a snapshot now and then; with `appendfsync always` every entry is
-on the disk first.
+By default, Redis acknowledges an entry once it is in memory, and saves periodic snapshots. With `appendfsync always`,
+it syncs each entry before the acknowledgement.
 """
 
 from __future__ import annotations

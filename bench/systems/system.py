@@ -1,8 +1,7 @@
-"""What every system beside FlyQ offers to the workloads: brokers that can be started, topics, and client libraries that
-write and read. `bench/workloads/beside.py` knows nothing else.
+"""The interface that other systems implement for the workloads: brokers, topics and client libraries.
 
-A partition is whatever a system keeps in order and lets clients write to on its own: a partition of Kafka, a stream of
-NATS, RabbitMQ and Redis.
+`bench/workloads/beside.py` uses only this interface. A partition is a system's unit of ordering that clients can write
+to independently: a partition in Kafka, and a stream in NATS, RabbitMQ and Redis.
 """
 
 from __future__ import annotations

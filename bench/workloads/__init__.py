@@ -1,5 +1,4 @@
-"""What is measured. A module per group of workloads; each offers providers of cases for `bench.runner`, one for each
-system that it can measure."""
+"""The workloads, in one module per group. Each module has one `bench.runner` provider per system it can measure."""
 
 from __future__ import annotations
 

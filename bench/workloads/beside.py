@@ -1,5 +1,7 @@
-"""The systems of `bench.systems` in the workloads of FlyQ: the same values, partitions and clocks, and each system's
-own clients. The brokers of all systems run while a workload is measured, one of them at work at a time.
+"""Run FlyQ's workloads on the systems in `bench.systems`.
+
+Values, partitions and timing are the same, but each system uses its own clients. The brokers of all systems keep
+running while a workload is measured, and only one system is under load at a time.
 """
 
 from __future__ import annotations

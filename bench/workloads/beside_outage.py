@@ -1,4 +1,4 @@
-"""How long other systems do not serve when a broker is killed, as `bench.workloads.outage` measures FlyQ."""
+"""Measure other systems' unavailability after a broker is killed, as `bench.workloads.outage` does for FlyQ."""
 
 from __future__ import annotations
 

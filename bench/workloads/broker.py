@@ -1,8 +1,8 @@
-"""broker-16KiB, broker-1MiB: how fast the broker takes batches, when making them costs nothing.
+"""broker-16KiB, broker-1MiB: the broker's produce throughput, excluding the cost of building batches.
 
-Requests are encoded before the clock starts and go out by a blocking socket, 8 under way, as the limits' messages do:
-`receive-append` with messages of the same size is what a Python program can do at best. Afterwards the partition must
-have as many records as were acknowledged.
+Requests are encoded before timing starts, and sent on a blocking socket with 8 in flight, as in the `limit` benchmarks.
+`receive-append` with the same message size is therefore the upper bound for a Python program. Afterwards, the partition
+must hold as many records as were acknowledged.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""What a cluster takes for what it holds. memory-partitions: resident memory of the largest broker with 100 partitions
-that all of them hold, each with a record. topics-create: 1,000 topics of 3 partitions, from the call until all can be
-written. topics-start: with these, from the execution of all brokers until a record is acknowledged in every 10th topic.
-cpu-idle: CPU time of the busiest broker that holds them while nobody asks for anything.
+"""The cost of hosting many topics and partitions.
+
+- memory-partitions: the highest resident memory of any broker, with 100 fully replicated one-record partitions.
+- topics-create: the time from creating 1,000 topics of 3 partitions until all are writable.
+- topics-start: with those topics, the time from launching all brokers until every 10th topic acknowledges a record.
+- cpu-idle: with those topics, the CPU time of the busiest broker while there are no requests.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""consume-100B, consume-1KiB, consume-16KiB: how fast one client process gets records as objects.
+"""consume-100B, consume-1KiB, consume-16KiB: the rate at which one client process receives record objects.
 
-The records lie in the page cache. The clock runs from a consumer that is ready to read (connected, positions known)
-to the last record in the caller's hands. `cpu-consume` comes from the same kind of run: CPU time per megabyte of
-values, of the broker (`broker`; `brokers`: all of a cluster together) and of the client process (`client`); 1000 us/MB
-are 1 s/GB.
+The records are in the page cache. Timing starts when the consumer is connected and knows its positions, and ends when
+the caller has the last record. `cpu-consume` uses the same kind of run to report CPU time per megabyte of values, for
+the broker (`broker`, or `brokers` for a cluster's total) and the client process (`client`). 1000 us/MB is 1 s/GB.
 """
 
 from __future__ import annotations

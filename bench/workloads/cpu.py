@@ -1,8 +1,7 @@
-"""cpu-produce-16KiB: CPU time of the broker process (all threads, user and system) per produce request of 16 KiB; in a
-cluster that of the partition's leader, and that of one follower (the mean of all).
+"""cpu-produce-16KiB: broker CPU time (all threads, user and system) per 16 KiB produce request.
 
-The requests are made by hand, 16 records of 1 KiB in one batch, up to 16 of them under way on one connection: so each
-is a request of its own, and the producer's batching has no say.
+For a cluster, the partition leader's time and the followers' mean time are reported. Requests are built directly, so
+producer batching has no effect. Each holds one batch of 16 records of 1 KiB; up to 16 are in flight on one connection.
 """
 
 from __future__ import annotations

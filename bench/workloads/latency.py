@@ -1,8 +1,10 @@
-"""latency-produce: one record at a time, from the call to its acknowledgement. latency-end-to-end: one record at a
-time, from the producer's call to the record in the hands of a consumer that waits for it, both in this process.
+"""Latency with one record in flight at a time.
 
-Beside them, in the same run: what the disk takes for an fdatasync after an append of the same size, and what a process
-without any protocol takes to receive, append and acknowledge.
+- latency-produce: from the send call to the acknowledgement.
+- latency-end-to-end: from the send call until a waiting consumer in the same process has the record.
+
+The same run measures two baselines: an fdatasync after an append of the same size, and a process that receives, appends
+and acknowledges without any protocol.
 """
 
 from __future__ import annotations

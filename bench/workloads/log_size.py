@@ -1,6 +1,7 @@
-"""log-size: what work at the end of a log costs, whatever lies before it: a new partition beside one with a GiB in
-segments of 4 MiB, which writes larger ones by now, as usual. CPU time of the broker for a produce request of 16 KiB, as
-in `cpu-produce-16KiB`, and the time until a consumer that waits at the end has a record, as in `latency-end-to-end`.
+"""log-size: whether the size of a log affects the cost of writing and reading at its end.
+
+Compares a new partition with one that holds 1 GiB in 4 MiB segments and has since returned to the default segment size.
+Measures broker CPU time as in `cpu-produce-16KiB`, and latency as in `latency-end-to-end`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
-"""memory-idle: resident memory of `flyq dev` a moment after its first acknowledged record. memory-loaded: the most
-resident memory that it ever had, after a produce run and two consume runs at 1 KiB (flush.policy os: nothing makes
-producers wait). Of a cluster the largest broker counts."""
+"""Broker memory use. For a cluster, the highest value of any broker is reported.
+
+- memory-idle: resident memory of `flyq dev` shortly after its first acknowledged record.
+- memory-loaded: peak resident memory after one produce run and two consume runs with 1 KiB records. The topic uses
+  `flush.policy=os`, so flushes do not slow the producer down.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""outage: a client sends a record every 10 ms when the broker is killed (-9): how long until one that was sent after
-that is acknowledged. A broker that is alone is executed again at once. Of a cluster the partition's leader is killed,
-and stays away.
+"""outage: the time from killing a broker (SIGKILL) until a record sent after the kill is acknowledged.
 
-A client is kept for as long as it tries by itself; when a record fails, a new one is taken at once.
+A client sends a record every 10 ms. A standalone broker is restarted immediately. In a cluster, the partition leader is
+killed and stays down. The client is kept while it retries by itself, and is replaced as soon as a record fails.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""paced-produce: a thousand records of 100 B each second over one connection, from the call that sends each to its
-acknowledgement. paced-end-to-end: the same, until a consumer of the same process has it.
+"""Latency at a fixed rate of 1,000 records of 100 B per second, over one connection.
 
-Unlike `latency-produce`, nothing waits for the record before. The loop's timer is a millisecond coarse, so the clock of
-a record starts with its call; one that is called later than that counts from when it was due: a pause of the client or
-the broker meets all records that fall into it.
+- paced-produce: from each send call to its acknowledgement.
+- paced-end-to-end: from each send call until a consumer in the same process has the record.
+
+Unlike in `latency-produce`, a send does not wait for the previous record. The event loop's timer has a resolution of
+1 ms, so latency is normally measured from the call. If the call is later than that, latency is measured from the
+scheduled time, so that a client or broker pause counts against every record that was due during the pause.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""produce-100B, produce-1KiB, produce-16KiB: how fast one client process gets acknowledged records into a topic.
+"""produce-100B, produce-1KiB, produce-16KiB: the rate of acknowledged records from one client process.
 
-The clock runs from the first send to the last acknowledgement. The topic is new in every run; afterwards, without the
-clock, its end offsets must say that every record is there. `cpu-produce` comes from the same kind of run: CPU time of
-the broker (`broker`; `brokers`: all of a cluster together) for each megabyte of values at 1 KiB.
+Timing runs from the first send to the last acknowledgement. Each run uses a new topic, whose end offsets are checked
+afterwards. `cpu-produce` uses the same kind of run with 1 KiB records to report CPU time per megabyte of values, for
+the broker (`broker`, or `brokers` for a cluster's total).
 """
 
 from __future__ import annotations

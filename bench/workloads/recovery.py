@@ -1,10 +1,11 @@
-"""recovery: a broker was killed with a GiB in batches of 16 KiB in its active segment; everything is in the page cache.
+"""recovery: the time to recover a killed broker's active segment of 1 GiB in 16 KiB batches, from the page cache.
 
-`scan`: opening that log alone, in this process: headers and CRCs of all batches, index rebuilt. `restart`: from the
-execution of `flyq dev` on the folder until the partition answers for its end offset. `restart-10GiB` (only with
---large): the same with 10 GiB more in sealed segments. As a limit: reading the file and computing its CRC-32C.
+- `scan`: open only that log, in this process. This checks all batch headers and CRCs, and rebuilds the index.
+- `restart`: from launching `flyq dev` on the directory until the partition returns its end offset.
+- `restart-10GiB` (only with --large): the same, with another 10 GiB in sealed segments.
 
-Every run works on its own copy of the folder that the kill left: hard links would be written through.
+The baseline reads the file and computes its CRC-32C. Each run uses a full copy of the killed broker's directory,
+because writes through hard links would change the original.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""start: from the execution of `flyq dev` on an empty folder to the first acknowledged record. The client (in this
-process, its modules loaded) connects when the broker prints its address, creates a topic and sends one record. In a
-cluster all brokers are executed at once on folders that `flyq admin cluster init` made, and the client
-waits until all of them serve; all hold the topic, and the record is on the disks of at least two.
+"""start: the time from launching `flyq dev` on an empty directory to the first acknowledged record.
 
-The first start is not counted: it compiles.
+The client runs in this process, with its modules already imported. It connects when the broker prints its address,
+creates a topic and sends one record. For a cluster, all brokers are launched together on directories created by
+`flyq admin cluster init`, and the client waits until all are serving. Every broker has a replica of the topic, and the
+record is on at least two disks.
 
-Beside it, as a limit: a Python that imports asyncio and ends.
+The first start compiles bytecode and is not counted. The baseline is a Python process that imports asyncio and exits.
 """
 
 from __future__ import annotations

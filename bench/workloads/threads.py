@@ -1,7 +1,7 @@
-"""threads-100B: `flyq.sync` from one thread and from eight, the asyncio client beside it.
+"""threads-100B: `flyq.sync` with one and with eight threads, compared with the asyncio client.
 
-Producing as in produce-100B, to a topic of one partition; reading as in consume-100B. All threads of a run share one
-client and one producer. `send` is a call for each record and `flush` at the end; `send_and_wait` waits for each.
+Produces to a single-partition topic as in produce-100B, and consumes as in consume-100B. All threads share one client
+and one producer. `send` makes one call per record and flushes at the end; `send_and_wait` waits for each record.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Topics for one run."""
+"""Temporary topics for a single benchmark run."""
 
 from __future__ import annotations
 
