@@ -1,6 +1,6 @@
-"""Three client ports in front of metadata that a test makes by hand: the real pipeline, handlers and sockets, no logs.
+"""Client listeners with the real pipeline, handlers and sockets, over test-controlled metadata and without logs.
 
-with AdminBrokers() as brokers:      # they run in a thread of their own, so that commands can run in the test's
+with AdminBrokers() as brokers:      # They run in their own thread, so that commands can run in the test's thread.
     brokers.metadata.create("orders")
     brokers.down(3)
 """
@@ -32,7 +32,7 @@ from tests.support.metadata_cluster import MetadataCluster
 
 
 class NoPartitions:
-    """A broker whose logs nobody asks for."""
+    """A stand-in for a broker's partitions that serves none."""
 
     def __init__(self) -> None:
         self.offline: dict[PartitionId, Any] = {}
@@ -44,14 +44,14 @@ class NoPartitions:
     local = get
 
     async def wait_applied(self, timeout: float) -> None:
-        """What is applied is in effect at once."""
+        """Return at once, since metadata changes take effect immediately."""
 
     async def wait_until_serving(self, partition_ids: Sequence[PartitionId], timeout: float) -> None:
-        """As if they were."""
+        """Return at once, as if the partitions were being served."""
 
 
 class HandMadeRaft:
-    """Broker `leads` leads; `gone` are not connected."""
+    """A fake Raft node. `leads` is the leader's id, and `gone` holds the disconnected voters."""
 
     def __init__(self, me: int) -> None:
         self.me = me
@@ -60,7 +60,7 @@ class HandMadeRaft:
         self.voters = (1, 2, 3)
 
     def describe(self) -> DescribeRaftResponse:
-        """As a node would."""
+        """Return a plausible Raft status."""
         mine = self.me == self.leads
         matched = {voter: 40 if voter in self.gone else 42 for voter in self.voters} if mine else {}
         return DescribeRaftResponse(
@@ -69,7 +69,7 @@ class HandMadeRaft:
         )  # fmt: skip
 
     def heir(self, target: int | None) -> int:
-        """Another node that is connected."""
+        """Validate `target` as the next leader, or pick a connected voter if it is None."""
         if target is not None and target not in self.voters:
             raise UnknownBroker(f"broker {target} has no vote in Raft")
         if target in self.gone:
@@ -77,13 +77,13 @@ class HandMadeRaft:
         return target if target is not None else min(v for v in self.voters if v != self.leads and v not in self.gone)
 
     async def transfer(self, target: int | None, timeout: float) -> int:
-        """At once."""
+        """Transfer leadership immediately."""
         self.leads = self.heir(target)
         return self.leads
 
 
 class AdminBrokers:
-    """See the module. What tests change directly is read by the brokers' thread, one request at a time."""
+    """Runs `count` brokers in one thread. Tests change the state directly, and the next request sees the change."""
 
     def __init__(self, count: int = 3) -> None:
         self.metadata = MetadataCluster(0)
@@ -112,16 +112,15 @@ class AdminBrokers:
 
     @property
     def address(self) -> str:
-        """Where the first broker that is up listens."""
+        """The address of the running broker with the lowest id."""
         return self.address_of(min(self._gateways))
 
     def address_of(self, broker: int | None) -> str:
-        """Where a broker listens."""
         assert broker is not None
         return f"127.0.0.1:{self._gateways[broker][0].port}"
 
     def down(self, broker: int) -> None:
-        """Its port closes; metadata does not know it yet."""
+        """Close the broker's port without updating the metadata."""
         self._call(self._stop(broker))
 
     def _call(self, work: Any) -> Any:

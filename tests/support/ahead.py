@@ -18,7 +18,7 @@ PROCESSES = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") els
 
 
 class Ahead:
-    """The pytest plugin; one for a run."""
+    """The pytest plugin, instantiated once per run."""
 
     def __init__(self) -> None:
         self._pool = ProcessPoolExecutor(PROCESSES, get_context("spawn"), _give_way)
@@ -26,7 +26,7 @@ class Ahead:
 
     @pytest.hookimpl(trylast=True)
     def pytest_collection_finish(self, session: pytest.Session) -> None:
-        """All that chosen tests will ask for."""
+        """Submit the calls of all selected tests."""
         for item in [] if session.config.option.collectonly else session.items:
             mark = item.get_closest_marker("ahead")
             if mark is not None:
@@ -34,11 +34,11 @@ class Ahead:
 
     @pytest.fixture
     def ahead(self, request: pytest.FixtureRequest) -> list[Any]:
-        """See the module."""
+        """Wait for the results of the calls in this test's `ahead` mark."""
         return [future.result() for future in self._begun[request.node.nodeid]]
 
     def pytest_sessionfinish(self) -> None:
-        """Of a run that was stopped there may be something left."""
+        """Terminate the workers, which may still be busy if the run was interrupted."""
         workers = [*(self._pool._processes or {}).values()]
         self._pool.shutdown(wait=False, cancel_futures=True)
         for worker in workers:
@@ -46,8 +46,8 @@ class Ahead:
 
 
 def _give_way() -> None:
-    """In each process."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is the run's
+    """Initialize a worker process with idle priority."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The main process handles Ctrl-C.
     if hasattr(os, "SCHED_IDLE"):
         os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     else:

@@ -1,6 +1,6 @@
-"""Debian's Chromium, driven over its DevTools protocol: open a page, ask it, press keys, take its picture.
+"""Drives Debian's Chromium over the DevTools protocol: load a page, evaluate scripts, press keys, take screenshots.
 
-Everything that the page complains about (errors, refused resources, violations of its policy) is in `complaints`.
+`complaints` collects the page's errors and warnings, including failed resources and content security policy violations.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Browser:
 
     @staticmethod
     def find() -> str | None:
-        """Where it is, if it is installed."""
+        """Return the path of Chromium, or None if it is not installed."""
         return shutil.which("chromium") or shutil.which("chromium-browser")
 
     async def __aenter__(self) -> Browser:
@@ -117,7 +117,7 @@ class Browser:
             self.complaints.append(f"{said['entry']['text']} {said['entry'].get('url', '')}")
 
     async def call(self, method: str, **values: Any) -> dict[str, Any]:
-        """A command of the protocol. Raises `PageError`."""
+        """Send a DevTools command and return its result. Raises `PageError`."""
         assert self._socket is not None
         number = next(self._numbers)
         answer = self._answers[number] = asyncio.get_running_loop().create_future()
@@ -131,22 +131,22 @@ class Browser:
         return result
 
     async def open(self, url: str) -> None:
-        """Go there; does not wait for the page."""
+        """Navigate to `url` without waiting for the page to load."""
         await self.call("Page.navigate", url=url)
 
     async def ask(self, script: str) -> Any:
-        """The value of an expression in the page, awaited. Raises `PageError`."""
+        """Evaluate an expression in the page, awaiting a promise. Raises `PageError`."""
         found = await self.call("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
         if "exceptionDetails" in found:
             raise PageError(str(found["exceptionDetails"].get("exception", {}).get("description")))
         return found["result"].get("value")
 
     async def text(self) -> str:
-        """All that can be read on the page."""
+        """Return the page's visible text."""
         return str(await self.ask("document.body?.innerText ?? ''"))
 
     async def until(self, script: str, timeout: float = TIMEOUT) -> float:
-        """Wait until an expression is true; the seconds that it took. Raises `TimeoutError` with the page's text."""
+        """Wait until an expression is true and return the seconds taken. Raises `TimeoutError` with the page's text."""
         began = time.monotonic()
         while not await self.ask(f"Boolean({script})"):
             if time.monotonic() - began > timeout:
@@ -155,18 +155,18 @@ class Browser:
         return time.monotonic() - began
 
     async def press(self, key: str) -> None:
-        """A key by its name: `Tab`, `Enter`, `/`."""
+        """Press and release a key, such as `Tab`, `Enter` or `/`."""
         more = {"text": "\r"} if key == "Enter" else {"text": key} if len(key) == 1 else {}
         code = {"Tab": 9, "Enter": 13, "ArrowDown": 40, "ArrowUp": 38, "Escape": 27}.get(key, 0)
         await self.call("Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=code, **more)
         await self.call("Input.dispatchKeyEvent", type="keyUp", key=key, windowsVirtualKeyCode=code)
 
     async def type(self, text: str) -> None:
-        """Into what has the focus."""
+        """Type into the focused element."""
         await self.call("Input.insertText", text=text)
 
     async def look(self, width: int, height: int, *, dark: bool = False) -> None:
-        """The window's size in CSS pixels, and the system's colours."""
+        """Set the viewport size in CSS pixels and the preferred colour scheme."""
         await self.call(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600
         )
@@ -174,6 +174,6 @@ class Browser:
         await self.call("Emulation.setEmulatedMedia", features=[scheme])
 
     async def picture(self) -> bytes:
-        """What the window shows, as PNG."""
+        """Return a PNG screenshot of the viewport."""
         found = await self.call("Page.captureScreenshot", format="png")
         return base64.b64decode(found["data"])

@@ -1,4 +1,4 @@
-"""The command line as processes."""
+"""Runs the `flyq` command in subprocesses."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ START_SECONDS = 60
 
 
 class Result(NamedTuple):
-    """How a command ended."""
+    """A command's exit code, standard output and standard error."""
 
     code: int
     out: bytes
@@ -31,7 +31,7 @@ Spawn = Callable[..., "subprocess.Popen[bytes]"]
 
 
 def environment(**more: str) -> dict[str, str]:
-    """Without the caller's FlyQ settings, except the choice of accelerator."""
+    """Return the environment without FLYQ_* variables (except FLYQ_NO_EXTENSIONS), with `more` added."""
     more = {"FLYQ_NO_EXTENSIONS": os.environ.get("FLYQ_NO_EXTENSIONS", ""), **more}
     clean = {
         name: value for name, value in os.environ.items() if not name.startswith("FLYQ_") and name != "FORCE_COLOR"
@@ -40,7 +40,7 @@ def environment(**more: str) -> dict[str, str]:
 
 
 def start(*arguments: str, env: dict[str, str] | None = None, **options: object) -> subprocess.Popen[bytes]:
-    """A command that goes on running. `env`: in place of `environment()`."""
+    """Start a long-running command. `env` defaults to `environment()`."""
     return subprocess.Popen(
         [sys.executable, "-m", "flyq", *arguments],
         stdin=subprocess.PIPE,
@@ -52,7 +52,7 @@ def start(*arguments: str, env: dict[str, str] | None = None, **options: object)
 
 
 def read_line(stream: IO[bytes] | None) -> bytes:
-    """The next line of a process, within a minute."""
+    """Read a line of a process's output, failing after `START_SECONDS`."""
     assert stream is not None
     line, deadline = b"", time.monotonic() + START_SECONDS
     while not line.endswith(b"\n"):
@@ -66,14 +66,14 @@ def read_line(stream: IO[bytes] | None) -> bytes:
 
 
 def stop(process: subprocess.Popen[bytes], number: int = signal.SIGINT) -> tuple[int, bytes, bytes]:
-    """Send a signal; (exit code, rest of the output, errors)."""
+    """Send a signal and return (exit code, remaining output, standard error)."""
     process.send_signal(number)
     out, err = process.communicate(timeout=START_SECONDS)
     return process.returncode, out, err
 
 
 def on_terminal(*arguments: str) -> bytes:
-    """What a command that ends by itself writes to a terminal."""
+    """Run a command to completion on a pseudo-terminal and return its output."""
     leader, follower = pty.openpty()
     process = subprocess.Popen(
         [sys.executable, "-m", "flyq", *arguments],
@@ -82,7 +82,7 @@ def on_terminal(*arguments: str) -> bytes:
     os.close(follower)
     out = b""
     try:
-        with contextlib.suppress(OSError):  # the terminal is gone when the process is
+        with contextlib.suppress(OSError):  # Reading the terminal fails once the process has exited.
             while select.select([leader], [], [], START_SECONDS)[0] and (data := os.read(leader, 65536)):
                 out += data
         assert process.wait(START_SECONDS) == 0, out

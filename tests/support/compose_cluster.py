@@ -1,4 +1,4 @@
-"""The cluster of deploy/compose.yaml in a `DockerEngine`, run by testcontainers, and what becomes of its containers."""
+"""Runs deploy/compose.yaml in a `DockerEngine` with testcontainers, and injects container faults."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ DEPLOY = ROOT / "deploy"
 
 
 class Compose(DockerCompose):
-    """With Debian's `docker-compose`, which is a program of its own."""
+    """Uses Debian's standalone `docker-compose` instead of the `docker compose` plugin."""
 
     @cached_property
     def compose_command_property(self) -> list[str]:
         return ["docker-compose", "-f", "compose.yaml", "-f", "compose.kafka.yaml"]
 
     def make(self) -> subprocess.CompletedProcess[str]:
-        """`init`: identity, certificates and configuration."""
+        """Run the `init` service, which creates the cluster's identity, certificates and configuration."""
         command = [*self.docker_compose_command(), "run", "--rm", "init"]
         return subprocess.run(command, cwd=self.context, capture_output=True, text=True, check=False)
 
 
 class Fault(NamedTuple):
-    """What becomes of a container, and how it ends."""
+    """A container fault: `strike` injects it and `heal` ends it."""
 
     strike: Callable[[Container], object]
     heal: Callable[[Container], object]
@@ -66,7 +66,7 @@ FAULTS = {
 
 
 class ComposeCluster(LocalCluster):
-    """For the demo's job: its n-th `kill` is the n-th of `faults`. The caller is in the engine's network."""
+    """A cluster for the demo whose n-th `kill` injects the n-th of `faults`. Use it inside the engine's network."""
 
     def __init__(self, client_file: Path, faults: Iterable[str] = ()) -> None:
         access = load_settings(str(client_file), {}, {}).section("client")
@@ -94,7 +94,7 @@ class ComposeCluster(LocalCluster):
         return super().connect(client_id, **self._access, **options)
 
     def container(self, broker_id: int) -> Container:
-        """Of a broker, running or not."""
+        """Return the broker's container, whether or not it is running."""
         label = f"com.docker.compose.service=node-{broker_id}"
         [found] = self._docker.containers.list(all=True, filters={"label": label})
         return found
@@ -109,7 +109,7 @@ class ComposeCluster(LocalCluster):
         await asyncio.to_thread(self._struck.pop(broker_id).heal, self.container(broker_id))
 
     async def fenced(self, broker_id: int) -> None:
-        """Wait until the others know that it is gone."""
+        """Wait until the cluster has fenced the broker."""
 
         async def gone() -> bool:
             return broker_id not in await self._brokers()

@@ -1,4 +1,4 @@
-"""A TCP proxy that loses a broker's answers: it has done what it was asked, and the client never hears of it."""
+"""A TCP proxy that drops a broker's responses, so that a request takes effect without the client learning of it."""
 
 from __future__ import annotations
 
@@ -11,8 +11,11 @@ _CHUNK = 1 << 16
 
 
 class CuttingProxy:
-    """Forwards both ways. Of the broker's pieces of answers on a connection, after the first `quiet` ones, each is lost
-    with the chance `chance`, and the connection with it. `cuts` counts."""
+    """Forwards traffic in both directions and aborts connections at random.
+
+    After the first `quiet` chunks from the broker on a connection, each chunk is dropped with probability `chance`,
+    and the connection is aborted. `cuts` counts the aborts.
+    """
 
     def __init__(self, port: int, rng: Random, *, chance: float, quiet: int = 2) -> None:
         self.chance = chance
@@ -25,7 +28,7 @@ class CuttingProxy:
 
     @property
     def address(self) -> str:
-        """Where clients connect."""
+        """The address for clients to connect to."""
         assert self._server is not None
         return f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
 

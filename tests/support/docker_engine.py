@@ -1,8 +1,8 @@
-"""A Docker engine of a test's own, out of Debian's packages: nothing is installed, and nothing of the machine changes.
+"""A private Docker engine for a test, unpacked from Debian's packages without installing anything.
 
-It has its own processes, mounts, network (with its own firewall rules and ports) and folders; all of that ends with it,
-and it ends with the test's process, however that ends. The way out of its network leads nowhere: a container reaches
-others and the test, and the name of a stopped one is asked for in vain for ten seconds.
+The engine has its own PID, mount and network namespaces (with their own firewall rules and ports) and directories. It
+dies with the test process, however that process ends. Its network has no route out: a container reaches only other
+containers and the test, and resolving the name of a stopped container fails after ten seconds.
 """
 
 from __future__ import annotations
@@ -38,15 +38,17 @@ mount -t overlay overlay -o "lowerdir=/etc,upperdir=$1/data/etc,workdir=$1/data/
 exec tini -- dockerd --data-root="$1/data/docker" --exec-root="$1/data/exec" --pidfile="$1/data/pid" \
     --host="unix://$1/docker.sock" --cgroup-parent="/$2"
 """
-"""The packages are where they would be if they were installed. What the daemon writes is in memory: it is gone with it,
-and the end of a container would first write out all of the disk that it lies on."""
+"""Overlays the packages on /usr, as if installed, and starts the daemon.
+
+The daemon's data is on tmpfs, so that it vanishes with the daemon and stopping a container does not sync a whole disk.
+"""
 _COMPOSE = """#!/bin/sh
 PYTHONPATH="{root}/usr/lib/python3/dist-packages" exec /usr/bin/python3 "{program}" "$@"
 """
 
 
 def require_engine() -> None:
-    """Skip, saying why, unless the caller has allowed it and the machine can."""
+    """Skip the test unless privileged tests are enabled and the machine can run a private engine."""
     require_privileges("unshare", "setpriv", "ip", "mount")
     require_packages("Docker engine of a test's own")
     tried = subprocess.run(
@@ -58,8 +60,10 @@ def require_engine() -> None:
 
 
 class DockerEngine:
-    """A context manager: entered, it runs. `environment`: what its programs (`docker`, `docker-compose`) and libraries
-    need to find it."""
+    """A context manager that runs the engine.
+
+    `environment` holds the variables that `docker`, `docker-compose` and client libraries need to find it.
+    """
 
     def __init__(self) -> None:
         self.folder = new_folder("flyq-docker-")
@@ -97,7 +101,7 @@ class DockerEngine:
         compose.parent.mkdir()
         compose.write_text(_COMPOSE.format(root=self._root, program=program))
         compose.chmod(0o755)
-        (compose.parent / "iptables").symlink_to("/usr/sbin/iptables-nft")  # its installation makes one
+        (compose.parent / "iptables").symlink_to("/usr/sbin/iptables-nft")  # Normally created at installation.
 
     def _start(self) -> None:
         folder = self.folder
@@ -116,7 +120,7 @@ class DockerEngine:
             time.sleep(0.05)
 
     def docker(self, *arguments: str, check: bool = True, **options: object) -> subprocess.CompletedProcess[str]:
-        """Run the command line. Raises `AssertionError` with what it said."""
+        """Run `docker`. With `check`, a failure raises `AssertionError` with the output."""
         done = subprocess.run(
             ["docker", *arguments], env={**os.environ, **self.environment}, capture_output=True, text=True, check=False,
             **options,
@@ -128,17 +132,17 @@ class DockerEngine:
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[Mapping[str, str]]:
-        """This thread is in the engine's network, where the ports are that containers publish."""
+        """Move this thread into the engine's network namespace, where containers publish their ports."""
         assert self._process is not None
         with inside(f"/proc/{self._process.pid}/ns/net"):
             yield self.environment
 
     def close(self) -> None:
-        """Nothing is left of it."""
+        """Kill the engine and remove its cgroups and files."""
         if self._process is not None and self._process.poll() is None:
             pid = self._process.pid
             for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
-                os.kill(int(child), signal.SIGKILL)  # the first process of its namespace, and so all that are in there
+                os.kill(int(child), signal.SIGKILL)  # Killing a PID namespace's init kills all its processes.
             self._process.wait()
         for group in [*Path("/sys/fs/cgroup").glob(f"*/{self._group}"), Path("/sys/fs/cgroup", self._group)]:
             for folder, _, _ in os.walk(group, topdown=False):

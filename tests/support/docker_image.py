@@ -1,5 +1,7 @@
-"""FlyQ's image, made as docs/operations/deploy.md says where package registries cannot be reached: from a folder of
-wheels, on a base image that is unpacked from Debian's packages."""
+"""Builds FlyQ's image by the offline procedure in docs/operations/deploy.md.
+
+The build uses a directory of wheels and a base image unpacked from Debian's packages.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +23,11 @@ _BASE_PACKAGES = ("python3-venv", "base-files", "coreutils", "dash", "sed")
 _REQUIREMENTS = tuple(ROOT / "deploy" / name for name in ("requirements.txt", "requirements-build.txt"))
 _NOT_SENT = shutil.ignore_patterns("__pycache__")
 WHEELS = Path(sys.prefix, "image-wheels")
-"""Kept for the next time, in the virtual environment, which `make clean` removes."""
+"""The wheel cache. It is inside the virtual environment, so that `make clean` removes it."""
 
 
 class ImageParts:
-    """What the image is made of, gathered while the engine starts. A context manager."""
+    """A context manager that prepares the base image and wheels in the background while the engine starts."""
 
     def __enter__(self) -> ImageParts:
         self._folder = new_folder("flyq-image-")
@@ -44,7 +46,7 @@ class ImageParts:
         return self._folder / "base"
 
     def build(self, engine: DockerEngine) -> None:
-        """The image `flyq`."""
+        """Build the `flyq` image in `engine`."""
         tar = ["tar", "--create", *(f"--exclude=./usr/share/{name}" for name in ("doc", "man", "locale")), "."]
         with subprocess.Popen(tar, cwd=self._base.result(), stdout=subprocess.PIPE) as packed:
             engine.docker("import", "-", BASE, stdin=packed.stdout)
@@ -60,7 +62,7 @@ class ImageParts:
 
 
 def fill_wheels(base: Path) -> None:
-    """What is required, for the Python of `base`, into `WHEELS`, unless it is there already."""
+    """Download the required wheels for the Python version in `base` into `WHEELS`, unless they are cached."""
     version = Path(base, "usr/bin/python3").readlink().name.removeprefix("python")
     wanted = "".join([f"# Python {version}\n", *(path.read_text() for path in _REQUIREMENTS)])
     mark = WHEELS / "made-of"
@@ -69,7 +71,7 @@ def fill_wheels(base: Path) -> None:
     with tempfile.TemporaryDirectory(dir=WHEELS.parent) as folder:
         command = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--python-version", version]
         listed = [part for path in _REQUIREMENTS for part in ("-r", str(path))]
-        compiled = {**os.environ, "PYTHONPYCACHEPREFIX": ""}  # pip is, where it is installed
+        compiled = {**os.environ, "PYTHONPYCACHEPREFIX": ""}  # Use the bytecode installed with pip.
         subprocess.run([*command, "-d", folder, *listed], env=compiled, check=True)
         Path(folder, mark.name).write_text(wanted)
         shutil.rmtree(WHEELS, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""A server of frames without a gateway: it answers the upgrade request and hands the connection over."""
+"""A native protocol server without the HTTP gateway: it accepts the upgrade request and hands the connection over."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from flyq.protocol.request import Peer
 
 
 class UpgradeDoor(asyncio.Protocol):
-    """Waits for the blank line of the upgrade request, answers 101, steps aside."""
+    """Reads the upgrade request, responds with 101 and passes the transport to a `ServerConnection`."""
 
     def __init__(self, registry: ConnectionRegistry) -> None:
         self._registry = registry
@@ -35,7 +35,7 @@ class UpgradeDoor(asyncio.Protocol):
 
 @asynccontextmanager
 async def frame_server(registry: ConnectionRegistry) -> AsyncIterator[int]:
-    """The port of a server on loopback."""
+    """Run a server on loopback and yield its port."""
     server = await asyncio.get_running_loop().create_server(lambda: UpgradeDoor(registry), "127.0.0.1", 0)
     try:
         yield server.sockets[0].getsockname()[1]

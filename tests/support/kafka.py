@@ -59,7 +59,7 @@ def request_bytes(request: Message, version: int, correlation_id: int = 0) -> by
 
 
 class RawClient:
-    """`version` defaults to the highest one."""
+    """A client that sends single Kafka requests, by default in the highest supported version."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
@@ -75,7 +75,7 @@ class RawClient:
             self._expected.append((api, version, self._sent))
 
     async def receive(self) -> Any:
-        """The next response, which must be in order and exactly what the table encodes."""
+        """Read the next response, and assert that it is in order and re-encodes to the same bytes."""
         data = await self.frame()
         api, version, correlation_id = self._expected.popleft()
         assert int.from_bytes(data[:4]) == correlation_id

@@ -18,11 +18,11 @@ from flyq.records.record_check import RecordCheck
 from flyq.records.validation import check_produced
 
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
-"""In the order of Kafka's numbers."""
+"""Indexed by Kafka's codec id."""
 
 
 def kafka_batch(records: Iterable[StoredRecord], codec: str = "none", **fields: int) -> bytes:
-    """Offsets are relative to the batch; `fields` replace those of the header."""
+    """Build a batch. Record offsets are relative to the batch, and `fields` override header fields."""
     builder = _DefaultRecordBatchBuilderPy(2, CODECS.index(codec), 0, -1, -1, -1, 2**30)
     for record in records:
         builder.append(record.offset, record.timestamp, record.key, record.value, list(record.headers))

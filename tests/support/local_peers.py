@@ -1,5 +1,7 @@
-"""Peer networks of one process without sockets: `PeerNetwork` as it is, on a fake transport with the cuts that a test
-asks for. What is sent arrives in a later pass of the loop, in order, as bytes that were encoded and are decoded."""
+"""The real `PeerNetwork` on an in-process transport with injectable network partitions.
+
+Messages are encoded and decoded as usual, and arrive in order in a later iteration of the event loop.
+"""
 
 from __future__ import annotations
 
@@ -15,47 +17,50 @@ CLUSTER = "cluster-1"
 
 
 class LocalPeers:
-    """The wires between the networks of one test. Two that are started and not cut have a link; it is told to both in
-    a later pass of the loop, and so is its loss."""
+    """The links between the peer networks of one test.
+
+    Two started networks are linked unless `cut` separates them. Both ends learn of a new or lost link in a later
+    iteration of the event loop.
+    """
 
     def __init__(self, cluster_id: str = CLUSTER) -> None:
         self.cluster_id = cluster_id
         self.transports: dict[int, LocalTransport] = {}
         self.cuts: set[frozenset[int]] = set()
         self.muted: set[tuple[int, int]] = set()
-        """Directed pairs (sender, receiver) whose messages vanish, though the link stands."""
+        """Directed (sender, receiver) pairs whose messages are dropped while the link stays up."""
         self.stuck: set[tuple[int, int]] = set()
-        """Directed pairs whose messages are not taken: too much waits."""
+        """Directed pairs whose sends are refused, as if the send buffer were full."""
 
     def network(self, me: int) -> PeerNetwork:
-        """A new network for broker `me`; `start` and `stop` it. It takes the place of an earlier one of `me`."""
+        """Create a network for broker `me`. The caller starts and stops it; starting replaces the previous one."""
         transport = LocalTransport(self, me)
         return PeerNetwork(me, self.cluster_id, Address("127.0.0.1", 0), {}, None, transport=transport)
 
     def cut(self, one: int, other: int) -> None:
-        """Break the link, and make none until `mend`. What is under way on it is lost."""
+        """Break the link until `mend`. Messages in flight are lost."""
         self.cuts.add(frozenset((one, other)))
         self.settle()
 
     def mend(self, one: int, other: int) -> None:
-        """A link may stand again."""
+        """Undo `cut`."""
         self.cuts.discard(frozenset((one, other)))
         self.settle()
 
     def isolate(self, me: int) -> None:
-        """Cut `me` from all others that there are."""
+        """Cut the links between `me` and all running peers."""
         self.cuts |= {frozenset((me, other)) for other in self.transports if other != me}
         self.settle()
 
     def refuse(self, peer: int) -> None:
-        """Tell all others that nobody listens at `peer`'s address, as real links do when its process is gone (B5)."""
+        """Report a refused connection to `peer` on every unlinked network, as when its process has exited (B5)."""
         for transport in list(self.transports.values()):
             receiver = transport.receiver
             if transport.me != peer and isinstance(receiver, PeerNetwork) and not transport.connected(peer):
                 receiver.peer_refused(peer)
 
     def settle(self) -> None:
-        """Make the links that should stand, and break those that should not."""
+        """Create and break links to match `cuts`."""
         for one in list(self.transports.values()):
             for other in list(self.transports.values()):
                 if one.me >= other.me:
@@ -77,7 +82,7 @@ class LocalTransport:
         self.peers, self.me = peers, me
         self.receiver: Receiver | None = None
         self.wires: dict[int, object] = {}
-        """The identity of each link that stands."""
+        """A token for each live link, so that messages sent on an earlier link are dropped."""
         self.told: set[int] = set()
         self.port = 0
 
@@ -93,7 +98,7 @@ class LocalTransport:
         self.peers.settle()
 
     async def stop(self) -> None:
-        """Both ends are told before it returns."""
+        """Close all links. Both ends are notified before this returns."""
         if self.peers.transports.get(self.me) is self:
             del self.peers.transports[self.me]
             for peer in list(self.wires):

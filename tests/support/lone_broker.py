@@ -1,5 +1,7 @@
-"""A broker alone in a process of its own: `python -m tests.support.lone_broker FOLDER LOOP`, where LOOP is `uvloop` or
-`asyncio`. Standard output gets the line with its port; SIGTERM is a clean stop."""
+"""A single broker in its own process: `python -m tests.support.lone_broker FOLDER LOOP`.
+
+LOOP is `uvloop` or `asyncio`. The broker prints its port, and stops cleanly on SIGTERM.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Prometheus for tests: the machine's, or out of Debian's package."""
+"""Runs Prometheus for tests, either the installed one or one unpacked from Debian's package."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ CONFIGURATION = ROOT / "deploy" / "prometheus"
 
 
 class Programs(NamedTuple):
-    """Where they are."""
+    """Paths of the Prometheus executables."""
 
     prometheus: str
     promtool: str
 
 
 def programs(folder: Path) -> Programs:
-    """Skips, saying why, unless the caller has allowed to fetch a package and the machine can."""
+    """Find or unpack Prometheus. Skips the test if FLYQ_TEST_PRIVILEGED is not 1 or Prometheus is unavailable."""
     if os.environ.get("FLYQ_TEST_PRIVILEGED") != "1":
         pytest.skip("runs Prometheus, out of Debian's package if need be: set FLYQ_TEST_PRIVILEGED=1 to allow that")
     if shutil.which("prometheus") and shutil.which("promtool"):
@@ -43,7 +43,7 @@ def programs(folder: Path) -> Programs:
 
 
 class Prometheus:
-    """One that runs with `config` until it is left."""
+    """An async context manager that runs Prometheus with `config`."""
 
     def __init__(self, program: str, config: Path, data: Path) -> None:
         self._command = [program, f"--config.file={config}", f"--storage.tsdb.path={data}", "--log.level=warn"]
@@ -63,7 +63,7 @@ class Prometheus:
         await self.process.wait()
 
     async def query(self, expression: str) -> list[dict[str, Any]]:
-        """The result of an expression now. Raises `AssertionError` for one that is wrong, `OSError` while it starts."""
+        """Run an instant query. Raises `AssertionError` if it is invalid, or `OSError` while Prometheus is starting."""
         assert self.process.returncode is None, self._log.read_text()
         answer = await asyncio.to_thread(self._get, "query?" + urllib.parse.urlencode({"query": expression}))
         assert answer["status"] == "success", (expression, answer)
@@ -80,14 +80,14 @@ class Prometheus:
             return json.load(error)
 
     async def until(self, cluster: ProcessCluster, expressions: Sequence[str]) -> None:
-        """Wait until each of them has given data."""
+        """Wait until each expression has returned data."""
         left = list(expressions)
 
         async def told() -> bool:
             try:
                 left[:] = [one for one in left if not await self.query(one)]
             except OSError:
-                return False  # it starts
+                return False  # Prometheus is still starting.
             return not left
 
         try:

@@ -1,4 +1,4 @@
-"""Are the logs of a cluster's brokers the same (I2, I19)?"""
+"""Checks that the replicas on a cluster's brokers have identical logs (I2, I19)."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from flyq.storage.tools.offline import find_segments, iter_batches, iter_records
 _FS = OsFileSystem()
 
 Log = dict[int, bytes]
-"""Digest of each batch, all its bytes, by its base offset, in the order of the log."""
+"""Maps each batch's base offset to the digest of its bytes, in log order."""
 
 
 def read_log(folder: Path) -> Log:
-    """Of a partition's folder. Where segments begin is each replica's own matter. Raises `Damage`."""
+    """Digest a partition directory by batch, since segment boundaries differ between replicas. Raises `Damage`."""
     found: Log = {}
     for segment in find_segments(_FS, str(folder)):
         for batch in iter_batches(_FS, segment):
@@ -29,7 +29,7 @@ def read_log(folder: Path) -> Log:
 
 
 def read_live(folder: Path) -> Log:
-    """The newest record of each key that is not deleted, by its offset. Raises `Damage`."""
+    """Return the newest record of each key by offset, omitting deleted keys. Raises `Damage`."""
     newest: dict[bytes | None, tuple[int, bytes | None]] = {}
     for segment in find_segments(_FS, str(folder)):
         for batch in iter_batches(_FS, segment):
@@ -38,14 +38,17 @@ def read_live(folder: Path) -> Log:
 
 
 def folders(data: Path) -> dict[str, Path]:
-    """Partition folders of a data folder by their name, the same on every broker."""
+    """Return the partition directories of a data directory by name. The names are the same on every broker."""
     return {name: data / name for name in partition_directories(_FS, str(data))}
 
 
 def difference(datas: Mapping[int, Path], replicas: Mapping[str, Sequence[int]] = {}) -> str:
-    """How the logs of these brokers differ, in words; empty = they do not. Each must hold every partition; a log that
-    starts later is compared from there. Of committed offsets what counts is the newest of each: a broker writes that
-    log anew from the metadata when it must (O5). A partition in `replicas` must be on exactly those brokers."""
+    """Describe the first difference between these brokers' logs; empty if there is none.
+
+    A partition in `replicas` must be on exactly the listed brokers, and any other partition on all of them. Logs are
+    compared from the highest start offset. For the offsets topic only the newest record of each key is compared,
+    because a broker may rebuild that log from the metadata (O5).
+    """
     everywhere = {node: folders(data) for node, data in datas.items()}
     names = set().union(*everywhere.values())
     for name in sorted(names):
@@ -60,7 +63,7 @@ def difference(datas: Mapping[int, Path], replicas: Mapping[str, Sequence[int]] 
                 return f"node {node} has no {name}"
             try:
                 logs[node] = read_live(there[name]) if of_groups else read_log(there[name])
-            except (Damage, UnknownPartition, OSError) as error:  # it is being written
+            except (Damage, UnknownPartition, OSError) as error:  # The broker may be writing to the log.
                 return f"node {node}, {name}: {error!r}"
         start = 0 if of_groups else max((next(iter(log)) for log in logs.values() if log), default=0)
         if found := _difference(name, {node: _tail(log, start) for node, log in logs.items()}):
@@ -83,5 +86,5 @@ def _difference(name: str, logs: Mapping[int, list[tuple[int, bytes]]]) -> str:
 
 
 def batch_count(data: Path) -> int:
-    """Batches of all topics together: what there was to compare."""
+    """Count the batches outside the offsets topic, to show that a comparison was not vacuous."""
     return sum(len(read_log(folder)) for name, folder in folders(data).items() if not name.startswith(OFFSETS_TOPIC))

@@ -1,4 +1,4 @@
-"""One replica at a time, on a real log in memory, whose steps a test carries out when it likes."""
+"""A test bench for one replica with a real log on a simulated disk. The test decides when its disk steps run."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ TP = PartitionId(4, 0)
 
 
 def batch(base: int, epoch: int, count: int = 1, value: bytes = b"v") -> bytes:
-    """A stamped batch."""
+    """Return a batch with its base offset and leader epoch already assigned."""
     return bytes(encode_batch([1] * count, None, [value] * count, base_offset=base, leader_epoch=epoch))
 
 
@@ -72,12 +72,12 @@ class Bench:
         return state
 
     def show(self, **changes: Any) -> None:
-        """Metadata shows the partition with these fields changed."""
+        """Give the replica a partition state with these fields changed."""
         self.replica.apply(msgspec.structs.replace(self.replica.state, **changes), self.replica.min_insync, self.now)
         self.settle()
 
     def settle(self) -> None:
-        """Nothing more comes at this moment."""
+        """Run the replica's pending pumps, as at the end of an event loop iteration."""
         while self.out.pumps:
             self.out.pumps.clear()
             self.replica.pump(self.now)
@@ -95,20 +95,20 @@ class Bench:
         return self.shared.out
 
     def later(self, seconds: float) -> None:
-        """Time passes."""
+        """Advance the clock and tick the replica."""
         self.now = Now(self.now.seconds + seconds, self.now.wall_ms + round(seconds * 1000))
         self.replica.tick(self.now)
         self.settle()
 
     def step(self) -> Step:
-        """Carry out the oldest step."""
+        """Run the oldest pending step and return it."""
         _, step = self.out.steps.pop(0)
         self.replica.step_done(step, perform(self.log, self.manager, step, self.now.wall_ms), self.now)
         self.settle()
         return step
 
     def run(self) -> list[Step]:
-        """Carry out all."""
+        """Run all steps, including those that follow from them, and return them."""
         done = []
         while self.out.steps:
             done.append(self.step())
@@ -118,7 +118,7 @@ class Bench:
     # -- as a follower ----------------------------------------------------------------------------------------------
 
     def push(self, *batches: bytes, prev: tuple[int, int] = (-1, -1), epoch: int = 1, **more: Any) -> None:
-        """A push of leader 1."""
+        """Deliver a push from the leader (default: broker 1)."""
         fields = {"first_own": 0, "high_watermark": 0, "log_start": 0, "horizon": 0, "generation": 0, "round": 0}
         sender = more.pop("sender", 1)
         fields |= more
@@ -127,7 +127,7 @@ class Bench:
         self.replica.pushed(sender, push, self.now)
 
     def acks(self, peer: int = 1) -> list[PartitionAck]:
-        """Acks since the last call."""
+        """Return the acks sent to `peer` since the last call."""
         return self.out.acks.pop(peer, [])
 
     # -- as a leader ------------------------------------------------------------------------------------------------
@@ -140,11 +140,11 @@ class Bench:
         self.settle()
 
     def pushes(self, peer: int) -> list[PartitionPush]:
-        """Pushes since the last call."""
+        """Return the pushes sent to `peer` since the last call."""
         return self.out.pushes.pop(peer, [])
 
     def ack(self, peer: int, matched: int, flushed: int | None = None, **more: Any) -> None:
-        """An ack of a follower in its incarnation."""
+        """Deliver an ack from follower `peer` (default: in incarnation 1)."""
         incarnation = more.pop("incarnation", 1)
         fields = {"leader_epoch": self.replica.state.leader_epoch, "round": 0, "code": OK, "log_start": 0}
         fields |= {"high_watermark": 0} | more
@@ -153,7 +153,7 @@ class Bench:
         self.settle()
 
     def answers(self) -> dict[Any, Any]:
-        """Request to (base, next) or error class, since the last call."""
+        """Return the responses since the last call, mapping each request to (base, next offset) or an error name."""
         found, self.out.answers = self.out.answers, []
         return {
             a.request: type(a.error).__name__ if a.error is not None else (a.base_offset, a.next_offset) for a in found

@@ -22,7 +22,7 @@ def procedure(heading: str) -> str:
 
 
 async def shell(cluster: ProcessCluster, script: str, code: int = 0) -> str:
-    """Run `flyq` commands and return both outputs."""
+    """Run a script of `flyq` commands, assert its exit code, and return its standard output and error."""
     done = await asyncio.to_thread(
         subprocess.run,
         ["bash", "-ec", f'flyq() {{ "{sys.executable}" -m flyq "$@"; }}\n{script}'],

@@ -1,4 +1,4 @@
-"""A small standard library, for the demo."""
+"""A small stand-in for the standard library's source tree, as input for the demo."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ AWKWARD = {
 
 
 def source_tree(root: Path, count: int, lines: int = 7) -> None:
-    """`count` files of up to `lines` lines, and some that do not belong to them."""
+    """Write `count` Python files, including the `AWKWARD` ones, and some files that the demo must ignore."""
     for name, data in AWKWARD.items():
         (root / name).parent.mkdir(exist_ok=True)
         (root / name).write_bytes(data)
