@@ -76,7 +76,7 @@ class LocalPeers:
 
 
 class LocalTransport:
-    """See `peer_network.PeerTransport`."""
+    """Implements `flyq.replica.peers.network.PeerTransport`."""
 
     def __init__(self, peers: LocalPeers, me: int) -> None:
         self.peers, self.me = peers, me

@@ -29,7 +29,7 @@ class Hub:
 
 
 class HubTransport:
-    """See `transport.Transport`."""
+    """Implements `flyq.net.peer.transport.Transport`."""
 
     def __init__(self, hub: Hub, node_id: int) -> None:
         self.hub, self.node_id = hub, node_id
