@@ -1,4 +1,4 @@
-"""For every run of the tests."""
+"""pytest and Hypothesis configuration shared by all tests."""
 
 from __future__ import annotations
 

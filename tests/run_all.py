@@ -1,5 +1,8 @@
-"""`make test`: pytest, with its arguments. The hundreds of processes that tests start share their compiled modules,
-even where the environment forbids to keep them beside the sources."""
+"""`make test`: run pytest with the given arguments.
+
+The hundreds of subprocesses that tests start share a bytecode cache, even if the environment forbids writing bytecode
+next to the sources.
+"""
 
 from __future__ import annotations
 

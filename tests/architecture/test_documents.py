@@ -1,4 +1,4 @@
-"""What the documents say follows from the program, and every link and document is there."""
+"""Generated documentation is up to date, commands and settings are documented, and links resolve."""
 
 from __future__ import annotations
 

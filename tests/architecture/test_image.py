@@ -1,4 +1,4 @@
-"""What the image installs is pinned by version and hash, and is what the project asks for."""
+"""The container image's dependencies are pinned by version and hash, and match the project's requirements."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The layers of ARCHITECTURE.md, and which modules may touch the machine."""
+"""The layers of ARCHITECTURE.md, and which modules may access the operating system."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tables of metadata commands have every command with every field, and none that is not there."""
+"""The documented tables of metadata commands list exactly the commands and fields that exist."""
 
 from __future__ import annotations
 

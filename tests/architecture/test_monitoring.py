@@ -1,4 +1,4 @@
-"""Dashboards and alerts read metrics that there are, by labels that these have."""
+"""Dashboards and alerts use only metrics and labels that exist."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/runbook.md has an entry for each reason that the program gives and for each alert, and for nothing else."""
+"""docs/runbook.md has entries for exactly the reasons that FlyQ reports and the alerts that it ships."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The two faces of the client have the same names, signatures and promises."""
+"""The asyncio and synchronous clients have the same names, signatures and guarantees."""
 
 from __future__ import annotations
 

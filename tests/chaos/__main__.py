@@ -1,5 +1,7 @@
-"""`make chaos`, `make powercut` and `make corrupt`: faults on three real brokers under load, then the check of all that
-was acknowledged."""
+"""Inject faults into three real brokers under load, then verify everything that was acknowledged.
+
+Run by `make chaos`, `make powercut` and `make corrupt`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A campaign: a workload, the steps of a schedule one after the other, then peace, and the check of everything.
+"""A chaos campaign: run a schedule of faults under a workload, let the cluster recover, then run all checks.
 
-Faults that need a quiet cluster follow, without the workload.
+Faults that need an idle cluster follow, without the workload.
 """
 
 from __future__ import annotations

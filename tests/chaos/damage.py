@@ -1,6 +1,6 @@
-"""Damage in the files of the weak broker: bits flipped, ends torn off, files emptied; and a disk that is new.
+"""Faults that corrupt one designated ("weak") broker: flipped bits, torn writes, emptied files, a replaced disk.
 
-Each begins with every replica in sync, so that what is damaged is on both other brokers.
+Each fault starts with every replica in sync, so both other brokers have the damaged data intact.
 """
 
 from __future__ import annotations

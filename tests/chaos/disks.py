@@ -1,4 +1,4 @@
-"""Faults of disks: slow and failing calls for anybody; full, read-only and without power on disks of their own."""
+"""Disk faults. Slow and failing calls work anywhere; full disks, read-only disks and power cuts need loop devices."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What faults act on: a ground, the seed's weak broker, and the notes of what went wrong."""
+"""The context passed to each fault: the cluster, the broker whose files may be damaged, and the violations found."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Where chaos takes place: three brokers, with privileges on a host and a disk of its own each; nothing of it is left.
+"""The chaos environment: three brokers, each with its own network namespace and disk, all removed afterwards.
 
-Without root or `FLYQ_TEST_PRIVILEGED=1` they are processes of this machine, and faults of networks and disks are left
-out.
+Without root or `FLYQ_TEST_PRIVILEGED=1`, the brokers are ordinary local processes, and faults that need their own
+network or disk are skipped.
 """
 
 from __future__ import annotations

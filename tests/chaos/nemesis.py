@@ -1,4 +1,4 @@
-"""Which faults a seed stands for: a schedule without end, the same on every machine."""
+"""Derive an endless fault schedule from a seed. The schedule is the same on every machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Faults of networks: cuts in both ways and in one, links that flap, lose packets or are slow. Needs privileges."""
+"""Network faults: two-way and one-way partitions, and flapping, lossy or slow links. Needs privileges."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Faults of processes: killed, paused, stalled, restarted in order, and clocks that jump. Anybody may make them."""
+"""Process faults: kills, pauses, stalls, graceful restarts and clock jumps. Needs no privileges."""
 
 from __future__ import annotations
 

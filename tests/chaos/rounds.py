@@ -1,4 +1,4 @@
-"""One kind of trouble again and again, and what each round has to show: power cuts of all, damage of a minority."""
+"""Campaigns that repeat one fault and check every round: cluster-wide power cuts, or corruption of a minority."""
 
 from __future__ import annotations
 

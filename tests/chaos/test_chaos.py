@@ -1,4 +1,4 @@
-"""A slice of chaos on real brokers; `make chaos` is the whole."""
+"""A short chaos run on real brokers; `make chaos` does the full run."""
 
 from __future__ import annotations
 

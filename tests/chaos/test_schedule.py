@@ -1,4 +1,4 @@
-"""The parts of chaos that need no cluster: schedules, damage, what is a violation of which promise, the last line."""
+"""Chaos components that need no cluster: schedules, file damage, violation classification and the summary line."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""What a cluster does while it suffers: producers of each kind, readers, a group and an administrator; and what must
-hold of it in the end."""
+"""The chaos workload (producers of each kind, readers, a consumer group and an admin client) and its final checks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Files of these tests lie in memory."""
+"""Keep these tests' temporary files in memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What every `Consensus` must do, whatever stands behind it. A new implementation adds a factory to `FACTORIES`."""
+"""The contract of every `Consensus` implementation. A new implementation adds a factory to `FACTORIES`."""
 
 from __future__ import annotations
 

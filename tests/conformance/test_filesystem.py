@@ -1,4 +1,4 @@
-"""One suite for every `FileSystem`: what the code may rely on, on the real disk and on the simulated one."""
+"""The contract of every `FileSystem` implementation, tested on the real disk and the simulated one."""
 
 from __future__ import annotations
 

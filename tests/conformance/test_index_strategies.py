@@ -1,5 +1,6 @@
-"""What every index strategy has to give, built in or installed: look-ups that are right whatever was indexed, and the
-same entries from the same bytes.
+"""The contract of every index strategy, built-in or from a plugin.
+
+Lookups are correct whichever batches were indexed, and the same bytes always produce the same entries.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
-"""deploy/ for real: the image is built and runs without rights, the compose file makes a cluster of three, and whatever
-happens to a container, the demo's job loses, doubles and reorders nothing."""
+"""The files in deploy/, run in real containers.
+
+The image builds and runs unprivileged, and the compose file starts a three-broker cluster. The demo job does not lose,
+duplicate or reorder records when a container fails.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Writes the golden files of the record batch format: `python tests/formats/write_batches.py`.
+"""Write the golden files of the record batch format: `python tests/formats/write_batches.py`.
 
-Run once per format; a file that exists is never written again: what an older FlyQ has put on disks must be read for
-ever. Each `batch_*.bin` holds one batch; `batches.json` says what each of them means.
+Run once per format. Existing files are never overwritten, because data written by older releases must stay readable.
+Each `batch_*.bin` holds one batch, and `batches.json` describes their contents.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Writes the golden files of metadata and consensus: `python tests/formats/write_metadata.py`.
+"""Write the golden files of the metadata and Raft formats: `python tests/formats/write_metadata.py`.
 
-Run once per format; a file that exists is never written again: what an older FlyQ has put on disks must be read for
-ever. `command_*.bin` are metadata commands, `metadata_snapshot.bin` is the image after all of them but the deletion,
-`raft_*.bin` are the files of a node's folder with those commands.
+Run once per format. Existing files are never overwritten, because data written by older releases must stay readable.
+`command_*.bin` are metadata commands, `metadata_snapshot.bin` is the image after all of them except the deletion, and
+`raft_*.bin` are the files of a Raft node's directory that holds those commands.
 """
 
 from __future__ import annotations

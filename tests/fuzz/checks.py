@@ -1,4 +1,4 @@
-"""What no input may cause in a parser: an unexpected exception, a hang or a large allocation."""
+"""Check that no input makes a parser raise an unexpected exception, hang or allocate too much memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A value of any type that messages are made of, every field set: seeds that no list of them can forget."""
+"""Generate a fully populated example of any message type, so that fuzz seeds need no manually maintained list."""
 
 from __future__ import annotations
 

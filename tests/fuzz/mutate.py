@@ -1,4 +1,4 @@
-"""Bytes that are nearly right: what a fuzz target is fed. Everything follows from the seed."""
+"""Mutate valid inputs into nearly valid ones for the fuzz targets. Deterministic for a given seed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is fuzzed: a parser, good inputs for it, and how damage gets past its front door."""
+"""A fuzz target: a parser, its valid seed inputs, and ways to get mutated input past its checksums and decoding."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What fuzzing has found. Each input is made anew of a good one, so it stays an attack when a format changes."""
+"""Regression tests for fuzzing findings. Inputs are derived from valid ones, so that they survive format changes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The benchmark harness: a slice of it runs to its end and writes what it promises. No figure is judged here."""
+"""A short run of the benchmark harness completes and writes the expected output. Speeds are not checked."""
 
 from __future__ import annotations
 

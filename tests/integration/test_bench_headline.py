@@ -1,4 +1,4 @@
-"""The main benchmark's plan, reports and failure handling. No test judges a speed or starts another system."""
+"""The main benchmark's plan, reports and failure handling. No test checks a speed or starts another system."""
 
 from __future__ import annotations
 

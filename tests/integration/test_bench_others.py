@@ -1,5 +1,4 @@
-"""The benchmark's part about other systems, as far as it needs none of them: what stands beside what, and what is said
-when a system cannot be had."""
+"""The comparison with other systems, without running them: pairing of results, and reporting of missing systems."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The client's admin calls about a cluster, against fake brokers: who is asked, how answers are put together."""
+"""The client's cluster admin calls against fake brokers: request routing and merging of responses."""
 
 from __future__ import annotations
 

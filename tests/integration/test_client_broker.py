@@ -1,4 +1,4 @@
-"""The client and a real broker in one process: what goes in comes out, through restarts too."""
+"""Round trips between the client and a real broker in one process, including across restarts."""
 
 from __future__ import annotations
 

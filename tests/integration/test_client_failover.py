@@ -1,5 +1,6 @@
-"""A client of three brokers whose leaders are killed, paused and cut off: nothing lost, duplicated or reordered, and no
-waiting for what is gone.
+"""A client fails over when the leaders in a three-broker cluster are killed, paused or isolated.
+
+No record is lost, duplicated or reordered, and the client does not keep waiting for an unreachable broker.
 """
 
 from __future__ import annotations

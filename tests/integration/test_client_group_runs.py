@@ -1,4 +1,4 @@
-"""`consumer.run` on a fake broker with the real coordinator: order, concurrency, retries, dead letters, the end."""
+"""`consumer.run` on a fake broker with the real coordinator: order, concurrency, retries, dead letters, shutdown."""
 
 from __future__ import annotations
 

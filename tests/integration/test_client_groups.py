@@ -1,4 +1,4 @@
-"""Consumers in groups against fake brokers with the real coordinator: what is handed out, committed, given back."""
+"""Group consumers against fake brokers with the real coordinator: delivery, commits and revocation."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""What operators' tools ask below `Admin`, against fake brokers: standings of offsets, groups in several answers, looks
-at brokers of which one is down."""
+"""The queries below `Admin` that operator tools use, against fake brokers.
+
+Covers the status of committed offsets, groups spread over several responses, and polling brokers while one is down.
+"""
 
 from __future__ import annotations
 

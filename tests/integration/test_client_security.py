@@ -1,4 +1,4 @@
-"""Users, rules and quotas through the client, on a real broker. Who is asking is what its door says: here, the test."""
+"""Users, ACLs and quotas through the client, on a real broker. The test sets each connection's principal directly."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A compacted topic through a real broker and client: what stays, what is refused, and readers that step over holes."""
+"""A compacted topic with a real broker and client: retained records, rejected requests and reads across gaps."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Idempotent producers end to end: answers are lost, brokers are killed, and every record is there once, in order."""
+"""Idempotent producers store each record once and in order, despite lost responses and killed brokers."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""Look-ups against a broker: what the client and HTTP find, beside a full scan; through restarts, damaged files and
-changes of what is indexed."""
+"""Secondary index lookups through the client and HTTP, compared with a full scan.
+
+Covers restarts, corrupt files and changes to the index configuration.
+"""
 
 from __future__ import annotations
 

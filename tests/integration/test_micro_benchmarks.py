@@ -1,4 +1,4 @@
-"""Micro-benchmarks work, and so does comparing two versions by them. No figure is judged here."""
+"""The micro-benchmarks run, and can compare two versions. Speeds are not checked."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""One producer, four tasks that use all of its calls, two brokers that do everything wrong at random, rights that come
-and go: what was acknowledged is in the log once, in order and at its offset; what was not written is not there.
+"""Four tasks use all of one producer's calls while two brokers fail at random and permissions change.
+
+Each acknowledged record is in the log once, in order and at its reported offset. Records reported as not written are
+absent.
 """
 
 from __future__ import annotations

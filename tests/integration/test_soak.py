@@ -1,4 +1,4 @@
-"""The soak: what it would notice, and a slice of it that runs to its end. An hour of it is for `make soak`."""
+"""The soak test's checks, and a short complete run. `make soak` runs for an hour."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Look for one breakage: a copy of the source with it, a simulation of that copy, and the same seed without it."""
+"""Search for one planted bug: simulate a patched copy of the source, then rerun the failing seed without the bug."""
 
 from __future__ import annotations
 

@@ -1,13 +1,12 @@
-"""Deliberate breakages of the broker, each a file of `breakages/`:
+"""Load and apply planted bugs. Each is a file in `breakages/` with this format:
 
-    What is broken, in one sentence.
-    find: the module and arguments of the simulation that is to notice it
+    A one-sentence description of the bug.
+    find: the module and arguments of the simulation that should detect it
 
     a unified diff
 
-`git diff -U1` makes the diff; `git apply` and `patch -p1` take the files as they are. Here a changed place is found by
-its text alone, so that a breakage outlives changes elsewhere in its file, and is refused when the place itself has
-changed.
+Create the diff with `git diff -U1`; `git apply` and `patch -p1` accept the files unchanged. This module locates each
+hunk by its text alone, so a patch survives changes elsewhere in the file, and is rejected if its own lines changed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The breakages fit the source as it is now, and two are found from end to end; `make planted` looks for all."""
+"""The planted bugs apply to the current source, and two are detected end to end. `make planted` searches for all."""
 
 from __future__ import annotations
 

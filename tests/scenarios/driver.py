@@ -1,25 +1,26 @@
-"""Plays a story of replication: a script of one command a line, over the shipped machines, real logs on simulated
-disks, and a network that loses nothing unless told.
+"""Run a replication scenario: a script with one command per line.
 
-    brokers N                         so many are started
-    topic rf=3 m=2 flush=group        topic `t` with one partition
-    send VALUE [acks=all|1|0] [to B]  one record, to the leader that metadata names, or to broker B
-    run SECONDS                       time passes
+Scenarios use the production state machines, real logs on simulated disks, and a network that is reliable by default.
+
+    brokers N                         start N brokers
+    topic rf=3 m=2 flush=group        create topic `t` with one partition
+    send VALUE [acks=all|1|0] [to B]  send one record to the leader in the metadata, or to broker B
+    run SECONDS                       advance the clock
     kill B / power B / start B / stop B
     pause B / resume B                SIGSTOP and SIGCONT
-    cut A B / cut A > B / mend        links, both ways or one; all links are whole again
-    raft B                            B leads Raft now (at first a broker that the seed picks)
-    stall B / unstall B               committed metadata does not reach B for a while
-    hold B / release B                B's disk finishes nothing for a while
+    cut A B / cut A > B / mend        cut a link in both directions or in one; restore all links
+    raft B                            make B the Raft leader (the seed picks the initial one)
+    stall B / unstall B               suspend and resume the delivery of committed metadata to B
+    hold B / release B                suspend and resume the completion of B's disk operations
     fence B / resign / prefer / recover B / config KEY=VALUE / delete N / damage B / scrub B / retell N
-    propose-isr B...                  a proposal of the leader, as if it came late: with the epochs of `remember`
-    remember                          keep the present epochs for `propose-isr`
+    propose-isr B...                  a delayed ISR proposal from the leader, with the epochs saved by `remember`
+    remember                          save the current epochs for `propose-isr`
     expect acked VALUE... | failed VALUE | refused VALUE ERROR | open VALUE...
     expect leader B|none | isr B... | elr B... | epoch N
     expect log B VALUE... | end B N | hw B N | start B N | same | down B | damaged B
-    expect reads B VALUE...           what a consumer gets there
+    expect reads B VALUE...           the values that a consumer reads from B
 
-`#` starts a remark. Every command is followed by all invariants of the simulation's oracle.
+`#` starts a comment. The simulation's oracle checks all invariants after every command.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
-"""Each row of docs/reference/guarantees.md about loss, as a story over the shipped machines (S6); see
-`driver`.
+"""One scenario for each row about data loss in docs/reference/guarantees.md (S6); see `driver`.
 
-An acknowledged record is `a`, `b` ...; what the row allows to be lost is `x`.
+Acknowledged records are named `a`, `b` and so on. A record that the row allows to be lost is named `x`.
 """
 
 from __future__ import annotations

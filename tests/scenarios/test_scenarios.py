@@ -1,4 +1,4 @@
-"""Every story holds; see `driver` for the language."""
+"""Run every replication scenario; see `driver` for the script language."""
 
 from __future__ import annotations
 

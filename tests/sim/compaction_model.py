@@ -1,5 +1,7 @@
-"""What a compacted log may look like, said as simply as possible: all records ever written, and which of them must be
-there. Knows nothing of segments, passes or key maps."""
+"""A minimal model of a compacted log: all records ever written, and which of them must be retained.
+
+The model has no segments, compaction passes or key maps.
+"""
 
 from __future__ import annotations
 

@@ -1,13 +1,16 @@
-"""Seeded crash simulation of compaction: the real `Log` over the lossy filesystem, held against `compaction_model`.
+"""Seeded crash simulation of compaction: the real `Log` on the lossy filesystem, checked against `compaction_model`.
 
-Passes run in pieces, as in a broker: between any two of them records are appended, the high watermark rises, the log's
-start moves, segments are rolled or deleted, the log is cut or begun anew, and a pass may be left where it is. A power
-cut or a kill comes at any step, also within a swap and within the recovery from one.
+Compaction passes run in steps, as in a broker. Between steps, records are appended, the high watermark and log start
+advance, segments are rolled or deleted, the log is truncated or reset, and a pass may be abandoned. A power cut or kill
+can occur at any step, including during a segment swap and during recovery from one.
 
-After every step and every start: what is there is what was written, at its offset (I14); offsets are covered without a
-gap (I3); the newest record of each key is there, a tombstone until its time is over, and never an older one without it
-(S8); nothing behind the compacted part is touched; the high watermark covers it (S4); the horizon covers removed
-tombstones, durably; producers are known, with and without snapshots (P2, I13); indexes and reads agree.
+Checked after every step and every start:
+- every record present is the one written at that offset (I14), and offsets are covered without gaps (I3);
+- each key's newest record is present (a tombstone until it expires), and no older record remains without it (S8);
+- records after the compacted range are untouched, and the high watermark covers that range (S4);
+- the tombstone horizon durably covers all removed tombstones;
+- producer state is recovered, with and without snapshots (P2, I13);
+- indexes and reads agree.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A real `Log` on a machine that fails, and the model of what it must be when it is opened again."""
+"""A real `Log` on a simulated machine that crashes, and a model of what the log must contain when reopened."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A log against its model: contents, every way of reading, every index entry."""
+"""Check a log against its model: the contents, every read method and every index entry."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a log must hold, said as simply as possible: a list of batches. Knows nothing of files, segments or indexes."""
+"""A minimal model of a log: a list of batches, without files, segments or indexes."""
 
 from __future__ import annotations
 

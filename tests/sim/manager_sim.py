@@ -1,10 +1,10 @@
-"""Seeded crash simulation of `LogManager`: several partitions come and go while the machine fails.
+"""Seeded crash simulation of `LogManager`: partitions are created and removed while the machine crashes.
 
 Checked after every start:
-- every partition that was created is there, none that was removed is served, none is missing, damaged or foreign (B1);
-- a log that lost something that was counted (what was flushed under `group`, what was appended under the other
-  policies) is in the lossy set, until that set is cleared (B3); a clean stop or a kill adds nothing to it;
-- incarnations rise (B1).
+- every created partition exists, no removed one is served, and none is missing, damaged or foreign (B1);
+- a log that lost data that counted as stored (flushed data under `group`, appended data under the other policies) is
+  in the lossy set until that set is cleared (B3); a clean stop or a kill adds nothing to the set;
+- incarnations increase (B1).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Run the crash simulations of the storage, of one log, of the manager of all or of compaction, over many seeds:
+"""Run the storage crash simulations (a single log, the log manager or compaction) over many seeds:
 
     python -m tests.sim.run_storage --seeds 1000 --first 0 --steps 60 --what log
 
-Prints the command that replays a failing seed. Exit code 1 if one failed.
+Prints the command that replays a failing seed. Exits with 1 if any seed fails.
 """
 
 from __future__ import annotations

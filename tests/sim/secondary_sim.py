@@ -1,6 +1,7 @@
-"""Seeded simulation of secondary indexes: over the log of `compaction_sim` with all that happens to it, built step by
-step, with crashes and full disks in the middle, damaged files and hardly any memory; and every look-up, page by page,
-held against a full scan up to the high watermark.
+"""Seeded simulation of secondary indexes, on top of the log and operations of `compaction_sim`.
+
+Indexes are built incrementally, with crashes, full disks, corrupt files and very little memory. Every page of every
+lookup is checked against a full scan up to the high watermark.
 """
 
 from __future__ import annotations

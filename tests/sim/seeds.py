@@ -1,4 +1,4 @@
-"""Many seeds of one simulation, from the command line: what they did, how fast, and which failed."""
+"""The command-line runner for many seeds of one simulation. Reports statistics, speed and failing seeds."""
 
 from __future__ import annotations
 

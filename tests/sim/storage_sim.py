@@ -1,13 +1,13 @@
-"""Seeded crash simulation of the real `Log` over the lossy filesystem, held against `log_model`.
+"""Seeded crash simulation of the real `Log` on the lossy filesystem, checked against `log_model`.
 
-One run: random operations on one log; every so often the machine loses power, the process is killed, or one of the two
-happens in the middle of an operation (also of recovery); the log is opened again and must be what the model allows:
-- I16: a prefix of what was written, with everything that was flushed (after a kill: everything that was appended);
-- I3: offsets dense, epochs never falling; every byte as it was written;
-- reads by offset, by time and backwards, and every index entry, agree with a walk over all batches;
-- what was found at the start is flushed, so that a second crash takes nothing of it;
-- I13: the producers' state is the fold of all batches ever written that are still below the end (P2), and the leader's
-  judgement of a batch is what P3 says.
+A run applies random operations to one log. Occasionally the machine loses power or the process is killed, possibly in
+the middle of an operation or of recovery. The log is then reopened and checked:
+- I16: it is a prefix of the written data, and includes all flushed data (after a kill, all appended data);
+- I3: offsets are contiguous, epochs never decrease, and every byte is unchanged;
+- reads by offset, by time and backwards, and every index entry, agree with a scan of all batches;
+- data recovered at startup is flushed, so that a second crash cannot lose it;
+- I13: producer state equals a replay of all batches ever written that are still below the log end (P2), and the leader
+  validates batches as P3 specifies.
 """
 
 from __future__ import annotations

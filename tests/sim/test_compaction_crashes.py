@@ -1,7 +1,6 @@
-"""A compacted log survives crashes: a slice of the seeds of `run_storage --what compaction`, seeds that once found
-something, and rules switched off.
+"""A compacted log survives crashes: some seeds of `run_storage --what compaction`, regression seeds and mutants.
 
-`FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` widen the slice.
+Set `FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` to run more seeds and steps.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Look-ups give what a full scan gives, whatever happens to the log, the disk and the index: a slice of seeds.
+"""Secondary index lookups match a full scan despite log changes, disk faults and index corruption.
 
-`FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` widen the slice.
+Set `FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` to run more seeds and steps.
 """
 
 from __future__ import annotations

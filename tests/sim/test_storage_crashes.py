@@ -1,6 +1,6 @@
-"""The log survives crashes: a slice of the seeds of `run_storage`, and seeds that once found something.
+"""The log survives crashes: some seeds of `run_storage`, and regression seeds.
 
-`FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` widen the slice (`make sim SEEDS=... STEPS=...`).
+Set `FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` to run more seeds and steps (`make sim SEEDS=... STEPS=...`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Every parser of bytes that may come from elsewhere. `tests/fuzz/test_fuzz.py` notices one that is missing."""
+"""Fuzz targets for every parser of untrusted bytes. `tests/fuzz/test_fuzz.py` detects a missing target."""
 
 from __future__ import annotations
 

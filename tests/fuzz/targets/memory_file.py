@@ -1,4 +1,4 @@
-"""A folder with one file, in memory: what reads files of a data folder is fed without a disk."""
+"""An in-memory directory with one file, for fuzzing file readers without a disk."""
 
 from __future__ import annotations
 

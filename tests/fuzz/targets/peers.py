@@ -1,4 +1,4 @@
-"""What brokers say to each other: links, replication, Raft, heartbeats, answers about consensus."""
+"""Inter-broker messages: links, replication, Raft, heartbeats and responses about consensus."""
 
 from __future__ import annotations
 

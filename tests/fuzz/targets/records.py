@@ -1,4 +1,4 @@
-"""Record batches: what producers send, logs hold and consumers read."""
+"""Record batches, as sent by producers, stored in logs and read by consumers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whole HTTP requests to the client port: the head, paths, queries, and what the broker is then asked."""
+"""Complete HTTP requests to the client port: headers, paths, queries and the resulting broker requests."""
 
 from __future__ import annotations
 

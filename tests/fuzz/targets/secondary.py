@@ -1,4 +1,4 @@
-"""Secondary indexes: their files, and what fields find in records that anybody wrote."""
+"""Secondary indexes: their files, and field extraction from untrusted records."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Files of a data folder: logs, their indexes, and the small checked files beside them."""
+"""Files in a data directory: logs, their indexes and the small checksummed files next to them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What people write: configuration files, the environment, and the arguments of the command line."""
+"""User-written text: configuration files, environment variables and command-line arguments."""
 
 from __future__ import annotations
 

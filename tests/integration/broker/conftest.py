@@ -1,4 +1,4 @@
-"""A real broker on a free port with a temporary folder, spoken to in raw frames; on both event loops."""
+"""A real broker on a free port and a temporary directory, driven with raw frames on both event loops."""
 
 from __future__ import annotations
 

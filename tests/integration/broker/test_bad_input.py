@@ -1,4 +1,4 @@
-"""What strangers may send: each gets a clear typed error, nothing else is disturbed, nothing is lost."""
+"""Malformed requests get a clear, typed error, without affecting other clients or losing data."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Damaged data: told, never served, never silently cut; what is whole is served on (S4, S5)."""
+"""Corrupt data is reported, and never served or silently truncated. Intact data is still served (S4, S5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whole brokers on simulated disks: defects that a review found, each as the story that showed it."""
+"""Regression tests for defects found in review, using complete brokers on simulated disks."""
 
 from __future__ import annotations
 

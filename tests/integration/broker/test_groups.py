@@ -1,4 +1,4 @@
-"""Consumer groups on one broker, spoken to in raw frames (O1-O5)."""
+"""Consumer groups on one broker, driven with raw frames (O1-O5)."""
 
 from __future__ import annotations
 

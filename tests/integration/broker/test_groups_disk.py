@@ -1,5 +1,4 @@
-"""The logs of committed offsets on a disk that is full or loses what was not flushed: nobody waits for them, and they
-come back by themselves (O5)."""
+"""A full disk or a power cut under `__consumer_offsets` blocks no commits, and its logs recover by themselves (O5)."""
 
 from __future__ import annotations
 

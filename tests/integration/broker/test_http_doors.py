@@ -1,4 +1,4 @@
-"""Health, metrics and REST of a real broker say what the frame protocol says."""
+"""A real broker's health, metrics and REST endpoints agree with the native protocol."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Start and stop in the order of B1 and B4, failures of the disk (S3), folders that must not be used."""
+"""Startup and shutdown order (B1, B4), disk failures (S3), and data directories that the broker must refuse."""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
-"""Memory of a broker under attack grows by at most 64 MiB (I18), and it serves on. The broker is a process of its
-own, so that what is measured is its memory alone; one of each event loop is attacked at the same time."""
+"""A broker under attack keeps serving, and its memory grows by at most 64 MiB (I18).
+
+Each broker runs in its own process, so that only its memory is measured. One broker per event loop implementation is
+tested, concurrently.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""The catalogue of metrics against what a real broker tells, in both directions; topics instead of partitions; names of
-groups that are up to something.
-"""
+"""A real broker exports exactly the catalogued metrics. Also covers per-topic aggregation and hostile group names."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests count as memory for as long as their records wait for the disk or a worker, answered or not (I18)."""
+"""Requests count towards the memory limit while their records await the disk or a worker, even if answered (I18)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Validators of a topic on a running broker: a batch is taken whole or not at all, and refusals are counted."""
+"""Topic validators on a running broker: a batch is accepted or rejected as a whole, and rejections are counted."""
 
 from __future__ import annotations
 

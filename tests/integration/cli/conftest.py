@@ -1,4 +1,4 @@
-"""A broker as its own process, and the command line against it."""
+"""Fixtures that run a broker in a subprocess and CLI commands against it."""
 
 from __future__ import annotations
 

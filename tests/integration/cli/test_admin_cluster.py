@@ -1,4 +1,4 @@
-"""`flyq admin` against three brokers whose metadata is made by hand: every unhealthy state, and what changes it."""
+"""`flyq admin` against three brokers with test-built metadata: every unhealthy state, and commands that change it."""
 
 from __future__ import annotations
 

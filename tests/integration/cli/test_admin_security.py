@@ -1,4 +1,4 @@
-"""`flyq admin users|tokens|acls|quotas`. Secrets never come as arguments, and none is ever printed but a new token."""
+"""`flyq admin users|tokens|acls|quotas`. Secrets are never passed as arguments, and only a new token is printed."""
 
 from __future__ import annotations
 

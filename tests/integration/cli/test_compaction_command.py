@@ -1,4 +1,4 @@
-"""`flyq admin compaction` against a running broker: what there is, why not, doing it now."""
+"""`flyq admin compaction` against a running broker: status, reasons for not compacting, and compacting on demand."""
 
 from __future__ import annotations
 

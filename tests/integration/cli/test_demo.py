@@ -1,4 +1,4 @@
-"""The demo and its cluster: a small standard library there and back, and every way in which it can end."""
+"""The demo and its cluster: a round trip of a small standard library, and every way the demo can exit."""
 
 from __future__ import annotations
 

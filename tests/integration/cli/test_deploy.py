@@ -1,4 +1,4 @@
-"""The files under deploy/ are what they say."""
+"""The example configuration, systemd unit and service instructions under deploy/ work as described."""
 
 from __future__ import annotations
 

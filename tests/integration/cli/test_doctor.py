@@ -1,4 +1,4 @@
-"""`flyq doctor` against a running broker, against what is none, and against brokers that are in trouble."""
+"""`flyq doctor` against a healthy broker, addresses without a broker, and unhealthy brokers."""
 
 from __future__ import annotations
 

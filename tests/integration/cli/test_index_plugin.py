@@ -1,6 +1,4 @@
-"""An index strategy from another package: installed by pip, chosen by a topic, passing what every strategy has to, and
-taken away again.
-"""
+"""An index strategy plugin is installed with pip, used by a topic, checked for conformance and uninstalled."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`__consumer_offsets` on the command line: it is looked at like any topic, and nothing changes it."""
+"""The CLI can inspect `__consumer_offsets` like any topic, but cannot change it."""
 
 from __future__ import annotations
 

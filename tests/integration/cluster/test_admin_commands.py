@@ -1,4 +1,4 @@
-"""`flyq admin` as an operator uses it: a broker that dies and returns, leaders moved, the only whole copy lost."""
+"""`flyq admin` in operator scenarios: a broker crash and restart, leader moves, loss of the only complete replica."""
 
 from __future__ import annotations
 

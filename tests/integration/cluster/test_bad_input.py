@@ -1,4 +1,4 @@
-"""Clusters that cannot be: each is refused by name, and what stands is not harmed."""
+"""Invalid cluster setups are rejected with a specific reason, without harming the existing cluster."""
 
 from __future__ import annotations
 

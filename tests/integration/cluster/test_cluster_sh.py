@@ -1,4 +1,4 @@
-"""deploy/cluster.sh, as a person uses it: twice, half-way, and with wrong words."""
+"""deploy/cluster.sh, including repeated runs, interrupted runs and invalid arguments."""
 
 from __future__ import annotations
 

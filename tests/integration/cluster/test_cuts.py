@@ -1,4 +1,4 @@
-"""One broker cut off the network, in both ways and in one: FAULTS of hosts, in namespaces."""
+"""Two-way and one-way network partitions between brokers, using network namespaces."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Damaged and full disks under one of the replicas: noticed, told, and made whole from the others."""
+"""A corrupt or full disk under one replica is detected and reported, and the replica recovers from the others."""
 
 from __future__ import annotations
 

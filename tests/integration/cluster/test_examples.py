@@ -1,4 +1,4 @@
-"""The example configurations under deploy/ belong together."""
+"""The example configurations under deploy/ are consistent with each other."""
 
 from __future__ import annotations
 

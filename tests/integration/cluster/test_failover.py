@@ -1,5 +1,7 @@
-"""A slice of the failover benchmark: every kind of fault once, with a clean history and a service that comes back. How
-long the gaps are is for `make failover` to say: one run on a busy machine says nothing of a 99th percentile."""
+"""A short run of the failover benchmark: after each kind of fault, service resumes and the history is valid.
+
+Outage durations are left to `make failover`, because one run on a busy machine cannot estimate a 99th percentile.
+"""
 
 from __future__ import annotations
 

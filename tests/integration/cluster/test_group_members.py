@@ -1,4 +1,4 @@
-"""A group on three real brokers: members that die, pause and come, coordinators that die, rolling restarts."""
+"""A group on three real brokers: members that crash, pause or join, coordinator crashes and rolling restarts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Consumer groups on three real brokers: coordinators that die, brokers that come back, the same state everywhere."""
+"""Consumer group state stays identical on three real brokers through coordinator crashes and broker restarts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What nobody should do to consumer groups, on a real broker: typed errors, bounded memory, others unharmed."""
+"""Abusive group requests to a real broker get typed errors, use bounded memory and do not affect other clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""kill -9 of any brokers: every acknowledged record is there once, in order; the logs are the same in the end (S6)."""
+"""After kill -9 of any brokers, each acknowledged record is stored once and in order, and the logs converge (S6)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
-"""Look-ups in a cluster of three: on followers' indexes once they lead, while leaders are killed and brokers come back,
-and through a broker that leads nothing of what is asked."""
+"""Secondary index lookups on three brokers.
+
+Covers followers that become leaders, leader kills and restarts, and lookups through a broker that leads none of the
+requested partitions.
+"""
 
 from __future__ import annotations
 

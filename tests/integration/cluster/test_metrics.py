@@ -1,4 +1,4 @@
-"""Numbers of a cluster move when, and because, something happens to it."""
+"""Cluster metrics change in response to the events that they measure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Brokers that stop for a while without ending: zombies, stalled event loops, and clocks that jump."""
+"""Brokers that pause without exiting: zombies, stalled event loops and clock jumps."""
 
 from __future__ import annotations
 

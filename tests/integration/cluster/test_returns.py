@@ -1,4 +1,4 @@
-"""Brokers that go away in order or for long, and come back: with all, with little, or with nothing on their disk."""
+"""Brokers rejoin after a graceful restart or a long absence, with a current, outdated or empty disk."""
 
 from __future__ import annotations
 

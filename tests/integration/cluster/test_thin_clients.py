@@ -1,4 +1,4 @@
-"""Clients that know one broker only: it takes their requests to the leaders, with real processes behind it."""
+"""A real broker process forwards requests to the leaders for clients that know only that broker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flyq top` and `flyq admin groups` on three brokers, of which one is killed: what is left is shown, and told why."""
+"""With one of three brokers killed, `flyq top` and `flyq admin groups` show partial results and explain why."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Any broker tells of the whole cluster over HTTP: what the dashboard is made of."""
+"""Any broker serves the cluster-wide state over HTTP, which is the dashboard's data source."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Programs that are fetched once for all tests."""
+"""External programs, downloaded once for all tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The alerts that deploy/ ships fire when they should and not before: made-up series through Prometheus' own tests."""
+"""The alerts in deploy/ fire when they should and no earlier, using Prometheus' rule tests on synthetic series."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flyq` as the first process of a container, to which signals mean nothing unless it says what."""
+"""`flyq` as PID 1 of a container, where signals without a handler are ignored."""
 
 from __future__ import annotations
 

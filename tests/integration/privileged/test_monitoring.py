@@ -1,5 +1,7 @@
-"""A real Prometheus, with the configuration that deploy/ ships, over three brokers and the exporter: every panel of the
-dashboards and every alert has what it reads, before and after a broker is killed."""
+"""A real Prometheus scrapes three brokers and the exporter, using the configuration in deploy/.
+
+Every dashboard panel and alert has the series that it queries, before and after a broker is killed.
+"""
 
 from __future__ import annotations
 

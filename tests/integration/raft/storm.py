@@ -1,8 +1,8 @@
-"""A storm over three real nodes: `python -m tests.integration.raft.storm --minutes 5 --seed 1`.
+"""Inject random faults into three real Raft nodes: `python -m tests.integration.raft.storm --minutes 5 --seed 1`.
 
-Under load, at random moments: kill -9 of one, two or all, inside or outside of a write; pauses; cuts of one node; a
-wiped disk while the two others are whole. Every now and then all is healed and checked: nothing that was confirmed is
-lost, nothing is applied twice, all states are equal. Prints what happened; ends with 1 when a check fails.
+Faults occur under load: kill -9 of one, two or all nodes, during or between writes; pauses; isolation of one node; and
+a wiped disk while the other two are intact. Periodically, all faults are healed and the run checks that no confirmed
+command is lost or applied twice, and that all states are equal. Prints the events, and exits with 1 if a check fails.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Whoever reaches the Raft port of a real process: refused, nothing changed, little memory (RF15)."""
+"""A real process rejects bad input on its Raft port, without changing state or using much memory (RF15)."""
 
 from __future__ import annotations
 

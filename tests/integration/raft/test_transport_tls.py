@@ -1,4 +1,4 @@
-"""The Raft port over loopback: nodes find each other, and nobody else gets a word in (RF15, RF19)."""
+"""The Raft port over loopback: cluster members connect, and all other peers are rejected (RF15, RF19)."""
 
 from __future__ import annotations
 

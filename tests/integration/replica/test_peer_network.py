@@ -1,4 +1,4 @@
-"""The peer port over loopback: brokers talk with TLS and without, and whoever else comes gets nothing (R4, B5)."""
+"""The peer port over loopback: brokers connect with and without TLS, and all other peers are rejected (R4, B5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker as `flyq admin cluster init` makes it: TLS, a first user, nothing allowed to anybody else."""
+"""A broker set up by `flyq admin cluster init`: TLS, an initial user, and no permissions for anyone else."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""What the audit log of a broker tells of a day, and that neither it nor anything else that is written down tells a
-secret or a payload."""
+"""The audit log records a typical day's operations, and no log or other output contains a secret or a payload."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Certificates at the client port: the wrong ones, new ones without a restart, and those of clients."""
+"""Certificates on the client port: invalid ones, reloading without a restart, and client certificates."""
 
 from __future__ import annotations
 

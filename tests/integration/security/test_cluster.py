@@ -1,5 +1,4 @@
-"""Three brokers that ask who everybody is: rights hold wherever a request arrives, lost credentials are lost
-everywhere."""
+"""ACLs and credential revocation take effect on every broker of a three-broker cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`flyq doctor` in front of a cluster that asks who one is."""
+"""`flyq doctor` against a cluster that requires authentication."""
 
 from __future__ import annotations
 

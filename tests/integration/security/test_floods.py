@@ -1,4 +1,4 @@
-"""Strangers who open connections and do not come to the point: others go on working, and new ones get in."""
+"""Floods of connections that never authenticate block neither existing clients nor new ones."""
 
 from __future__ import annotations
 

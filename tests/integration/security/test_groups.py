@@ -1,4 +1,4 @@
-"""A member of a group who may no longer read: others get what it had, and it is told why."""
+"""A group member that loses read permission gets the reason, and its partitions move to other members."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SCRAM over the wire, against who cheats; and what becomes of a connection whose credential is not good any more."""
+"""SCRAM over the wire with misbehaving clients, and connections whose credential is no longer valid."""
 
 from __future__ import annotations
 

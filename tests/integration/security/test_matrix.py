@@ -1,4 +1,4 @@
-"""Every API and every page, asked by a stranger, a user without rights, and one with all of them: who gets what."""
+"""The authorization matrix: every API and HTTP page, as an anonymous user and as users with no and all permissions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two users who may write one topic, of whom one uses the other's producer id."""
+"""Two users may write to the same topic, and one of them uses the other's producer id."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Quotas as users meet them: a client that waits by itself, a REST client that is told to, and neighbours."""
+"""Quotas from the client's side: automatic throttling, REST clients that are asked to wait, and effects on others."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients that ask for much over TLS and take nothing of it."""
+"""TLS clients that request large responses and never read them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cuts of the test network do what they say, to connections that stand as to new ones."""
+"""The test network's partitions affect both established and new connections."""
 
 from __future__ import annotations
 

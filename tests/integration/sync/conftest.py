@@ -1,4 +1,4 @@
-"""A real broker in a loop and thread of its own, and programs that use it."""
+"""A real broker with its own thread and event loop, and programs that use it."""
 
 from __future__ import annotations
 

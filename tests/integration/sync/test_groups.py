@@ -1,4 +1,4 @@
-"""Consumers of groups in threads: what is committed when, who has what in hand, handlers in worker threads."""
+"""Synchronous group consumers: commit timing, ownership of records being processed, and handlers in worker threads."""
 
 from __future__ import annotations
 

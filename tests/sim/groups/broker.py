@@ -1,4 +1,4 @@
-"""A simulated broker: the real machines of groups on a prefix of the committed commands."""
+"""A simulated broker: the real group state machines, applied to a prefix of the committed commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Simulated clients: members that process and commit, and consumers without membership that compare and set."""
+"""Simulated clients: group members that process and commit, and non-members that commit with compare-and-set."""
 
 from __future__ import annotations
 

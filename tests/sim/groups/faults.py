@@ -1,4 +1,4 @@
-"""What goes wrong, what operators do, and the end: everything heals, and the groups must be whole again."""
+"""Faults, operator actions, and the final phase in which all faults heal and the groups must recover."""
 
 from __future__ import annotations
 

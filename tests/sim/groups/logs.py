@@ -1,4 +1,4 @@
-"""A broker's log of one partition of `__consumer_offsets`: real batches in a list, a disk that may forget the end."""
+"""A broker's log of one `__consumer_offsets` partition: a list of real batches, whose tail can be lost."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""What must hold, looked at from outside: at every command, every record that is handed out, every read and ack.
+"""Black-box invariant checks, run on every command, delivered record, read and acknowledgement.
 
-I15: committed offsets of a (group, partition) are one linearizable register, fenced by member epochs; what was
-acknowledged survives. Besides: one owner at any time; nothing is skipped; offsets go back by a reset only; commands of
-coordinators that were replaced change nothing; the logs say what the state says.
+I15: the committed offset of a (group, partition) is a linearizable register, fenced by member epochs, and acknowledged
+commits survive. Also checked: a partition has at most one owner at a time; no record is skipped; only a reset moves
+offsets back; commands from replaced coordinators have no effect; and the offset logs match the state.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One simulated cluster with groups: a heap of events in simulated time, from one seed, which is one trace."""
+"""A simulated cluster with consumer groups: an event heap in simulated time. The same seed gives the same trace."""
 
 from __future__ import annotations
 

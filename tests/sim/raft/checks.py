@@ -1,8 +1,8 @@
-"""What must hold after every step, written from the rules and the Raft paper and not from the code.
+"""Invariants checked after every step, derived from the documented rules and the Raft paper rather than the code.
 
-The checker sees what nodes show: steps, messages, outcomes, roles and commit indexes; and a shadow of each disk that is
-kept from the steps that were executed and from what a start found. It never asks the machine what it believes, except
-for its role, for whether it would say that it leads, and for what it counts.
+The checker observes the nodes' steps, messages, outcomes, roles and commit indexes. It also keeps a shadow of each
+disk, built from the executed steps and the state loaded at startup. From the state machine itself, it reads only the
+role, whether the node would claim leadership, and the values that the node counts.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What a seed chooses: sizes, speeds, and how likely each fault is (a swarm: most seeds have a few faults only)."""
+"""Sizes, speeds and fault probabilities drawn from a seed. Most seeds enable only a few faults (swarm testing)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Faults of the simulated cluster. Each method is one kind; `config.FAULTS` names and weighs them."""
+"""Faults of the simulated cluster, one method per kind. `config.FAULTS` lists their names and weights."""
 
 from __future__ import annotations
 

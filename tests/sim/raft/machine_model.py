@@ -1,5 +1,7 @@
-"""The replicated state of the simulation: a chain over all commands, so that two states are equal only if both nodes
-applied the same commands in the same order, each once."""
+"""The simulation's replicated state: a chain over all applied commands.
+
+Two states are equal only if both nodes applied the same commands in the same order, each once.
+"""
 
 from __future__ import annotations
 

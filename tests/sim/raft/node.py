@@ -1,4 +1,4 @@
-"""One simulated node: the shipped machine and the shipped store on a simulated disk, and a driver between them."""
+"""A simulated node: the production Raft state machine and store on a simulated disk, and a driver that joins them."""
 
 from __future__ import annotations
 

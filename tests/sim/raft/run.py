@@ -1,9 +1,9 @@
-"""Run the simulation of consensus over many seeds:
+"""Run the Raft simulation over many seeds:
 
     python -m tests.sim.raft.run --seeds 1000 --first 0 --steps 3000
 
-Prints seeds, steps, steps a second and violations; a failing seed with its last events and the command that replays
-it. Exit code 1 if one failed.
+Prints the numbers of seeds, steps, steps per second and violations. For a failing seed, prints its last events and the
+command that replays it. Exits with 1 if any seed fails.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""Producers and consumers of the simulation: they find a leader as a client would, perhaps an old one, and believe what
-they are told."""
+"""Simulated producers and consumers. Like real clients, they may use a stale leader, and they trust its responses."""
 
 from __future__ import annotations
 

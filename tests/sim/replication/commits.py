@@ -1,4 +1,4 @@
-"""What is committed, and who must have it: leaders, followers, the members of ISR and ELR (I1 to I7, I11, I12)."""
+"""Track committed batches, and check that leaders, followers and ISR and ELR members have them (I1 to I7, I11, I12)."""
 
 from __future__ import annotations
 

@@ -1,9 +1,11 @@
-"""Compacted topics in the simulation of replication: records have keys, some are tombstones, and every broker compacts
-its copies by itself, at its own times (S8).
+"""Compacted topics in the replication simulation.
 
-What holds then, said of records instead of bytes: offsets that are present on both sides are equal (I2, I14); what a
-copy lacks of the committed records is superseded by a newer committed one, or a tombstone whose time is over, and then
-nothing older of its key is there (I4, I5); in the end all copies give the same newest record of each key (I19).
+Records have keys, some are tombstones, and each broker compacts its replicas independently (S8). The invariants
+therefore compare records instead of bytes:
+- records at offsets that two replicas both hold are equal (I2, I14);
+- a replica may lack a committed record only if a newer committed record supersedes it, or if it is an expired tombstone
+  and no older record with that key remains (I4, I5);
+- eventually, all replicas have the same newest record for each key (I19).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What each broker's log was last seen to hold, batch by batch (I3), and when its producers were heard of (P4)."""
+"""Track the batches last seen in each broker's log (I3), and when each of its producers was last active (P4)."""
 
 from __future__ import annotations
 

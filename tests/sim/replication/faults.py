@@ -1,5 +1,7 @@
-"""What goes wrong, by swarm: each seed draws which faults it has and how often, so that some seeds meet one kind a
-hundred times and others all of them."""
+"""Fault injection by swarm testing: each seed chooses which faults occur and how often.
+
+Some seeds therefore hit one kind of fault a hundred times, and others hit every kind.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the log says of its producers, folded from its batches by the text of P2 alone (I12, I13)."""
+"""The expected producer state, computed from a log's batches using only the text of rule P2 (I12, I13)."""
 
 from __future__ import annotations
 

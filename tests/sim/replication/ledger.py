@@ -1,5 +1,8 @@
-"""What copies held and have lost since (I9): an acknowledgement that arrives late may count a copy that a power cut, a
-bit that turned, or a deletion has taken meanwhile. Only such losses, batch by batch, excuse a copy that lacks it."""
+"""Track the batches that replicas held and later lost (I9).
+
+A delayed acknowledgement may count a replica that has since lost the batch to a power cut, a flipped bit or a deletion.
+Only such a recorded loss excuses a replica for lacking an acknowledged batch.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a copy may lose and what not: by steps of replication (I8), an old leader's frames (I10), crashes (I16)."""
+"""Check which data a replica may lose through replication steps (I8), stale leaders' frames (I10) or crashes (I16)."""
 
 from __future__ import annotations
 

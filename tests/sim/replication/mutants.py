@@ -1,8 +1,8 @@
-"""Rules switched off, one at a time: the simulation must notice each (a simulation that cannot fail shows nothing).
+"""Mutation tests: disable one rule at a time, and check that the simulation detects it.
 
     python -m tests.sim.replication.mutants --seeds 2000 --first 100000 --steps 1500 [--only NAME]
 
-Prints, for each, the seed that caught it and what was violated. Exit code 1 if one was not caught.
+Prints the seed that caught each mutant and the violation. Exits with 1 if a mutant survives.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Messages between brokers: delayed, lost, repeated, overtaken; links cut in one direction or both."""
+"""The simulated network: messages are delayed, lost, duplicated or reordered, and links are cut one way or both."""
 
 from __future__ import annotations
 

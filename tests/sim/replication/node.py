@@ -1,7 +1,7 @@
-"""A simulated broker: the shipped machines and logs in a small deterministic driver, on its own simulated disk.
+"""A simulated broker: the production state machines and logs, with a deterministic driver and a simulated disk.
 
-The driver does what the real one does with threads and sockets: starts in the order of B1, carries out steps, sends
-frames, proposes commands. It makes no protocol decisions.
+The driver replaces the real broker's threads and sockets. It starts up in the order of B1, executes steps, sends frames
+and proposes commands. It makes no protocol decisions.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The oracle, written from docs/internals/invariants.md alone: it sees logs as batches, metadata as committed,
-answers as clients do, disks as bytes, and never asks a machine what it thinks is right.
+"""The invariant checker, derived only from docs/internals/invariants.md.
 
-The cheap checks run after every step for what the step touched; `deep` runs every so often and at the end.
+It observes log batches, committed metadata, client responses and disk contents, and never relies on a state machine's
+own view. Cheap checks run after every step, on the state that the step touched. `deep` runs periodically and at the
+end.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Rules of idempotent producers switched off (P1 to P5, F6); see `mutants`."""
+"""Mutants of the idempotent producer rules (P1 to P5, F6); see `mutants`."""
 
 from __future__ import annotations
 

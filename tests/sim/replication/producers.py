@@ -1,8 +1,10 @@
-"""Idempotent producers of the simulation (P1 to P5): ids and epochs from Raft, up to five batches in flight, sent again
-in order until an answer comes back; copies that come late, and requests of epochs that were given up.
+"""Simulated idempotent producers (P1 to P5).
 
-By seed: how many are in flight, how often answers are lost, whether sequences soon come round to 0, and whether
-producers that rest are forgotten.
+Producers get ids and epochs through Raft, keep up to five batches in flight, and resend them in order until a response
+arrives. Brokers also receive delayed duplicates and requests from abandoned epochs.
+
+The seed chooses the number of batches in flight, how often responses are lost, whether sequence numbers soon wrap to 0,
+and whether idle producers expire.
 """
 
 from __future__ import annotations

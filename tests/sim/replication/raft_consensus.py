@@ -1,8 +1,10 @@
-"""The real Raft behind the simulation of replication: the shipped machine and store of every broker, on that broker's
-own disk, judged after each step by what has been committed, sent and made durable.
+"""Real Raft for the replication simulation.
 
-`RaftConsensus` stands where the ideal log does: the one sequence of committed entries, as it shows itself. `Member` is
-a broker's part in it; its driver is in `raft_broker`, the network between them in `raft_world`.
+Each broker runs the production Raft state machine and store on its own disk. Every step is checked against what has
+been committed, sent and made durable.
+
+`RaftConsensus` replaces the ideal log, and holds the observed sequence of committed entries. `Member` is one broker's
+Raft node. Its driver is in `raft_broker`, and the network is in `raft_world`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The cluster whose metadata goes through real Raft: its links, what is proposed and how it ends, and more faults."""
+"""A simulated cluster that replicates metadata with real Raft: links, proposals and outcomes, and extra faults."""
 
 from __future__ import annotations
 

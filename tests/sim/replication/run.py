@@ -1,15 +1,19 @@
-"""Run the simulation of replication over many seeds:
+"""Run the replication simulation over many seeds:
 
     python -m tests.sim.replication.run --seeds 1000 --first 0 --steps 1500
 
-Every third seed has the real Raft of each broker behind its metadata, the others an ideal log; every fourth has
-compacted topics; in every fourth or so leaders hear acknowledgements that come late (`traps.py`). `--raft`, `--ideal`,
-`--compact` and `--late-acks` choose one for all. `--evict` limits each partition to two producers.
-Every second seed or so reassigns partitions; `--moves` and `--no-moves` choose for all.
-In every second seed or so brokers report full disks (`--disks`), and one in eight of all seeds ends with a broker that
-is dead or full for 30 s (`--outage`, which implies `--disks`). Both have a `--no-` form.
-Prints seeds, steps, steps a second and violations; a failing seed with its last events and the command that replays
-it. Exit code 1 if one failed.
+Each seed chooses its features, unless a flag sets them for all seeds:
+- Every third seed replicates metadata with real Raft (`--raft`), and the others use an ideal log (`--ideal`).
+- Every fourth seed has compacted topics (`--compact`).
+- In about one seed in four, leaders receive delayed acknowledgements (`--late-acks`; see `traps.py`).
+- About half of the seeds reassign partitions (`--moves`, `--no-moves`).
+- In about half of the seeds, brokers report full disks (`--disks`). One seed in eight ends with a broker that is dead
+  or full for 30 s (`--outage`, which implies `--disks`). Both flags have a `--no-` form.
+
+`--evict` limits each partition to two producers.
+
+Prints the numbers of seeds, steps, steps per second and violations. For a failing seed, prints its last events and the
+command that replays it. Exits with 1 if any seed fails.
 """
 
 from __future__ import annotations

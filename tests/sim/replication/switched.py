@@ -1,4 +1,4 @@
-"""The register of rules that can be switched off (see `mutants`)."""
+"""The registry of mutants, each of which disables one rule (see `mutants`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Compacted topics in the simulation of replication: a few seeds, and rules whose absence shows at once."""
+"""Compacted topics in the replication simulation: a few seeds, and mutants that are caught quickly."""
 
 from __future__ import annotations
 

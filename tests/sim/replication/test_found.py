@@ -1,5 +1,8 @@
-"""Seeds that found something, by what they found. The simulation has changed since, so a seed may walk elsewhere now;
-the unit test or story that each names holds the finding itself."""
+"""Regression seeds, listed by the bug that they found.
+
+The simulation has changed since, so a seed may no longer reach its bug. The unit test or scenario that each entry names
+is the reliable regression test.
+"""
 
 from __future__ import annotations
 

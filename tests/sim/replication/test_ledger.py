@@ -1,4 +1,4 @@
-"""I9's only excuses: what a copy verifiably held and a fault has taken since, batch by batch."""
+"""I9 excuses a missing batch only if the replica verifiably held that batch and then lost it to a fault."""
 
 from __future__ import annotations
 

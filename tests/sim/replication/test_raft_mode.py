@@ -1,4 +1,4 @@
-"""The simulation of replication over the real Raft: named seeds, and that a seed is one trace."""
+"""The replication simulation with real Raft: fixed seeds and determinism."""
 
 from __future__ import annotations
 

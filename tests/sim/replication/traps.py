@@ -1,5 +1,4 @@
-"""Faults that lie in wait: chains of events that chance alone hardly ever makes, each aimed at a rule (M3, L4, L6,
-F6)."""
+"""Targeted faults: event sequences that rarely occur by chance, each aimed at one rule (M3, L4, L6, F6)."""
 
 from __future__ import annotations
 
