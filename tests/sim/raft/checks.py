@@ -1,8 +1,7 @@
 """Invariants checked after every step, derived from the documented rules and the Raft paper rather than the code.
 
-The checker observes the nodes' steps, messages, outcomes, roles and commit indexes. It also keeps a shadow of each
-disk, built from the executed steps and the state loaded at startup. From the state machine itself, it reads only the
-role, whether the node would claim leadership, and the values that the node counts.
+The checker observes the nodes' steps, messages, outcomes, roles, leadership claims and commit indexes, not the state
+machine's internals. It also keeps a shadow of each disk, built from the executed steps and the state loaded at startup.
 """
 
 from __future__ import annotations
