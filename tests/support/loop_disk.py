@@ -88,6 +88,8 @@ class LoopDisk:
         self._end(_NO_LOG_FLUSH)
 
     def _end(self, how: int) -> None:
+        if not os.path.ismount(self.folder):  # The call would shut down the parent file system.
+            raise OSError(f"{self.folder} is not mounted")
         fd = os.open(self.folder, os.O_RDONLY)
         try:
             fcntl.ioctl(fd, _EXT4_IOC_SHUTDOWN, struct.pack("I", how))
