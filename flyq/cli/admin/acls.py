@@ -64,7 +64,9 @@ def resource_options(function: Callable[..., Any]) -> Callable[..., Any]:
         found += [Resource(ResourceKind.CLUSTER, CLUSTER)] if cluster else []
         found += [Resource(ResourceKind.ALL, "*")] if everything else []
         if not found:
-            raise UsageError("specify a resource: --topic, --group, --user, --cluster or --everything")
+            raise UsageError(
+                "specify a resource: --topic, --group, --user, --transactional-id, --cluster or --everything"
+            )
         return function(*args, resources=found, **kwargs)
 
     return cast(Callable[..., Any], command)

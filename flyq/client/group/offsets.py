@@ -64,7 +64,8 @@ async def fetch_committed(
     refs = None if keys is None else [PartitionRef(*key) for key in keys]
     if refs == []:
         return found
-    parts = [None] if refs is None else [refs[at : at + MAX_COMMIT_ENTRIES] for at in range(0, len(refs), 5000)]
+    step = MAX_COMMIT_ENTRIES
+    parts = [None] if refs is None else [refs[at : at + step] for at in range(0, len(refs), step)]
     seconds = cluster.settings.request_timeout_ms / 1000 if timeout is None else timeout
     for part in parts:
         request = OffsetFetchRequest(group, part, max(1, round(seconds * 1000)))

@@ -19,7 +19,6 @@ from flyq.model.messages.offset import GroupInfo, MemberInfo
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
-    from flyq.model.messages.offset import GroupInfo
 
 _STANDING_SECONDS = 3.0
 """Timeout for measuring lag, so that an unresponsive leader cannot block the command."""
