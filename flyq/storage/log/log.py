@@ -1285,10 +1285,17 @@ class Log:
             self._save(state)
         except OSError as error:
             # If the state file may record the swap, keep the new files so that recovery can complete it.
-            promised = not is_full(error) or read_state(self._fs, self.folder).pending == SWAP
+            promised = not is_full(error) or self._swap_may_be_saved()
             if not promised:
                 self._drop(prepared)
             self._status.fail(error, "swapping in a compacted segment", fatal=promised)
+
+    def _swap_may_be_saved(self) -> bool:
+        """Return whether the state file records a swap, or cannot be read."""
+        try:
+            return read_state(self._fs, self.folder).pending == SWAP
+        except (OSError, CorruptState):
+            return True
 
     def _drop(self, prepared: Prepared) -> None:
         """Remove the files of an abandoned swap."""

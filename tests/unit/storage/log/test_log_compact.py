@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 import threading
 from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
 
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model.errors import CorruptLog, RecordTooLarge, StorageFull
+from flyq.model.errors import CorruptLog, CorruptState, RecordTooLarge, StorageFailed, StorageFull
 from flyq.model.topic_config import TopicConfig
 from flyq.records import rewrite
 from flyq.records.builder import encode_batch
@@ -334,3 +336,22 @@ def test_readers_in_other_threads_never_meet_damage(tmp_path: object) -> None:
         thread.join()
     assert not problems
     log.close(clean=True)
+
+
+@pytest.mark.parametrize("problem", [OSError(errno.EIO, "I/O error"), CorruptState("bad checksum")])
+def test_a_swap_with_an_unknown_outcome_fails_the_log(
+    log: Log, fs: SimFileSystem, monkeypatch: pytest.MonkeyPatch, problem: Exception
+) -> None:
+    fill(log)
+    before = offsets(log)
+    _, _, prepared = prepared_of(log)
+    fs.limit_space(0)
+    with monkeypatch.context() as patch, pytest.raises(StorageFailed):
+        patch.setattr("flyq.storage.log.log.read_state", Mock(side_effect=problem))
+        log.swap(prepared)
+    assert [path for path in fs.all_files() if path.endswith(".swap")], "recovery may need them"
+    fs.heal()
+    with pytest.raises(StorageFailed):
+        log.swap(prepared)
+    fs.kill()
+    assert offsets(opened(fs)) == before
