@@ -144,6 +144,7 @@ def _from(names: Sequence[str], after: str, *, ordered: bool) -> Iterator[str]:
     elif ordered:
         start = bisect_right(names, after)
     else:
+        names = list(dict.fromkeys(names))  # a duplicate would lead back to an earlier page
         start = names.index(after) + 1 if after in names else 0
     for at in range(start, len(names)):
         yield names[at]

@@ -60,3 +60,15 @@ def test_descriptions_page_too(world: Any, make_request: Any, monkeypatch: pytes
     assert ([t.name for t in first.topics], first.next_page) == (["t0", "t1"], "t1")
     second = handler(make_request(apis.DESCRIBE_TOPICS, m.DescribeTopicsRequest(after="t1"))).message
     assert ([t.name for t in second.topics], second.next_page) == (["t2"], "")
+
+
+@pytest.mark.parametrize("names", ["abacd", "abcbd", "aaaab", "abcdabcde"])
+def test_paging_ends_despite_duplicate_names(world: Any, names: str) -> None:
+    for page_topics in (1, 2, 3):
+        seen, after = set(), ""
+        for _ in names:
+            found, after = metadata.select_topics(world.cluster.image(), list(names), after, page_topics)
+            seen |= {name for name, _ in found}
+            if not after:
+                break
+        assert (seen, after) == (set(names), "")
