@@ -183,7 +183,7 @@ class ClusterController:
 
 
 def elect_check(image: MetadataImage, election: Election) -> PartitionState:
-    """Return the partition's state if its preferred replica leads, or is unfenced and in sync (M8).
+    """Return the partition's state if its preferred replica leads, or is unfenced, in sync and not impaired (M8).
 
     Raises `UnknownTopicId`, `UnknownPartition`, `InternalTopic`, `FencedLeaderEpoch` or `NotEnoughReplicas`.
     """
@@ -199,6 +199,10 @@ def elect_check(image: MetadataImage, election: Election) -> PartitionState:
     if state.leader != first and (first in image.fenced or first not in state.isr):
         why = "is fenced" if first in image.fenced else "is not in sync"
         raise NotEnoughReplicas(f"broker {first}, the preferred replica, cannot lead now: it {why}")
+    if state.leader != first and first in image.impaired:
+        raise NotEnoughReplicas(
+            f"broker {first}, the preferred replica, cannot lead now: it has a full or stalled disk"
+        )
     return state
 
 

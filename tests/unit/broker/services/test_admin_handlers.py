@@ -214,6 +214,22 @@ async def test_leadership_goes_back_to_the_first_replicas(cluster: MetadataClust
     assert isinstance(elected, ElectPreferred) and len(elected.partitions) == 1
 
 
+@pytest.mark.parametrize("dry_run", [False, True])
+@pytest.mark.parametrize("disk", ["full", "stalled"])
+async def test_an_impaired_broker_is_not_elected(world: Any, ask: Any, disk: str, dry_run: bool) -> None:
+    cluster = MetadataCluster.at_level(6)
+    world.configure(image=lambda: cluster.image)
+    world.cluster.consensus = cluster
+    topic = cluster.create()
+    first = cluster.state().replicas[0]
+    cluster.set_disk_state(first, **{disk: True})
+    cluster.set_isr(list(cluster.state().replicas))
+    request = c.ElectLeadersRequest([c.Election(topic.topic_id, 0)], validate_only=dry_run)
+    [refused] = told(await ask(ElectLeadersHandler, request)).partitions
+    assert (refused.error, refused.changed) == (e.NotEnoughReplicas.code, False)
+    assert f"broker {first}, the preferred replica, cannot lead now: it has a full or stalled disk" in refused.message
+
+
 async def test_what_cannot_be_elected(cluster: MetadataCluster, ask: Any) -> None:
     topic = cluster.create()
     first = cluster.state().replicas[0]
