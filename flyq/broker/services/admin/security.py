@@ -338,14 +338,15 @@ class SecurityController:
     ) -> dict[str, Any]:
         """Propose a command, first raising the feature level to `level` if necessary (M9).
 
-        The level is raised only on first use, so that a cluster that does not use these commands can be downgraded.
+        The level is raised only for the first valid command, so that the cluster can be downgraded until then.
         """
-        if dry_run:
+        if dry_run or self._context.image().feature_level < level:
             await self._proposer.refresh(deadline)
         first = SetFeatureLevel(level) if self._context.image().feature_level < level else None
         if dry_run:
             return self._proposer.try_out(command, after=first)
         if first is not None:
+            self._proposer.try_out(command, after=first)
             await self._proposer.propose(first, deadline=deadline)
         return await self._proposer.propose(command, deadline=deadline)
 

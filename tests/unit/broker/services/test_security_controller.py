@@ -10,7 +10,7 @@ import pytest
 from flyq.broker.services.admin.security import SecurityController, SecurityHandlers
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
-from flyq.model.errors import InvalidName, InvalidRequest, UserExists
+from flyq.model.errors import InvalidName, InvalidRequest, UnknownUser, UserExists
 from flyq.model.feature_levels import SECURITY_LEVEL
 from flyq.model.messages import security as s
 from flyq.model.messages.kafka_admin import KafkaUserChange
@@ -40,6 +40,16 @@ async def test_a_dry_run_does_not_raise_the_feature_level(world: Any) -> None:
     assert cluster.image.feature_level == SECURITY_LEVEL
     with pytest.raises(UserExists):
         await security.change_user(ANN, deadline, dry_run=True)
+
+
+async def test_a_rejected_change_does_not_raise_the_feature_level(world: Any) -> None:
+    cluster = MetadataCluster(0)
+    for broker in (1, 2, 3):
+        cluster.register(broker, level=SECURITY_LEVEL)
+    security, deadline = controller(world, cluster), asyncio.get_running_loop().time() + 60
+    with pytest.raises(UnknownUser):
+        await security.change_user(s.UserChange(s.Change.DELETE, "ann"), deadline)
+    assert cluster.image.feature_level < SECURITY_LEVEL
 
 
 def ask_access(world: Any, make_request: Any, principal: str) -> s.CheckAccessResponse:
