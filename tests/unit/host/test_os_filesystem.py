@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -37,6 +38,27 @@ def test_the_lock_names_its_holder_and_ends_with_the_process(tmp_path: Path) -> 
         holder.kill()  # no release: the kernel does it
         holder.communicate()
     fs.lock_directory(str(tmp_path)).release()
+
+
+@pytest.mark.parametrize("call", ["ftruncate", "pwrite"])
+def test_the_lock_works_on_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str) -> None:
+    fs = OsFileSystem()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, call, Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+        lock = fs.lock_directory(str(tmp_path))
+    with pytest.raises(DataFolderLocked, match="pid unknown"):
+        fs.lock_directory(str(tmp_path))
+    lock.release()
+    fs.lock_directory(str(tmp_path)).release()
+
+
+def test_a_locking_error_is_not_blamed_on_another_broker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    flock = Mock(side_effect=OSError(errno.ENOLCK, "No locks available"))
+    monkeypatch.setattr("fcntl.flock", flock)
+    with pytest.raises(OSError, match="No locks available"):
+        OsFileSystem().lock_directory(str(tmp_path))
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(flock.call_args.args[0])
 
 
 def test_cached_reads_give_way_when_the_kernel_would_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
