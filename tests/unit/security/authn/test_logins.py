@@ -276,6 +276,7 @@ def test_names_that_nobody_can_have_are_not_remembered_whole(cluster: Cluster) -
         ("[2001:db8:1:2:9::1]:6", "2001:db8:1:2::/64"),
         ("", ""),
         ("unix", ""),
+        ("[::ffff:10.0.0.1]:5", "10.0.0.1"),
     ],
 )
 def test_places(remote: str, place: str) -> None:
