@@ -56,9 +56,9 @@ class CompactionHistory:
             counted.reclaimed_records += report.records_before - report.records_after
         history.last, history.failed = done, ""
 
-    def failed(self, partition_id: PartitionId, reason: str, now_ms: int) -> None:
-        """Record a failed attempt."""
-        history = self._touched(partition_id)
+    def failed(self, partition_id: PartitionId, reason: str, now_ms: int, *, attempt: bool = True) -> None:
+        """Record a failure. One outside an `attempt` does not count in `ended`, on which requested passes wait."""
+        history = self._touched(partition_id) if attempt else self._logs.setdefault(partition_id, LogHistory())
         history.failures += 1
         self.total.failures += 1
         history.failed, history.failed_ms = reason, now_ms

@@ -239,7 +239,8 @@ class Compactor:
         return None
 
     def _failed(self, partition: Partition, reason: str) -> None:
-        self.history.failed(partition.id, reason, self._context.clock.wall_ms())
+        attempt = self._attempted == partition.id
+        self.history.failed(partition.id, reason, self._context.clock.wall_ms(), attempt=attempt)
 
     async def _run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await self._loop.run_in_executor(self._pool, lambda: job(*args, **kwargs))

@@ -336,6 +336,22 @@ async def test_a_failure_has_its_reason_until_a_pass_succeeds(broker: Broker, mo
         assert (found.failed, found.passes) == ("", 1)
 
 
+async def test_a_failed_scan_does_not_end_a_requested_pass(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with broker.running() as manager:
+        partition = await broker.create("t")
+        await fill(partition, 120)
+        compactor, numbers = manager.compactor, []
+
+        async def look(partition: Partition) -> None:
+            numbers.append(compactor.run(partition))
+            raise StorageFull("no room")
+
+        monkeypatch.setattr(compactor, "_look", look)
+        await broker.round()
+        found = compactor.history.of(partition.id)
+        assert ([found.ended], found.passes, found.failures) == (numbers, 1, 1)
+
+
 async def test_logs_that_are_gone_are_forgotten(broker: Broker) -> None:
     async with broker.running() as manager:
         partition = await broker.create("t")
