@@ -183,7 +183,10 @@ def _partitions(text: str, topic: str, count: int) -> list[int]:
 def _cursor(text: str, count: int) -> dict[int, int]:
     """Parse a cursor into the offset at which each partition continues."""
     found: dict[int, int] = {}
-    for part in text.split(",")[: MOST_PARTITIONS + 1] if text else ():
+    parts = text.split(",") if text else []
+    if len(parts) > MOST_PARTITIONS:
+        raise InvalidRequest(f"the cursor has {len(parts)} partitions, but a page can have at most {MOST_PARTITIONS}")
+    for part in parts:
         partition, _, offset = part.partition(":")
         found[number(partition, "cursor", 0, count - 1)] = number(offset, "cursor", 0, 2**63 - 1)
     return found

@@ -128,6 +128,14 @@ async def test_bad_questions_are_named(door: Any, query: str) -> None:
     assert (status, json.loads(body)["error"]["name"]) == (400, "InvalidRequest")
 
 
+@pytest.mark.parametrize(("extra", "expected"), [(0, 200), (2, 400)])
+async def test_a_cursor_with_too_many_partitions_is_refused(door: Any, extra: int, expected: int) -> None:
+    count = records.MOST_PARTITIONS + extra
+    Log(door, count, 1, 1)
+    status, _ = await door.get("/v1/topics/t/records?cursor=" + ",".join(f"{n}:0" for n in range(count)))
+    assert status == expected
+
+
 @pytest.mark.parametrize(
     "path", ["records?partition=9", "records?partition=0,2", "lookup?field=key&value=a&partition=9"]
 )
