@@ -253,7 +253,7 @@ class Link(asyncio.BufferedProtocol):
             if size < len(buffer):
                 break
         self._to_network()  # reading may have produced TLS protocol messages
-        if pipe.ended:
+        if pipe.ended and self._listens():  # otherwise frames that preceded the close still wait for `open`
             self.abort()
 
     def _deliver(self) -> None:

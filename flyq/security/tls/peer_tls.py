@@ -102,7 +102,8 @@ class TlsPipe:
         try:
             while filled < len(buffer):
                 size = cast(int, self._object.read(len(buffer) - filled, buffer[filled:]))  # typed as bytes
-                if not size:
+                if not size:  # close_notify; `SSLZeroReturnError` is raised only if this end has closed too
+                    self.ended = True
                     break
                 filled += size
         except ssl.SSLWantReadError:

@@ -12,7 +12,7 @@ from cryptography import x509
 from flyq.model.errors import ConfigError
 from flyq.security.tls.certificates import AUTHORITY_DAYS, create_authority, issue_node, validity
 from flyq.security.tls.identity import Identity, parse_identity
-from flyq.security.tls.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls, peer_identity
+from flyq.security.tls.peer_tls import PeerTls, PeerTlsFiles, TlsPipe, load_peer_tls, peer_identity
 from tests.support.raft_pki import TestAuthority, now
 
 NOW = datetime.datetime(2030, 1, 1, tzinfo=datetime.UTC)
@@ -122,3 +122,18 @@ def test_files_that_cannot_be_used_are_named(tmp_path: Path) -> None:
     (tmp_path / "junk.pem").write_bytes(b"junk")
     with pytest.raises(ConfigError, match=r"junk\.pem"):
         load_peer_tls(files._replace(certificate=str(tmp_path / "junk.pem")))
+
+
+def test_a_clean_close_is_noticed_after_the_last_data(tmp_path: Path) -> None:
+    tls = TestAuthority(tmp_path).tls(1)
+    server, client = TlsPipe(tls.server, server=True), TlsPipe(tls.client, server=False)
+    client.start()
+    while not server.established:
+        server.feed(client.to_network())
+        client.feed(server.to_network())
+    buffer = memoryview(bytearray(16))
+    assert (server.read_into(buffer), server.ended) == (0, False)
+    client.send(b"last")
+    client.close()
+    server.feed(client.to_network())
+    assert (server.read_into(buffer), server.ended) == (4, True)
