@@ -69,7 +69,7 @@ class ReplicaContext:
         return self.room is not None and (self.room.full or self.room.low)
 
     async def recheck_disk(self) -> str:
-        """Like `disk_full`, but notice space that was freed a moment ago."""
+        """Like `disk_full`, but measure the free space again if the disk was last seen full."""
         if self.room is not None and self.room.full:
             with contextlib.suppress(OSError):
                 await self.run(self.room.look)

@@ -22,7 +22,7 @@ from flyq.replica.partition import Partition
 
 
 class PartitionDirectory:
-    """`PartitionManager` updates `image`, `online` and `offline`, and then calls `notify`."""
+    """Lookup table of local partitions. `PartitionManager` updates `image`, `online` and `offline`, then `notify`s."""
 
     def __init__(self, broker_id: int, image: MetadataImage) -> None:
         self.offline: dict[PartitionId, FlyqError] = {}
@@ -113,7 +113,7 @@ class PartitionDirectory:
         if state is not None and self._broker_id not in state.replicas:
             return True
         if state is not None and state.leader != self._broker_id and self._broker_id in self.image.impaired:
-            return True  # M12: the partition does not depend on this replica
+            return True  # M12: this broker's disk is full or stalled, and the partition does not need this follower
         if partition_id in self.offline:
             raise PartitionOffline(f"partition {partition_id} is offline: {self.offline[partition_id].message}")
         partition = self.online.get(partition_id)

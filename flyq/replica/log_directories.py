@@ -89,13 +89,13 @@ class LogDirectories:
         return created
 
     async def mark_unflushed(self, opened: Mapping[PartitionId, Log]) -> None:
-        """Mark the logs under `interval` or `os` as unflushed, in one write. Must precede any append (B3)."""
+        """Add the logs with flush.policy `interval` or `os` to the `unflushed` marker file, before any append (B3)."""
         marked = [p for p, log in opened.items() if is_marked_unflushed(log.config.flush_policy)]
         if marked:
             await self._context.run(self._context.logs.mark_unflushed, marked)
 
     async def unmark_flushed(self, opened: Mapping[PartitionId, Log]) -> None:
-        """Flush and then unmark the logs that are marked as unflushed but now use the `group` policy (B3)."""
+        """Flush the logs whose flush.policy is now `group`, and remove them from the `unflushed` marker file (B3)."""
         listed = self._context.logs.life.unflushed.partitions
         stale = [p for p, log in opened.items() if p in listed and not is_marked_unflushed(log.config.flush_policy)]
         for partition in stale:

@@ -109,7 +109,7 @@ class PartitionManager:
         self._moved_away: set[PartitionId] = set()
         """Partitions whose log is queued for deletion after a reassignment (A7)."""
         self._unrecorded_index = 0
-        """Metadata index of the latest change to any partition, or 0 once it is stored."""
+        """Metadata index of the latest change to any partition, or 0 once `_record_index` has written it to disk."""
         self._changes = DirectoryChangeQueue(self._carry_out, self.directory.notify, self.context.on_fatal)
         self._tasks: list[asyncio.Task[None]] = []
         self._housekeeping_seconds = housekeeping_seconds
@@ -233,7 +233,7 @@ class PartitionManager:
         # These have no directory now. Their manifest entries would block a new topic that reuses the id.
         stale = [p for p in (*plan.quarantine, *self.report.missing) if p not in wanted]
         await self._log_dirs.remove([*plan.delete, *stale])
-        self._log_dirs.cancel_removal(stale)  # a retry could hit that new topic
+        self._log_dirs.cancel_removal(stale)  # a retry could delete the directory of that new topic
         await self._log_dirs.record_creation_times({t.topic_id: t.created_ms for t in image.topics_by_id.values()})
         offsets_topic = image.groups.topic_id if image.groups is not None else None
         self.internal_logs = {p: log for p, log in self.report.logs.items() if p.topic_id == offsets_topic}
@@ -252,7 +252,7 @@ class PartitionManager:
         return parse_topic_config({**self._topic_defaults, **self.directory.image.effective_configs(topic)})
 
     def _is_assigned(self, partition_id: PartitionId) -> bool:
-        """Whether the partition belongs here, with no deletion of an earlier log still queued."""
+        """Whether the partition is assigned to this broker, and its log is not queued for deletion (A7)."""
         state = self.directory.image.partition(partition_id)
         return state is not None and self._broker_id in state.replicas and partition_id not in self._moved_away
 
@@ -358,8 +358,9 @@ class PartitionManager:
                 partition.moved()
         if here.appeared or here.vanished or here.moved:
             self._changes.put(here)
-        # Other brokers' partitions count too: a broker that registers on old metadata advances its index, which hides
-        # the rollback from the rest.
+        # The stored index detects at startup that the metadata was rolled back. Changes to other brokers' partitions
+        # count too: a broker that registers on rolled-back metadata advances the metadata index, which could otherwise
+        # hide the rollback from this broker.
         if delta.appeared or delta.moved or delta.reconfigured:
             self._unrecorded_index = image.index
         self.directory.notify()
@@ -393,7 +394,7 @@ class PartitionManager:
         try:
             async with asyncio.timeout(timeout):
                 if self._broker_id in self.directory.image.impaired:
-                    return  # M12: its disk may not respond, and other brokers lead
+                    return  # M12: this broker's disk may be stalled, and other brokers lead its partitions
                 await self._changes.all_done()
                 await self.directory.until(lambda: all(p.replica.configured for p in self.directory.online.values()))
         except TimeoutError:
@@ -429,7 +430,10 @@ class PartitionManager:
         await self._record_index()
 
     async def _record_index(self) -> None:
-        """Store the metadata index for the rollback check. It is a lower bound, so a failed write is harmless."""
+        """Store the metadata index, so that the next start can detect rolled-back metadata (B1).
+
+        The stored index is only a lower bound, so a failed write is harmless.
+        """
         index = self._unrecorded_index
         if not index or self.driver is None:
             return

@@ -25,7 +25,7 @@ class IsrChanges:
 
 
 class FlushWatch:
-    """Reports when an append has reached the local disk, before it is acknowledged. Meant for a few requests only."""
+    """Reports when an append has reached the local disk. Every flush scans all watchers, so keep them few."""
 
     def __init__(self) -> None:
         self._waiting: dict[int, tuple[PartitionId, int, Callable[[], None]]] = {}
@@ -50,7 +50,7 @@ class FlushWatch:
         return leave
 
     def flushed(self, partition: PartitionId, end: int) -> None:
-        """Notify the watchers that a flush up to `end` satisfies."""
+        """Notify the partition's watchers that wait for an offset of at most `end`."""
         for number, (wanted, least, told) in list(self._waiting.items()):
             if wanted == partition and least <= end:
                 del self._waiting[number]

@@ -37,7 +37,7 @@ from flyq.storage.segment.retention import limits_within_segment, segments_to_de
 T = TypeVar("T")
 
 REINDEX_SECONDS = 1.0
-"""Reindexing time per partition and housekeeping round. Limited because partitions take turns."""
+"""Reindexing time per partition and housekeeping round. Limited because partitions are processed one at a time."""
 
 
 class Partition:
@@ -173,12 +173,12 @@ class Partition:
 
     @property
     def is_being_copied(self) -> bool:
-        """A8: whether a new replica is making progress with this log."""
+        """Whether a replica that a reassignment is adding is making progress in copying this log (A8)."""
         return not all(self.copies().values())
 
     @property
     def keeps_tombstones(self) -> bool:
-        """S8: whether a follower is catching up. Removing a tombstone could make it start again (F6)."""
+        """Whether compaction must keep tombstones, because removing one could reset a catching-up follower (S8, F6)."""
         role = self.replica.role
         return isinstance(role, Leader) and role.pusher.is_catching_up(self._context.clock.monotonic())
 

@@ -56,7 +56,7 @@ def reconcile(
                 f"its log has leader epoch {log.leader_epochs.latest}, but the metadata has only reached "
                 f"{state.leader_epoch}"
             )
-            # Replication could truncate such a log. A single replica only has to wait for a higher epoch.
+            # Replication could truncate such a log. A sole replica has no other leader, so it stays in place, offline.
             (result.offline if state.is_sole_replica(broker_id) else result.quarantine)[partition] = reason
     return result
 
@@ -80,7 +80,8 @@ def _is_replica_of(identity: PartitionIdentity, topic: TopicState | None, broker
 def _was_removed(identity: PartitionIdentity, log: Log | None, topic: TopicState | None, broker_id: int) -> bool:
     """Return whether a reassignment removed this replica (A7).
 
-    A log that has seen the epoch of its removal does not count: it was added again in metadata that has been lost.
+    Return False if the log has seen the leader epoch of its removal, or a later one. The replica must then have been
+    added again, by a metadata change that has since been lost.
     """
     state = _state_of(identity, topic)
     epoch = dict(state.removed).get(broker_id) if state is not None else None

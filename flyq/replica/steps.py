@@ -52,7 +52,7 @@ def perform(log: Log, marks: MarkerStore, step: Step, wall_ms: int) -> Any:
 def _read_ahead(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> tuple[Any, Any]:
     """Read batches to push, with the producer state before them if they begin at the log start (F6).
 
-    The first batch decides, not the requested offset: one batch may hold both that offset and the log start offset.
+    Check the first batch's base offset, not the requested offset, because that batch may begin before the offset.
     """
     found = log.read(step.offset, step.max_bytes, log.log_end_offset)
     if found is None or not 0 < found.start_offset <= log.log_start_offset:
@@ -63,8 +63,9 @@ def _read_ahead(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> tuple[
 def _truncate(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> None:
     """Truncate the log (F5).
 
-    The follower never requests a truncation below the high watermark. If a batch seems to span it, the header may be
-    corrupt, so the log is verified: corruption is handled by S5 and need not stop the broker (I8).
+    The follower never requests a truncation below the high watermark. If a batch seems to span the high watermark, its
+    header may be corrupt, so the log is verified. Corruption (S5) need not stop the broker, unlike a true violation of
+    I8.
     """
     try:
         log.truncate_to(step.offset)
@@ -91,7 +92,7 @@ def _move_start(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
 
 
 def _roll(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
-    """A follower may roll after the leader has moved the log start past its active segment."""
+    """Roll, then delete segments: a follower's log start offset may already be past its active segment."""
     log.roll()
     return log.delete_segments(log.deletable_segments()).count
 
@@ -107,8 +108,8 @@ def _swap(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> bool:
 def _apply_config(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
     """Apply a topic configuration and flush the log.
 
-    The `unflushed` marker is set before unflushed records can count, and cleared only once the log is flushed and
-    under the `group` policy (B3).
+    The partition is added to the `unflushed` marker file before unflushed records can be acknowledged. It is removed
+    only once the log is flushed and flush.policy is `group` (B3).
     """
     before, after = is_marked_unflushed(log.config.flush_policy), is_marked_unflushed(step.config.flush_policy)
     if after and not before:

@@ -13,13 +13,16 @@ from flyq.model.token_bucket import Throttle
 STALLED_SECONDS = 60.0
 """A copy is reported as stuck when no new replica has reduced its lag for this long."""
 BURST_SECONDS = 0.06
-"""The unused rate that may be saved up. It covers the time between two attempts to push."""
+"""A throttle accumulates unused rate for at most this long, which covers the time between two attempts to push."""
 THROTTLED_PUSH_BYTES = 128 * KIB
 """Small pushes keep the event loop and the peer connection free for producers."""
 
 
 class Copying:
-    """Progress is tracked per broker, because a partition may wait long for its share of a throttle or connection."""
+    """The throttles and progress shared by all new replicas that this broker pushes to.
+
+    Progress is not tracked per partition, because one may wait long for its share of a throttle or connection.
+    """
 
     def __init__(self) -> None:
         self.gained_at = float("-inf")
@@ -29,7 +32,7 @@ class Copying:
         self._inputs: tuple[object, object] = None, None
 
     def update(self, image: MetadataImage, me: int) -> bool:
-        """Apply newer metadata, and return whether Kafka's throttles have changed for this broker."""
+        """Apply newer metadata, and return whether the Kafka-style replication throttles of this broker changed."""
         if image.topics_by_id is self._inputs[0] and image.broker_configs is self._inputs[1]:
             return False
         self._inputs = image.topics_by_id, image.broker_configs
@@ -37,7 +40,10 @@ class Copying:
         return before != self._rates
 
     def throttles(self, partition: PartitionId, follower: int, rate: int) -> tuple[Throttle, ...]:
-        """Return the limits on pushes to a follower. `rate`, that of its reassignment or 0, replaces Kafka's."""
+        """Return the throttles on pushes to a follower.
+
+        `rate` is the reassignment's own throttle. If it is 0, the Kafka-style replication throttles apply instead.
+        """
         if rate:
             return (self._shared("reassignment", rate),)
         rates = self._rates.get((partition, follower), ())

@@ -1,9 +1,9 @@
 """The state machine for all replicas of one broker. Pushes to the same peer share a frame (L3).
 
 The driver calls `apply` for each metadata change in order, `add` and `remove` as logs open and close, `received`,
-`step_done` and `produce` on events, and `tick` periodically. After each call it executes the outputs of `take`: steps
-in order per partition, frames in order per peer, and proposals without waiting, because their results arrive as
-metadata changes (R6).
+`step_done` and `produce` on events, and `tick` periodically. It then calls `take` and executes the outputs: steps (disk
+operations) in order per partition, and frames in order per peer. It does not wait for proposals, because their results
+arrive as metadata changes (R6).
 """
 
 from __future__ import annotations
