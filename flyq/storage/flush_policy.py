@@ -1,6 +1,6 @@
 """Decides when to flush a log and when appends must wait (S2). No I/O; time is an argument.
 
-- `group`: as soon as anything is unflushed; appends during a flush share the next one.
+The topic's flush.policy decides when a flush is due:
 - `interval`: flush.ms after the oldest unflushed append, at flush.messages records, or at half of
   flush.max.unflushed.bytes, so that appends rarely reach that limit.
 - `os`: never; the kernel decides, and appends do not wait.
@@ -38,7 +38,7 @@ class FlushPolicy:
         self._marks: deque[_Mark] = deque()
         self._urgent = False
         self.eager = False
-        """Flush as under `group`, whatever the policy (A3)."""
+        """If set, flush as with flush.policy=group, whatever the topic's policy is (A3)."""
         self.apply_config(config)
 
     def apply_config(self, config: TopicConfig) -> None:
@@ -118,8 +118,8 @@ class FlushPolicy:
 
 
 def is_marked_unflushed(policy: str) -> bool:
-    """Return whether a log must be listed in the `unflushed` marker before its first append (B3).
+    """Return whether a log must be listed in the `unflushed` marker file before its first append (B3).
 
-    `group` is exempt because it acknowledges only flushed records.
+    flush.policy=group is exempt because it acknowledges only flushed records.
     """
     return policy != "group"

@@ -1,8 +1,8 @@
 """Group commit: threads that fsync logs off the event loop (S2).
 
-Requests submitted during a log's fsync share the next one, so none waits for more than two. When many logs are dirty,
-the whole file system is written back first. Each log is still synced, because only that reliably reports its write
-errors. A failed sync is never retried (S3): the flusher stops and reports the error once.
+Requests submitted during a log's fsync share the next one, so no request waits for more than two fsyncs of its log.
+When many logs are dirty, the whole file system is written back first. Each log is still synced, because only a file's
+own fsync reliably reports its write errors. A failed sync is never retried (S3): the flusher stops and reports it once.
 """
 
 from __future__ import annotations

@@ -101,7 +101,7 @@ def _is_young(segment: SegmentInfo, config: TopicConfig, now_ms: int) -> bool:
 def _reasons(
     rest: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int
 ) -> Iterator[tuple[str, SegmentInfo]]:
-    """Yield why each segment is held back. Passes run in order, so a segment may inherit its predecessor's reason."""
+    """Yield why each segment is held back. A segment that is otherwise eligible gets its predecessor's reason."""
     reason = ACTIVE
     for segment in rest:
         if not segment.sealed:

@@ -1,7 +1,7 @@
 """One compaction pass: map the keys of the dirty section, then write replacement segments (S8).
 
-It runs in a worker without locks, because sealed segments below the high watermark change only through one swap at a
-time. `Log.swap` installs the result if the sources are unchanged. Memory use is the key map plus one batch.
+A pass runs in a worker without locks: sealed segments below the high watermark are never modified, only replaced.
+`Log.swap` installs the result if the source segments are unchanged. Memory use is the key map plus one batch.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class PassSource(msgspec.Struct, frozen=True):
     Attributes:
         segments: The segments that may be compacted.
         expired: Tombstones below this offset are removed.
-        protected: The base offsets of each producer's last batches.
+        protected: The base offsets of each producer's last batches, whose headers must be kept (P2).
         free_bytes: The disk space that must remain free.
     """
 
@@ -73,7 +73,7 @@ class Prepared(msgspec.Struct, eq=False):
     horizon: int
     swapped: bool | None = None
     trimmed_to: int = 0
-    """The log start offset below which a trim has emptied the batches (S7)."""
+    """For a result of `trim`, the log start offset below which the batches were emptied (S7). Otherwise 0."""
 
 
 class PassReport(msgspec.Struct):
@@ -142,7 +142,7 @@ class CompactionPass:
                 self.below = header.next_offset
 
     def _learn_batch(self, header: BatchHeader, batch: memoryview) -> bool:
-        """Add all keys of a batch, or return False if they may not fit. A batch that cannot be decoded has none."""
+        """Add a batch's keys to the key map, or return False if they may not fit. An undecodable batch is skipped."""
         if not header.record_count:
             return True
         with contextlib.suppress(CorruptBatch, UnsupportedCodec), open_slices(batch, header) as slices:
@@ -201,7 +201,7 @@ class CompactionPass:
     def trim(self, kept_bytes: int) -> Prepared | None:
         """Empty the batches of the oldest segment that are below the log start offset, without compacting (S7).
 
-        Their headers are kept, because producer state is derived from them.
+        The batch headers are kept, because producer state is derived from them. `kept_bytes` is the disk space needed.
         """
         source, segment = self.source, self.source.segments[0]
         self._check_room(kept_bytes)
@@ -224,7 +224,7 @@ class CompactionPass:
         except OSError as error:
             with contextlib.suppress(OSError):
                 writer.abandon()
-            if first.retired:  # the directory may be gone with the partition
+            if first.retired:  # the partition and its directory may have been deleted
                 raise Abandoned from None
             raise storage_error(error, f"compacting {self.source.folder}") from error
         except BaseException:

@@ -4,7 +4,7 @@ An open-addressing hash table with a 12-byte digest and a 4-byte relative offset
 maximum load, a tenth of a dict.
 
 Keys of up to 11 bytes are stored directly, longer ones as a salted 96-bit digest. A collision would lose a record; with
-10 million keys its probability is below 1e-15 per pass. A new salt per pass prevents chosen collisions.
+10 million keys its probability is below 1e-15 per pass. A new salt per pass stops clients from crafting collisions.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def slots_for(budget: int, offsets: int) -> int:
 
 
 class KeyMap:
-    """Covers offsets from `base_offset` on. At most three quarters of the slots are used."""
+    """A key map for offsets from `base_offset` on. At most three quarters of the slots are used."""
 
     __slots__ = ("_base", "_digests", "_hasher", "_offsets", "_slots", "_used", "capacity")
 

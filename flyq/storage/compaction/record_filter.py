@@ -1,8 +1,8 @@
 """Decides which records and batches below the offset `below` survive compaction (S8). No I/O.
 
 - A record is removed if its key has a newer record, or if it is an expired tombstone.
-- A batch keeps its offsets, leader epoch and producer fields. An emptied batch becomes a hole, and adjacent holes of
-  one epoch are merged, so batches always cover every offset.
+- A batch keeps its offsets, leader epoch and producer fields. An emptied batch becomes a hole: a batch with no records
+  and no producer. Adjacent holes of one epoch are merged. Every offset therefore stays covered by a batch.
 - The last batches of a known producer are kept even when empty (P2).
 - Records without a key and batches that cannot be decoded are unchanged.
 """
@@ -148,7 +148,7 @@ class CompactionFilter:
         return [*self.end(), Written(header.base_offset, header.next_offset, timestamp, data, unchanged)]
 
     def _dig(self, header: BatchHeader, found: bytes | None = None) -> list[Written]:
-        """Add the batch's offsets to the pending hole, or start a new hole. `found` is the batch if already a hole."""
+        """Add the batch's offsets to the pending hole, or start a new one. `found` is its bytes, if already a hole."""
         hole, out = self._hole, []
         if hole is not None and (
             hole[2] != header.leader_epoch

@@ -1,8 +1,8 @@
 """Decides when and how far to compact a log, and which segments to merge (S8). No I/O.
 
 Keys are unique in the clean section, below `compacted_to`. A pass maps the keys of the dirty section and rewrites both.
-A tombstone expires `delete.retention.ms` after a pass removed the records it deletes, so that consumers that read them
-have time to reach it. Marks record when each range was first cleaned.
+A tombstone expires `delete.retention.ms` after the pass that removed its key's older records. This gives a consumer
+that read those records time to reach the tombstone. `Marks` record when each offset range was first compacted.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from flyq.storage.segment.retention import deletable
 Marks = tuple[tuple[int, int], ...]
 """Increasing (offset, wall-clock ms) pairs: when the range from the previous mark to `offset` was first compacted."""
 MAX_MARKS = 32
-"""Above this, adjacent marks are merged and keep the later time, so a tombstone can expire late but never early."""
+"""Beyond this many, adjacent marks are merged and keep the later time, so tombstones may expire late but not early."""
 
 
 class CompactionView(NamedTuple):
@@ -133,7 +133,7 @@ def expired_below(marks: Marks, config: TopicConfig, now_ms: int) -> int:
 def marks_after(marks: Marks, removed_below: int, cleaned_to: int, now_ms: int, *, has_tombstones: bool) -> Marks:
     """Return the marks after a pass that removed tombstones below `removed_below` and compacted up to `cleaned_to`.
 
-    `has_tombstones` is whether the newly compacted range contains any.
+    `has_tombstones` is whether the newly compacted range contains tombstones.
     """
     left = [mark for mark in marks if mark[0] > removed_below]
     if has_tombstones and cleaned_to > (marks[-1][0] if marks else 0):

@@ -37,7 +37,7 @@ def put_in_place(fs: FileSystem, folder: str, base: int, end: int) -> None:
     """
     stem = stem_of(folder, base)
     if fs.exists(stem + LOG_SUFFIX + SWAP_SUFFIX):
-        for suffix in reversed(SEGMENT_SUFFIXES):  # the log file goes last, so its rename implies the others
+        for suffix in reversed(SEGMENT_SUFFIXES):  # log file last: once it is renamed, the indexes are too
             if fs.exists(stem + suffix + SWAP_SUFFIX):
                 fs.rename(stem + suffix + SWAP_SUFFIX, stem + suffix)
         fs.sync_dir(folder)
@@ -55,7 +55,7 @@ def compacted_end(fs: FileSystem, folder: str, bases: Iterable[int]) -> int:
     """Infer the end of the compacted range from the sealed segments, when the state file is lost.
 
     Returns the offset after the last batch that has fewer records than offsets; the lost value may have been higher.
-    Corruption only ends the scan of that segment; reading the log detects it again. Raises `OSError`.
+    The rest of a corrupt segment is skipped; a later read of the log reports the corruption. Raises `OSError`.
     """
     end = 0
     for base in bases:

@@ -64,8 +64,8 @@ class RecoveryPoints:
         self._fs = fs
         self._data_dir = data_dir
         self._unopened: dict[PartitionId, RecoveryPoint] = {}
-        """The points of owned logs that are not open. Without them, a restart could mistake corruption for a torn
-        write (S4)."""
+        """The recovery points of logs that are in the manifest but not open. Without them, a restart could mistake
+        corruption for a torn write (S4)."""
         self._written: frozenset[PartitionId] = frozenset()
         """The partitions listed in the file."""
 
@@ -81,20 +81,20 @@ class RecoveryPoints:
         return self._unopened.get(partition, RecoveryPoint())
 
     def forget(self, partition: PartitionId) -> None:
-        """Drop the saved point of a log that is now open, and so tracks its own, or is no longer owned."""
+        """Drop a saved recovery point. Call this when the log is opened (it then tracks its own) or deleted."""
         self._unopened.pop(partition, None)
 
     def keep(self, partition: PartitionId, log: Log) -> None:
-        """Save the point of a log that is about to be closed but is still owned."""
+        """Save the recovery point of a log that is about to be closed but stays on this broker."""
         self._unopened[partition] = log.recovery_point
 
     def write(self, logs: Mapping[PartitionId, Log]) -> None:
-        """Write the points of `logs` and of the owned logs that are not open."""
+        """Write the recovery points of the open `logs`, and the saved points of the others."""
         points = {**self._unopened, **{partition: log.recovery_point for partition, log in logs.items()}}
         write_checkpoint(self._fs, self._data_dir, points)
         self._written = frozenset(points)
 
     def start_fresh(self, partitions: Iterable[PartitionId], logs: Mapping[PartitionId, Log]) -> None:
-        """Remove old entries for `partitions` before they are created, so that a new log never inherits a point."""
+        """Remove old entries for `partitions` before they are created, so that no old recovery point is inherited."""
         if not self._written.isdisjoint(partitions):
             self.write(logs)

@@ -150,7 +150,7 @@ def purge_removed(fs: FileSystem, data_dir: str) -> int:
     """Delete partly created and partly deleted directories, and return their number.
 
     Raises:
-        OSError: One could not be deleted. The others have been.
+        OSError: A directory could not be deleted. The remaining ones were still tried.
     """
     count, failure = 0, None
     for name in filter(TEMPORARY_NAME.match, fs.list_dir(data_dir)):
@@ -168,7 +168,7 @@ def purge_removed(fs: FileSystem, data_dir: str) -> int:
 
 
 def holds_records(fs: FileSystem, folder: str) -> bool:
-    """Return whether a partition directory has a non-empty log file or saved tail."""
+    """Return whether a partition directory has a non-empty log file, or a truncated tail that recovery saved."""
     names = [name for name in fs.list_dir(folder) if name.endswith(".log") or CUT_SUFFIX in name]
     return any(fs.file_size(f"{folder}/{name}") for name in names)
 

@@ -75,7 +75,7 @@ class DiskReserve:
         with self._lock:
             usage = self._fs.disk_usage(self._data_dir)
             size, there = self._size(usage), self._held()
-            held = there >= size  # a smaller file is missing, or a crash interrupted its creation
+            held = there >= size  # false if the file is missing, or a crash interrupted its creation
             if not held and not self.borrowers and usage.free >= size - there + MIB:
                 held = self._make(size)
                 usage = self._fs.disk_usage(self._data_dir)
@@ -125,5 +125,5 @@ class DiskReserve:
 
 
 def _resume_at(reserve: int) -> int:
-    """Return the free space at which a full disk takes records again."""
+    """Return the free space (bytes) at which appends resume after the disk was full."""
     return 2 * max(reserve, RAFT_DISK_MARGIN)

@@ -1,8 +1,9 @@
 """Tracks broker incarnations, clean shutdowns and possible data loss (B1, B3, B4).
 
-`incarnation` holds the current number and boot id; `clean-shutdown` repeats them after a clean shutdown. To be safe
-against a second crash, startup persists the lossy set first, then the new incarnation, which invalidates
-`clean-shutdown`. That file is removed last, so a start retried after a full disk still sees the clean shutdown.
+The `incarnation` file holds the current number and boot id; `clean-shutdown` repeats them after a clean shutdown.
+Startup first stores which partitions may have lost data (`lossy`), so that a second crash cannot erase that fact. It
+then stores the new incarnation, which invalidates `clean-shutdown`. That file is removed last, so a start that is
+retried after a full disk still sees the clean shutdown.
 """
 
 from __future__ import annotations
@@ -96,7 +97,7 @@ class IncarnationTracker:
         return number
 
     def registered(self) -> None:
-        """Record that this incarnation's registration was applied, so that earlier ones no longer can be."""
+        """Record that this incarnation's registration was applied. Earlier ones can no longer be, so forget them."""
         self._replace(msgspec.structs.replace(self._life, tried=((self.incarnation, self.nonce),)))
 
     def end_cleanly(self) -> None:

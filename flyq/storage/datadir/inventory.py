@@ -38,7 +38,8 @@ class Inventory(NamedTuple):
 def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
     """Identify every partition directory. Raises `OSError`, or `CorruptState` if two have the same id.
 
-    A directory is moved to `set-aside/` if its identity is unreadable, copied or of another cluster (B1).
+    A directory is moved to `set-aside/` if its `partition.meta` is unreadable, names another cluster, or does not match
+    the directory's name (B1).
     """
     found = Inventory({}, [], [])
     for name in partition_directories(fs, data_dir):

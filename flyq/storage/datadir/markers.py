@@ -1,6 +1,8 @@
-"""Durable sets of partitions.
+"""Marker files: durable sets of partitions.
 
-`unflushed` may have unflushed appends, `lossy` may have lost acknowledged data (B3), and `damaged` failed a read (S5).
+- `unflushed` lists the partitions that may have acknowledged appends that are not yet flushed.
+- `lossy` lists those that may have lost acknowledged data (B3).
+- `damaged` lists those whose log was found to be corrupt or cannot be trusted (S5).
 """
 
 from __future__ import annotations

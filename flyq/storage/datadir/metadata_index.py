@@ -1,4 +1,4 @@
-"""`metadata-index`: a lower bound of the metadata index that the partitions in this data directory have followed.
+"""The `metadata-index` file: the partitions in this data directory reflect the metadata log at least up to this index.
 
 It is stored outside `raft/` so that replacing `raft/` with an older copy can be detected.
 """

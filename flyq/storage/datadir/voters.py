@@ -36,7 +36,7 @@ def write_voters(fs: FileSystem, data_dir: str, voters: VoterSet) -> None:
 
 
 def check_not_growing(fs: FileSystem, data_dir: str) -> None:
-    """Raise `ConfigError` if the directory is partly converted."""
+    """Raise `ConfigError` if `cluster grow` has started to convert the directory but has not finished."""
     stored = read_voters(fs, data_dir)
     if stored is not None and stored.growing_from:
         raise ConfigError(f"`flyq admin cluster grow` has not finished converting {data_dir}; run it again")

@@ -17,7 +17,7 @@ from flyq.model.errors import CorruptState, MalformedCbor
 _HEAD = struct.Struct(">4sIII")
 VERSION = 1
 _LIMIT = 64 * 1024 * 1024
-"""The read limit, far above the largest checked file (a million leader epochs)."""
+"""The most bytes to read from a file. The largest expected file, with a million leader epochs, is far smaller."""
 
 
 def encode_checked(kind: bytes, content: Any) -> bytes:

@@ -1,8 +1,8 @@
 """Opens a damaged log up to its first corrupt batch, after an operator has accepted the data loss (M5).
 
 The damaged segment becomes the last one and the recovery point is lowered to its start, so normal recovery truncates
-the damage as a torn tail. After a crash the log either opens or is still rejected. If nothing precedes the damage, the
-log starts after it.
+the damage as a torn tail. A crash during this leaves a log that either opens or is still rejected as corrupt. If no
+intact records precede the damage, the log starts at the next segment.
 """
 
 from __future__ import annotations
@@ -77,13 +77,13 @@ def _give_up(fs: FileSystem, folder: str, offset: int) -> tuple[bool, str]:
     kept = [f"{stem_of(folder, base)}{CUT_SUFFIX}{base}" for base in gone]
     for base, path in zip(gone, kept, strict=True):
         fs.rename(stem_of(folder, base) + LOG_SUFFIX, path)
-    fs.sync_dir(folder)  # first, because recovery rejects the log until the new state is written
+    fs.sync_dir(folder)  # sync the renames first: recovery keeps rejecting the log until the new state is written
     changed = state is not None and _lower_recovery_point(fs, folder, state, wanted)
     return changed or bool(gone), kept[0] if kept else ""
 
 
 def _lower_recovery_point(fs: FileSystem, folder: str, state: LogState, bases: list[int]) -> bool:
-    """Update the state file so that the log consists of the segments at `bases` and recovery scans all of the last.
+    """Update the state file so that the log consists of the segments at `bases`, and recovery scans the last one fully.
 
     Returns False if the state needed no change.
     """

@@ -47,7 +47,7 @@ class IndexManager:
         self.choice = choice
 
     def write_journal(self, at_least: int) -> None:
-        """Append pending index entries to the index files if there are `at_least` that many.
+        """Append pending index entries to the index files, if at least `at_least` entries are pending.
 
         A full disk is ignored: the entries stay in memory, and recovery rebuilds them after a crash.
         """
