@@ -183,7 +183,10 @@ class ClientConnection(FrameConnection):
             raise self._lost
 
     async def wait_until_read(self) -> None:
-        """Wait until the broker has read the requests without a response, or the connection is closed."""
+        """Wait until the broker has read all acks=0 requests sent so far, or the connection is closed.
+
+        The broker echoes heartbeats in order, so the echo of a heartbeat sent after those requests confirms them.
+        """
         if self.is_closing:
             return
         if self._sent_unacknowledged:
@@ -217,7 +220,7 @@ class ClientConnection(FrameConnection):
         return None if tls is None else tls.getpeercert(binary_form=True)
 
     async def aclose(self) -> None:
-        """Close once the broker has read all requests without a response: a reset would discard the rest."""
+        """Close once the broker has read all acks=0 requests. Closing earlier could discard the unread ones."""
         self._lost = self._lost or ConnectionLost(f"the connection to {self.address} was closed by the client")
         await self.wait_until_read()
         self.close()

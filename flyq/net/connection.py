@@ -28,7 +28,7 @@ def shared_receive_buffer(loop: asyncio.AbstractEventLoop) -> bytearray:
 
 
 _JOIN_BELOW = 64 * 1024
-"""Copying a smaller buffer costs less than a system call of its own."""
+"""Smaller buffers are joined before sending, because the copy costs less than a separate system call."""
 _JOINED_BYTES = 512 * 1024
 
 
@@ -137,7 +137,7 @@ class FrameConnection(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_closed = True
-        # uvloop's TLS never drops its protocol's methods. Break that cycle, which the garbage collector cannot see.
+        # uvloop's TLS transport keeps references to this protocol, in a cycle that the garbage collector cannot see.
         self._transport = self._paced = None
         self._assembler.close()
         if not self.closed.done():

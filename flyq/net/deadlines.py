@@ -45,9 +45,11 @@ class Deadlines:
     ) -> FlyqError | None:
         """Return the timeout error to send before closing the connection, or None.
 
-        While the socket `is_read`, a partial frame may stall for `patience` seconds. Waiting for memory is the broker's
-        fault and has its own timeout, which is waived if the peer sends `unacknowledged` writes: closing would lose
-        them.
+        `is_read` says whether the broker is reading the socket. Only then does a partly received frame time out: after
+        `patience` seconds without data, or when it has taken too long in total.
+
+        A frame that waits for memory has a separate timeout, because the client is not at fault. That timeout does not
+        apply if the client sends acks=0 writes (`unacknowledged`), since closing would lose them.
         """
         if self.ends_at is not None or self.paused_at is not None:
             return None

@@ -98,7 +98,7 @@ async def _race(
 
 
 def _rank(error: Exception) -> tuple[bool, bool]:
-    """Sort key for the most informative error: a server's response, then an unreachable address, then a refusal."""
+    """Sort key that puts the most informative error first: a server's response, other errors, "connection refused"."""
     return not isinstance(error, FlyqError | SSLError), isinstance(error, ConnectionRefusedError)
 
 

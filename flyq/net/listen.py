@@ -53,8 +53,8 @@ async def open_port(host: str, port: int, connection: Callable[[], asyncio.BaseP
     """Listen without TLS on all addresses of `host`. Raises `OSError`."""
     loop = asyncio.get_running_loop()
     addresses = await listen_addresses(host)
-    # asyncio accepts `backlog` connections at once, before any can be refused. Keep that number small, and
-    # lengthen only the kernel's queue.
+    # asyncio accepts up to `backlog` connections in one loop iteration, before the broker can refuse any of them.
+    # So pass a small backlog, then call listen() again to lengthen only the kernel's queue.
     batch = descriptor_budget().accept_batch
     server = await loop.create_server(connection, addresses, port, backlog=batch, reuse_address=True)
     for listening in server.sockets:

@@ -15,7 +15,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.limits import KIB
 
 PIECE = 64 * KIB
-"""The event loop's default socket buffer limit. About twice this much can be buffered below the TLS layer."""
+"""The largest single write, and the loop's default buffer limit. About twice this can be buffered below TLS."""
 
 
 def paced(transport: asyncio.Transport) -> PacedTls | None:

@@ -16,8 +16,8 @@ from flyq.protocol.budget import ByteBudget
 from flyq.protocol.request import Handler, Peer, Stages
 
 MEASURED_EACH = 17
-"""Stage timings are sampled for one in this many requests of each API, starting with the first. It is prime, because
-with clients that take turns, a power of two would always sample the same one."""
+"""Stage timings are sampled for one in this many requests of each API, starting with the first. The number is prime so
+that, when clients send in rotation, the sample does not always fall on the same client."""
 
 
 class ResponseBuffer(Protocol):
@@ -123,12 +123,12 @@ class ConnectionRegistry:
     def answer_allowance(self) -> int:
         """Return the size limit for a response, which is at least 64 KiB.
 
-        It is a share of the remaining budget, so that clients that do not read cannot fill the broker's memory.
+        The limit is a third of the free response memory, so that clients that do not read cannot fill the broker's RAM.
         """
         return max(64 * limits.KIB, (limits.UNSENT_BYTE_BUDGET - self.unsent) // 3)
 
     def set_limits(self, assembler: FrameAssembler, peer: Peer, *, greeted: bool = True) -> None:
-        """Set a connection's request size limits. They are small until its greeting and any required login."""
+        """Set a connection's request size limits. They are small until ApiVersions (`greeted`) and a required login."""
         known = peer.session is not None or not self._gate.asks()
         assembler.max_metadata = limits.MAX_METADATA if known and greeted else limits.MAX_METADATA_UNAUTHENTICATED
         assembler.max_payload = limits.MAX_PAYLOAD if known else limits.MAX_METADATA_UNAUTHENTICATED
@@ -146,7 +146,7 @@ class ConnectionRegistry:
         return self.meter.payer(peer)
 
     def ended(self, peer: Peer, age: float) -> FlyqError | None:
-        """Return an error if the session was revoked, or a required login is overdue after `age` seconds."""
+        """Return an error if the session was revoked or a required login is overdue. `age` is the connection's age."""
         if peer.session is not None:
             why = self._gate.over(peer.session)
             revoked = why and not self._gate.is_due(peer.session)
@@ -195,7 +195,7 @@ class ConnectionRegistry:
 
     @contextmanager
     def http_write(self) -> Iterator[None]:
-        """Make `close` wait for a write that arrived over HTTP. Raises `BrokerShuttingDown` once it has begun."""
+        """Make `close` wait for a write that arrived over HTTP. Raises `BrokerShuttingDown` if `close` was called."""
         if self._closing:
             raise BrokerShuttingDown("the broker is stopping; nothing was written")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -226,8 +226,8 @@ class ConnectionRegistry:
     def patience(self, now: float, holds_much: bool) -> float:
         """Return the seconds for which a partly received frame may stall.
 
-        Once frames have been waiting for memory for a whole stall timeout, those that hold much memory get less time.
-        Otherwise a series of stalling clients could block the others for one stall timeout each.
+        If the queue for request memory has been non-empty for a whole stall timeout, a frame that has reserved a lot of
+        memory (`holds_much`) gets less time. Otherwise each stalling client could block the others for a full timeout.
         """
         most = limits.STALL_TIMEOUT_MS / 1000
         if holds_much and self._crowded_since is not None and now - self._crowded_since >= most:

@@ -3,8 +3,9 @@
 Reading pauses while too many requests are in flight, the client is not reading responses, or request memory is
 unavailable. A large frame that has already reserved memory is read to its end.
 
-Closing must not change what is stored. Writes in flight get their responses first, or the client would resend them.
-Writes with acks=0 are never resent, so they are still appended while a trusted client's connection closes.
+Closing must neither duplicate nor lose writes. Writes in flight get their responses first, or the client would resend
+them. Writes with acks=0 are never resent, so they are still read and appended during the close if the client is
+"trusted": the close is due to a shutdown, a quota or an expired session, rather than an error or a revoked login.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ TURN_SECONDS = 0.005
 _UNTHROTTLED = frozenset((API_VERSIONS.key, AUTHENTICATE.key, GROUP_HEARTBEAT.key))
 _POLICY = ThrottlePolicy(PRODUCE.key, {api.key: RATES for api in APIS.values() if api.key not in _UNTHROTTLED}, True)
 _KEEPALIVE_SECONDS = 20.0
-"""Clients close a connection after as little as 22.5 s of silence."""
+"""A client that is waiting behind its own writes gets a heartbeat this often. It may close after 22.5 s of silence."""
 _POLLRDHUP = getattr(select, "POLLRDHUP", 0)
 
 _Answer: TypeAlias = "Reply | Exception | None"
@@ -74,7 +75,7 @@ class Outbox:
         self._size = 0
 
     def add(self, frame: bytes, more: bool) -> None:
-        """Queue a frame. With `more`, the caller must call `send`; otherwise a send is scheduled."""
+        """Queue a frame. If `more` is true, the caller must call `send` later; otherwise a send is scheduled."""
         self._frames.append(frame)
         self._size += len(frame)
         if self._size > _MOST:
@@ -113,7 +114,7 @@ class BaseServerConnection(FrameConnection):
         self._failed = False  # the connection is closing
         self._failure: FlyqError | None = None  # the reason; once set, only writes get responses
         self._draining = False  # closing, but writes with acks=0 are still read and appended
-        self._lingering: asyncio.TimerHandle | None = None  # once set, nothing more can be sent
+        self._lingering: asyncio.TimerHandle | None = None  # the delayed close; once set, nothing more can be sent
         self._eof = False
         self._produce = policy.produce
         self._writes_in_flight = 0
@@ -154,7 +155,7 @@ class BaseServerConnection(FrameConnection):
         self._serve()
 
     def feed(self, early: bytes) -> None:
-        """Process bytes received before this protocol took over. Any that must wait for memory are kept for later."""
+        """Process bytes that arrived before this protocol took over the socket, pausing if a frame waits for memory."""
         self._early = memoryview(early)
         self._take_early()
 
@@ -198,7 +199,7 @@ class BaseServerConnection(FrameConnection):
         else:
             want = not (self._waiting or self._writing_paused or self._in_flight >= limits.MAX_PIPELINED_REQUESTS)
             if self._throttle.rests and not self._draining:
-                # A frame that has reserved scarce memory is completed, so that it is released.
+                # Although throttled, finish a frame that has reserved memory if other connections need that memory.
                 want = want and assembler.reserved > 0 and self._registry.budget.is_crowded
             if want and self._registry.budget.is_over and not assembler.reserved:
                 want = False
@@ -253,7 +254,7 @@ class BaseServerConnection(FrameConnection):
         return self._throttle.holds(frame, self._is_unacknowledged)
 
     def _client_has_closed(self) -> bool:
-        """Return whether the socket has an end of stream behind its unread data. Only Linux reports that."""
+        """Return whether the client has closed its side, even if unread data remains. Always False except on Linux."""
         sock = None if self._transport is None else self._transport.get_extra_info("socket")
         if not _POLLRDHUP or sock is None or sock.fileno() < 0:
             return False
@@ -262,7 +263,7 @@ class BaseServerConnection(FrameConnection):
         return bool(poller.poll(0))
 
     def _release(self, cost: int, settled: asyncio.Future[Any] | None) -> None:
-        """Return the memory of a finished request, and continue with the next one."""
+        """Release a finished request's memory once `settled`, if given, is done. Then serve the next request."""
         budget = self._registry.budget
         if settled is None or settled.done():
             budget.give(cost)
@@ -288,7 +289,7 @@ class BaseServerConnection(FrameConnection):
             self._loop.call_later(limits.GOODBYE_TIMEOUT_MS / 1000, self.abort)
 
     def _fail(self, error: FlyqError, *, trusted: bool = False) -> None:
-        """Respond to the writes in flight, report `error` and close. `trusted`: the client may still write."""
+        """Respond to the writes in flight, report `error` and close. If `trusted`, still append acks=0 writes."""
         if self._failure is None:
             _log.info("connection from %s closed: %s", self.peer.remote, error.message)
             self._failure, self._deadlines.failed_at = error, self._loop.time()
@@ -325,7 +326,7 @@ class BaseServerConnection(FrameConnection):
             return
         self._outbox.send()
         self._deadlines.ends_at = self._loop.time()
-        if failure is not None and not self._draining:  # the report makes a client discard its unsent writes
+        if failure is not None and not self._draining:  # on an error frame, a client discards its unsent acks=0 writes
             self._report(failure)
         if self._eof or not (self._draining or (self._has_written and self._paced is None)):
             self.close()
@@ -429,7 +430,7 @@ class ServerConnection(BaseServerConnection):
         self._last_sent = self._loop.time()
 
     def check_deadlines(self, now: float) -> None:
-        """Also send a heartbeat while the client's own cannot be read behind its writes."""
+        """Check the deadlines, and send a heartbeat if the client's heartbeats are stuck behind its unread requests."""
         super().check_deadlines(now)
         behind = (self._has_unacknowledged or self._waiting) and (
             not self._reading or self._throttle.is_backlogged(now)

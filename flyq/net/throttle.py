@@ -1,7 +1,8 @@
 """Delay a connection that exceeds a rate quota.
 
-As in Kafka, a request is charged when it starts, and its connection is then muted for the throttle time. Other
-connections of the same user do not extend that time, so none starves, and a client that waits is not held.
+As in Kafka, a request is charged when it starts, and its connection is then muted for the throttle time: later requests
+are held (queued but not started). Other connections of the same user do not extend that time, so no connection starves,
+and a client that waits out its throttle time is not delayed any further.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ from flyq.protocol.request import Peer
 from flyq.security.quotas import RATES, REQUESTS
 
 HELD_SECONDS = 10.0
-"""The longest hold before a request is refused. Well below the 30 s after which clients abandon it."""
+"""The longest that a request is held before it is refused. Well below the 30 s after which clients abandon it."""
 BACKLOG_SECONDS = 2.0
-"""A request that follows a delayed or refused one within this time was probably sent before the client knew."""
+"""A request this soon after a held or refused one was probably sent before the client learned of the throttling."""
 BRIEF_SECONDS = 1.0
 """Kafka's longest throttle time for a request quota."""
 _POLL_SECONDS = 1.0
@@ -37,7 +38,7 @@ class ClientQuota(Protocol):
         ...
 
     def received(self, size: int, now: float, requests: int = 1) -> None:
-        """Charge `size` received bytes. `requests` is 0 for further bytes of a request."""
+        """Charge `size` received bytes. Pass `requests=0` if the request itself has already been counted."""
         ...
 
     def sent(self, size: int, now: float) -> None:
@@ -62,10 +63,10 @@ class ThrottlePolicy(NamedTuple):
 
     Attributes:
         produce: The API key of writes.
-        rates: By API key, the rates whose excess mutes the connection. A request without any is never held.
-        refuses: The connection is read while muted, because exempt requests share it. A request that has a response
-            is refused after `HELD_SECONDS`, before its client gives up and resends it. Otherwise reading stops and
-            nothing is refused.
+        rates: For each API key, the rate quotas that mute the connection when exceeded. Other APIs are never held.
+        refuses: If True, a muted connection is still read, because it also carries exempt requests such as heartbeats.
+            A held request that expects a response is refused after `HELD_SECONDS`, before the client times out and
+            resends it. If False, a muted connection is not read and no request is refused.
     """
 
     produce: int
@@ -74,7 +75,7 @@ class ThrottlePolicy(NamedTuple):
 
 
 def bounded_throttle_time(seconds: float, rates: Sequence[str]) -> float:
-    """Bound the throttle time of an API without a byte rate, so that heartbeats behind it are read in time."""
+    """Cap the throttle time if only the request rate applies, so that heartbeats queued behind are read in time."""
     return min(seconds, BRIEF_SECONDS) if rates == (REQUESTS,) else seconds
 
 
@@ -99,7 +100,7 @@ class ConnectionThrottle:
         resume: Callable[[], None],
         policy: ThrottlePolicy,
     ) -> None:
-        """`find`: see `Meter.payer`. `resume` is called when held requests may be able to start."""
+        """`find` looks up a peer's quota (`Meter.payer`). `resume` is called when held requests may start again."""
         self._find = find
         self._policy = policy
         self._found: ClientQuota | None = None
@@ -122,16 +123,16 @@ class ConnectionThrottle:
         return self._found
 
     def is_backlogged(self, now: float) -> bool:
-        """Whether the next request may have waited for the quota."""
+        """Return whether the connection is throttled, or was so recently that requests may still be queued up."""
         return self._timer is not None or now - self._held_at < BACKLOG_SECONDS
 
     def holds(self, frame: Frame, is_unacknowledged: Callable[[Frame], bool]) -> bool:
-        """Return whether the next frame must wait. If not, pass a request to `enter`."""
+        """Return whether the next frame must wait. If it need not and is a request, the caller must call `enter`."""
         key, policy, now = frame.header.api_key, self._policy, self._loop.time()
         rates, self._refuse = policy.rates.get(key), False
         if frame.header.kind != Kind.REQUEST or not rates:
             return False
-        if key not in self._seen:  # otherwise reconnecting would escape the quota
+        if key not in self._seen:  # apply the client's existing debt, or reconnecting would escape the quota
             self._seen.add(key)
             debt = bounded_throttle_time(self._payer.wait(now, 0, rates), rates)
             self._mute(now, debt if policy.refuses else min(debt, HELD_SECONDS))
@@ -160,7 +161,7 @@ class ConnectionThrottle:
         return True
 
     def enter(self, header: FrameHeader) -> None:
-        """Charge a request that starts. Raises `BrokerBusy` if it could not be held any longer."""
+        """Charge a request as it starts. Raises `BrokerBusy` if `holds` decided to refuse it."""
         now = self._loop.time()
         is_write = header.api_key == self._policy.produce
         if self._refuse:

@@ -1,7 +1,8 @@
 """Accept TLS connections, limiting the number and rate of handshakes to protect established clients.
 
-Connections count from accept, and at the limit the oldest is evicted. Those that have sent a ClientHello queue for a
-handshake. While that queue is long, new connections stay in the kernel's backlog.
+A connection occupies a handshake slot from the moment it is accepted; when all slots are taken, the oldest connection
+is evicted. Connections that have sent a ClientHello queue for their handshake. While that queue is long, new
+connections stay in the kernel's backlog.
 """
 
 from __future__ import annotations
@@ -117,7 +118,7 @@ class TlsAcceptor:
             self.done += 1
 
     async def _admitted(self, accepted: socket.socket) -> tuple[SSLContext, Callable[[], asyncio.BaseProtocol]]:
-        """Wait for the ClientHello and a turn. Raises `TimeoutError`. Closes the socket on any exception."""
+        """Wait for the ClientHello, then in the handshake queue. Closes the socket on a timeout or any other error."""
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_MS / 1000):
                 await self._hello(accepted)
@@ -141,7 +142,7 @@ class TlsAcceptor:
     async def _hello(self, accepted: socket.socket) -> None:
         """Wait for the whole first TLS record, or just a header's worth of bytes if the client does not send TLS.
 
-        Until then, a connection uses only its slot.
+        Until then, the connection occupies a handshake slot but has no TLS state and is not in the handshake queue.
         """
         await self._readable(accepted, _RECORD_HEADER)
         start = accepted.recv(_RECORD_HEADER, socket.MSG_PEEK)

@@ -23,7 +23,7 @@ LOG_PERIOD = 1.0
 class RefusedError(Exception):
     """A connection was refused and must not become a link.
 
-    `broke` marks a failure that a peer's exit or restart can explain, so it is retried with the normal backoff.
+    `broke` means that the peer may just have exited or restarted, so the dialer retries with the normal backoff.
     """
 
     def __init__(self, refusal: Refusal, reason: str, *, broke: bool = False) -> None:

@@ -1,7 +1,8 @@
 """One connection between two brokers: TLS, a hello in each direction, then messages and heartbeats (RF15).
 
-Nothing is decrypted before the link's owner accepts the peer's certificate (R4), and only a small hello is read before
-it accepts the hello. The send queue is bounded. Without TLS, the hello alone identifies the peer.
+No data is decrypted until the transport that owns the link has accepted the peer's certificate (R4). After that, only a
+small hello frame is parsed until the transport has accepted the hello. Without TLS, the hello alone identifies the
+peer. The send queue is bounded.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from flyq.security.tls.peer_tls import TlsPipe
 T = TypeVar("T")
 
 _CONTROL = 16 * 1024
-"""The largest message that may use the queue's reserve, so that acks and responses pass when data fills the queue."""
+"""Messages up to this size may use `LinkSettings.reserve`, so that acks get through when data fills the send queue."""
 
 
 class Link(asyncio.BufferedProtocol):
@@ -185,7 +186,8 @@ class Link(asyncio.BufferedProtocol):
     def keep_alive(self, *, judge: bool) -> None:
         """Send a heartbeat if idle, or abort if the peer has been silent too long. Call this a few times a second.
 
-        Pass `judge=False` after an event loop stall, when the peer's data may just not have been read yet (RF10).
+        `judge=False` skips the silence check. Pass it after an event loop stall, when the peer's data may have arrived
+        but not been read yet (RF10).
         """
         now = self._loop.time()
         if judge and now - self._last_received >= self._settings.dead:

@@ -1,7 +1,7 @@
 """The FIFO send queue of an inter-broker connection.
 
-Large buffers are never joined or copied, so they must not change until sent. The transport copies what it cannot send,
-so it is given at most about one chunk more than the socket accepts.
+Large buffers are never joined or copied, so they must not change until sent. The asyncio transport copies any data that
+the socket does not accept, so the queue writes one chunk at a time and stops as soon as the socket is full.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _SMALL = 32 * 1024
 """Buffers up to this size are joined with their neighbours, because a system call costs more than the copy."""
 _JOINED = 128 * 1024
 _PIECE = 256 * 1024
-"""The most of a large buffer that is written at once."""
+"""A large buffer is written in slices of at most this size."""
 _TURN = 1024 * 1024
 """The bytes written before yielding to the event loop."""
 
@@ -48,7 +48,7 @@ class Outgoing:
         self._size += size
         if self._due or self._paused:
             return
-        if flush and self._size <= _JOINED:  # large writes take turns with other work
+        if flush and self._size <= _JOINED:  # larger writes are deferred, so that they do not delay the caller
             self._flush()
         else:
             self._due = True

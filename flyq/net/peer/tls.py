@@ -1,12 +1,12 @@
 """Inter-broker transport: mutual TLS over TCP, with one link per pair of nodes (RF15).
 
 Raft and data traffic each have a transport and port (`LinkSettings`). The node with the higher id connects. While there
-is no link, the other can probe with empty connections to detect a closed port (B5). Unauthenticated connections have a
-deadline and a limited number of slots; the oldest is evicted first. Each connection has at most one task, and all run
-on one event loop.
+is no link, the node with the lower id can probe the peer's port with empty connections, to detect that the peer has
+exited (B5). Unauthenticated connections have a deadline and a limited number of slots; the oldest is evicted first.
+Each connection has at most one task, and all run on one event loop.
 
-A node that has moved cannot be reached at its old address, so with `announce` it also connects to each higher id that
-has never connected to it.
+If a node's address has changed, its peers with higher ids may not know where to connect. With `announce`, a node
+therefore also connects to each peer with a higher id from which it has not yet accepted a connection.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ MIN_BACKOFF, REFUSED_BACKOFF = 0.05, 5.0
 CHALLENGE_TIMEOUT = 1.0
 """When a second process connects with a node's id, the existing link must respond within this time or be replaced."""
 ANNOUNCE_SECONDS = 3.0
-"""Time for a higher id to connect first. If both sides connect at once, both connections may be closed."""
+"""How long `announce` waits for the peer to connect first. If both connect at once, both connections may be closed."""
 REMOVAL_SECONDS = 10.0
 """A removed peer keeps its link for this long, so that it can learn of its removal."""
 LATE = 0.2
@@ -145,7 +145,7 @@ class TlsTransport:
             raise ConfigError(f"the {name} address {self._listen} cannot be bound: {error}") from error
 
     def set_peer(self, node_id: int, address: Address | None) -> None:
-        """Accept the peer, and try `address` as well as its configured one: either may be outdated."""
+        """Add or update a peer. Both `address` and its configured address are tried, as either may be outdated."""
         known = self._peers.get(node_id)
         addresses = [at for at in dict.fromkeys((address, self._configured.get(node_id))) if at is not None]
         if known is None or set(known) != set(addresses):
@@ -259,7 +259,7 @@ class TlsTransport:
         backoff = MIN_BACKOFF
         first = 0  # which address of the peer's name is tried first
         while not self._stopped and peer in self._peers:
-            if (link := self._links.get(peer)) is not None:  # the peer has announced itself
+            if (link := self._links.get(peer)) is not None:  # the peer connected to this node instead (`announce`)
                 await asyncio.shield(link.closed)
             try:
                 if await self._dial(peer, first):

@@ -1,7 +1,7 @@
 """Interfaces and settings of inter-broker transports.
 
-A transport carries opaque messages on one event loop. It never invents messages or reorders them within a link, and can
-lose only the last ones sent on a link.
+A transport carries opaque messages on one event loop. It never invents messages or reorders them within a link.
+Messages that it has queued are lost only if the link breaks, and then only the last ones sent on that link.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ class Hello(msgspec.Struct, frozen=True):
     life: bytes
     rejoin: bool = False
     voters: tuple[int, ...] = ()
-    """Sent only once the voter set has grown; both sides must then name the same one (RF21)."""
+    """The Raft voter ids, or empty if the cluster has never been grown. Both sides must send the same value (RF21)."""
     duplicate: bool = False
-    """Refuses the dialing node because another process has its id. Older versions see a malformed hello."""
+    """Set in a reply to refuse the dialer because another process has its id. Older versions see a malformed hello."""
 
 
 class Refusal(enum.Enum):
