@@ -48,7 +48,7 @@ def _lock(fs: FileSystem, clock: Clock, settings: BrokerSettings) -> tuple[str, 
 
 
 def note_first_start(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:
-    """Mark a Raft log that `cluster grow` copied from another broker (RF22).
+    """On a new broker's first start, record that `cluster grow` copied its Raft log from another broker (RF22).
 
     The copied files look like those of any follower, so this must precede the first lock, which writes `flyq.meta`.
     """

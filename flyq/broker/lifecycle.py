@@ -2,8 +2,8 @@
 
 Startup locks the data directory, loads the metadata, recovers the logs, registers this incarnation and validates the
 partition directories. Until then every request fails with `NotReady`. Shutdown transfers leadership, refuses new
-connections, completes requests in flight, stops the metadata, flushes the logs, and writes the clean-shutdown file
-last. A disk failure stops the broker without retries and counts as a crash.
+connections, completes requests in flight, stops Raft, flushes the logs, and writes the clean-shutdown file last.
+A disk failure stops the broker without retries and counts as a crash.
 
 A standalone broker and a cluster member differ only in their `ControlPlane`.
 """
@@ -190,7 +190,7 @@ class BrokerCore:
             self._fs, self._logs, settings.broker_id, control_plane.consensus, lambda: self.image
         ):
             lease = await control_plane.join(endpoints, settings.rack, report)
-        # Changes that were replayed while joining happened earlier, at times that this broker does not know.
+        # Subscribe only now: the changes replayed while joining are old, and would be recorded with the wrong time.
         control_plane.tell(self._events.changed)
         self._security.admitted(await admit_first_user(settings.first_user, control_plane, self._fs, self._clock))
         await self._partitions.settle(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())

@@ -1,4 +1,7 @@
-"""Propose commands on a full disk (S7). Only those that keep the cluster running or free space may use the reserve."""
+"""Propose commands on a full disk (S7).
+
+Only commands that keep the cluster running or free space may use the disk reserve ("ballast").
+"""
 
 from __future__ import annotations
 

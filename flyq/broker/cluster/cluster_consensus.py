@@ -1,6 +1,6 @@
 """Forward proposals to the Raft leader and wait until they are applied locally. Raft itself never forwards (RF13).
 
-A command that was certainly not proposed is retried until the deadline; an uncertain one raises `OutcomeUnknown` (R6).
+A command that was certainly not proposed is retried. If it may have been proposed, `OutcomeUnknown` is raised (R6).
 If there is no leader for several seconds, `NotAvailable` is raised and nothing was done.
 
 PROPOSE: body `[1]`, with the command as payload; response `[index, payload, code, message, details]`. BARRIER: body

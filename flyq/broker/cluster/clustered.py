@@ -49,7 +49,7 @@ _STRANGERS = (Refusal.TLS, Refusal.IDENTITY, Refusal.CLUSTER, Refusal.DUPLICATE)
 
 
 class PeerTable(Protocol):
-    """The brokers that a port accepts and connects to."""
+    """The set of brokers that a transport accepts connections from and connects to."""
 
     def set_peer(self, peer: int, address: Address | None, /) -> None: ...
 
@@ -57,7 +57,7 @@ class PeerTable(Protocol):
 
 
 class RaftTransport(Transport, PeerTable, Protocol):
-    """The Raft port."""
+    """The transport of Raft messages."""
 
 
 class Network(Calls, FrameSender, PeerTable, Protocol):
@@ -179,7 +179,7 @@ class ClusterControlPlane(ControlPlane):
         if self._partitions is not None:
             self._disk.start(self._partitions, context.logs.life.incarnation)
         await asyncio.to_thread(self._voter_check.store)
-        await self._membership.answered(ANSWER_SECONDS)  # so that the first requests find the lease held
+        await self._membership.answered(ANSWER_SECONDS)  # so that the lease is held when the first requests arrive
         return self._lease
 
     def _live(self, life: IncarnationTracker) -> None:
@@ -207,7 +207,7 @@ class ClusterControlPlane(ControlPlane):
                 self._context.on_failure(error)
 
     def _update_peers(self, image: MetadataImage) -> None:
-        """Give both ports the members and their registered addresses. Raises `FlyqError` if this broker must stop."""
+        """Update the peer addresses of the peer and Raft transports. Raises `FlyqError` if this broker must stop."""
         check_not_removed(image, self._me)
         self._voter_check.check_image(image)
         members = {*self._others, *image.roster.added} - {self._me}
@@ -235,7 +235,7 @@ class ClusterControlPlane(ControlPlane):
         self.flushed(seconds)
 
     def _release_reserve(self) -> None:
-        """Release the disk reserve (S7). A follower cannot refuse entries, and the next one may free space."""
+        """Release the disk reserve (S7). A Raft follower must store every entry, and the next one may free space."""
         try:
             self._context.make_room()
         except OSError as error:

@@ -55,7 +55,7 @@ class ControlPlaneContext(NamedTuple):
 
 
 class Links(NamedTuple):
-    """The expected brokers (including this one), the connected peers, and the connections refused for identity."""
+    """Counts of expected brokers (including this one), connected peers, and connections that failed identity checks."""
 
     brokers: int
     connected: int
@@ -132,7 +132,7 @@ class ControlPlane(ABC):
         return ()
 
     def differing_brokers(self) -> Mapping[int, int]:
-        """By broker, the index at which its metadata differed from this broker's (M13)."""
+        """The brokers whose metadata differs from this broker's, each with the Raft index of the comparison (M13)."""
         return {}
 
     def links(self) -> Links:

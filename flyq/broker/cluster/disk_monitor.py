@@ -1,4 +1,7 @@
-"""Watch a cluster member's disk, report its state to the controller, and hand over the controller role (B6)."""
+"""Watch a cluster member's disk and report its state to the controller (B6).
+
+If the controller's own disk is full or stalled, it transfers Raft leadership to another broker.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ TICK_SECONDS = 0.25
 
 
 class Replicas(Protocol):
-    """The disk as the partitions see it."""
+    """The disk state that this broker's partitions observe."""
 
     @property
     def disk_full(self) -> bool:
@@ -41,7 +44,7 @@ class DiskMonitor:
         self.detector = StallDetector()
         self._node, self._clock, self._image, self._propose = node, clock, image, propose
         self._reporter = DiskReporter(node.node_id)
-        # A hung disk also blocks the shared worker threads.
+        # Probes get their own thread, because a hung disk also blocks the shared worker threads.
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="flyq-disk-probe")
         self._probe_result: asyncio.Future[tuple[float, bool]] | None = None
         self._task: asyncio.Task[None] | None = None
@@ -65,7 +68,7 @@ class DiskMonitor:
             before = self._clock.monotonic()
             await asyncio.sleep(TICK_SECONDS)
             now = self._clock.monotonic()
-            # After a pause of the process, writes that have completed still look pending.
+            # Skip the check after a pause of the process, when writes that have completed still look pending.
             if now - before < TICK_SECONDS + SUSPECT_SECONDS:
                 self._check_disk(replicas, now)
             self._report(replicas, incarnation, now)

@@ -1,7 +1,7 @@
 """Send heartbeats and, on the controller, fence silent brokers (B5) and elect preferred leaders (M8).
 
 If the controller's own timer fires late, it first processes queued heartbeats and extends every session by the delay.
-It responds only while certain that it leads Raft, because a response renews the sender's lease (L9).
+The controller responds only while it is certain that it leads Raft, because a response renews the sender's lease (L9).
 
 BEAT: body `[1, number, incarnation, applied index]`; response `[number]`.
 """
@@ -146,7 +146,7 @@ class Membership:
             answer, _ = await self._calls.call(leader, Method.BEAT, body, timeout=LEASE_SECONDS)
             fields: Any = cbor.decode(answer)
         except FlyqError:
-            return  # the next heartbeat goes to the leader at that time
+            return  # no retry: the next heartbeat looks up the leader again
         if fields == [beat.number]:
             self._hold(lease, beat)
 
@@ -176,7 +176,10 @@ class Membership:
         return sessions is not None and sessions.heard(broker, beat, now)
 
     def _judging(self, now: float) -> Sessions | None:
-        """Return the sessions, or None unless this node is certain that it leads Raft. Each leadership starts anew."""
+        """Return the broker sessions, or None unless this node is certain that it leads Raft.
+
+        The sessions are reset each time the node becomes the leader.
+        """
         if self._stopped or not self._node.is_leader():
             self._sessions = None
         elif self._sessions is None:

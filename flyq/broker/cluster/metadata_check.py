@@ -1,4 +1,6 @@
-"""Compare this broker's metadata with the voters' at one Raft index; stop if a majority share another checksum (M13).
+"""Compare checksums of this broker's metadata and the voters' metadata at the same Raft index (M13).
+
+The broker stops if a majority of the voters agree on a checksum that differs from its own.
 
 COMPARE_METADATA: body `[1, index, checksum]`; response `[checksum]` at that index, or `[null]` if the state at that
 index is not available. The version changes with the definition of the checksum.
@@ -31,22 +33,22 @@ DIFFERS_FILE = "metadata-differs"
 """In the data directory. It holds the reason why the broker stopped, and prevents the next start."""
 
 CHECKPOINT_ENTRIES = 256
-"""Busy brokers are rarely at the same index, so all keep the image at multiples of this."""
+"""Busy brokers are rarely at the same Raft index, so every broker keeps the metadata image at multiples of this."""
 _CHECKPOINTS = 8
 _FIRST_SECONDS, _INTERVAL_SECONDS, _CALL_SECONDS = 0.5, 5.0, 2.0
 _SLICE_SECONDS = 0.002
 _CPU_SHARE = 0.01
-"""Checks become less frequent if checksums take more of the time than this."""
+"""Checks become less frequent if computing checksums takes more than this fraction of the time."""
 
 
 def check_not_marked(fs: FileSystem, data_dir: str) -> None:
-    """Raise `CorruptState` if an earlier run found that the directory's metadata differs. Blocks."""
+    """Raise `CorruptState` if an earlier run found that its metadata differs from the voters'. Blocks."""
     if fs.exists(path := f"{data_dir}/{DIFFERS_FILE}"):
         raise CorruptState(f"{path} exists: {fs.read_bytes(path).decode(errors='replace').strip()}")
 
 
 def mark(fs: FileSystem, data_dir: str, reason: str) -> None:
-    """Prevent the next start. Blocks."""
+    """Write `reason` to `DIFFERS_FILE`, which prevents the next start. Blocks."""
     try:
         write_durably(fs, f"{data_dir}/{DIFFERS_FILE}", f"{reason}\n".encode())
     except OSError as error:
@@ -65,14 +67,14 @@ class RecentImages:
         self._last_command = 0
 
     def on_applied(self, index: int, outcome: Outcome) -> None:
-        """Keep the image from before the command, if it was the image at a checkpoint."""
+        """If the latest checkpoint index was passed since the previous command, keep the image at that index."""
         checkpoint = (index - 1) // CHECKPOINT_ENTRIES * CHECKPOINT_ENTRIES
         if checkpoint and checkpoint >= self._last_command:
             self.checkpoints.append((checkpoint, outcome.before))
         self._last_command = index
 
     def on_restored(self, index: int) -> None:
-        """The images between the last command and the snapshot are unknown."""
+        """Record that a snapshot was installed. The images between the last command and `index` are unknown."""
         self._last_command = index
 
     def at(self, index: int) -> MetadataImage | None:
@@ -104,7 +106,7 @@ class MetadataCheck:
         self._task: asyncio.Task[None] | None = None
 
     def differing(self) -> dict[int, int]:
-        """By broker, the index at which its metadata last differed from this broker's, unless it has matched since."""
+        """Return the brokers whose metadata differed at the last comparison, each with the Raft index compared."""
         removed = self._images.current()[1].roster.removed if self._differing else ()
         return {peer: index for peer, index in sorted(self._differing.items()) if peer not in removed}
 

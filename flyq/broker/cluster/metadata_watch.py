@@ -32,7 +32,7 @@ Told: TypeAlias = Callable[[MetadataImage, MetadataImage, tuple[Record, ...] | N
 class MetadataWatch:
     """Distributes metadata changes. It subscribes to `consensus`, so create it before that starts.
 
-    `on_incarnation` is called for every broker in `started`, and then whenever a broker's incarnation increases.
+    `on_incarnation` is called for every known broker when `started` runs, and whenever an incarnation increases.
     `on_fatal` is called with the reason why this broker must stop.
     """
 

@@ -15,7 +15,7 @@ from flyq.raft.interfaces import Applied
 _log = logging.getLogger("flyq.broker")
 
 MOST = 256
-"""The limit on proposals in flight. Further ones are dropped, as they would only be repeats."""
+"""The limit on proposals in flight. Further ones are dropped; their callers propose them again."""
 
 
 class Proposals:

@@ -51,7 +51,7 @@ class RaftView(Protocol):
         ...
 
     def heir(self, target: int | None) -> int:
-        """Return the node that a transfer to `target` would choose. None selects the best candidate.
+        """Return the node that a transfer to `target` would choose: the best candidate if `target` is None.
 
         Raises `UnknownBroker`, `NotLeader` (its details name the leader), or `NotAvailable` if the target cannot lead.
         """

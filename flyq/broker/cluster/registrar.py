@@ -28,7 +28,7 @@ class BrokerRegistrar:
     """Registers the broker once, at startup. Until then, `reason` says why it is not registered.
 
     `propose` replicates a command, `make_room` releases the disk reserve (S7), and `on_raised` is called when the
-    incarnation had to be increased. If `patient`, transient errors are retried instead of raised.
+    incarnation had to be increased. If `patient` is true, transient errors are retried instead of raised.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class BrokerRegistrar:
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> None:
         """Wait until this incarnation's registration is applied locally, and record that on disk.
 
-        Raises the error of a rejected registration, and disk errors. Unless `patient`, it also raises transient
+        Raises the error of a rejected registration, and disk errors. If `patient` is false, it also raises transient
         consensus errors.
         """
         life = self._logs.life

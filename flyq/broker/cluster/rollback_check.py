@@ -32,7 +32,9 @@ _MAX_SKIPPED_BLOCKS = 1000
 async def rollback_check(
     fs: FileSystem, logs: LogManager, broker_id: int, consensus: Consensus, image: Callable[[], MetadataImage]
 ) -> AsyncIterator[None]:
-    """Check the metadata on entry. The body registers the broker; an operator's override is removed after it.
+    """Check the metadata on entry. The `async with` body must register the broker.
+
+    An operator overrides the check by creating `ACCEPT_OLDER_FILE`, which is removed once the body has succeeded.
 
     Raises:
         CorruptState: The metadata was rolled back and no operator has accepted that.
@@ -41,7 +43,7 @@ async def rollback_check(
     with translated("reading the metadata index", data_dir):
         index = await asyncio.to_thread(read_metadata_index, fs, data_dir)
         accepted = await asyncio.to_thread(fs.exists, f"{data_dir}/{ACCEPT_OLDER_FILE}")
-    # `tried` starts with the last incarnation that was registered, unless it has overflowed.
+    # The first entry of `tried` is the last registered incarnation, unless the list is full and has dropped it.
     incarnation = tried[0][0] if logs.owned and len(tried) < MAX_TRIED else 0
 
     def is_older() -> bool:
@@ -51,7 +53,7 @@ async def rollback_check(
     if is_older() or accepted:
         await _retry(consensus.barrier)
     if is_older():
-        # Metadata that has never known this broker assigns it nothing, so all its partitions are quarantined.
+        # If the metadata does not know this broker, starting is safe: all its partitions will be quarantined.
         if broker_id in image().brokers and not accepted:
             raise CorruptState(
                 f"the cluster metadata is older than the partitions in {data_dir}, as if raft/ had been restored from "
@@ -67,7 +69,7 @@ async def rollback_check(
 
 
 async def _skip_producer_ids(logs: LogManager, broker_id: int, consensus: Consensus, next_id: int) -> None:
-    """Allocate past the ids in use: a new producer with such an id would have its records dropped as duplicates."""
+    """Skip the producer ids that appear in the logs. Records of a new producer with such an id look like duplicates."""
     highest = max([next_id, *(max(log.producers, default=0) for log in logs.logs.values())])
     # One extra block covers ids that only other brokers have seen.
     blocks = (highest - next_id) // MAX_PRODUCER_IDS_PER_BLOCK + 2

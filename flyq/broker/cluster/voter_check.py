@@ -26,10 +26,10 @@ class VoterCheck:
         self._accept_path = f"{data_dir}/{ACCEPT_VOTERS_FILE}"
         self._stored = False
         self.confirmed = False
-        """False if the directory has no metadata to compare with; call `check_image` as it arrives."""
+        """Whether the voter list is trusted. While it is not, pass each new metadata image to `check_image`."""
 
     def check_directory(self) -> None:
-        """Raise `ConfigError` for another voter set. Call this before Raft starts. Blocks, and writes nothing."""
+        """Raise `ConfigError` if the directory belongs to another voter set. Call this before Raft starts. Blocks."""
         fs, raft_dir = self._fs, f"{self._data_dir}/raft"
         with translated("reading the voter set", self._data_dir):
             stored = read_voters(fs, self._data_dir)
@@ -54,7 +54,7 @@ class VoterCheck:
             raise self._unlike(image)
 
     def store(self) -> None:
-        """Write the file if it is missing. On a full disk this is left to a later start. Blocks."""
+        """Write the `voters` file if it is missing. On a full disk, a later start writes it. Blocks."""
         with contextlib.suppress(StorageFull), translated("storing the voter set", self._data_dir):
             if not self._stored:
                 write_voters(self._fs, self._data_dir, VoterSet(self._voters))

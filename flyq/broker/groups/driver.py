@@ -1,7 +1,7 @@
 """Connect the group state machines to requests, consensus and timers, on the event loop.
 
-The coordinator sees accepted proposals in metadata and is notified of rejections. Offset commits of all groups are
-batched into shared commands (O1), whichever broker coordinates them.
+A coordinator learns of an accepted proposal from the metadata, and of a rejected one from this driver. Offset commits
+of all groups are batched into shared commands (O1), whichever broker coordinates the groups.
 """
 
 from __future__ import annotations
@@ -43,7 +43,10 @@ _NOT_KNOWN = (OutcomeUnknown, RequestTimedOut)
 
 
 class GroupDriver:
-    """Drives both group coordinators. `lease` returns whether the lease is held (L9); `propose` replicates commands."""
+    """Drives the coordinators of both group protocols, native and classic.
+
+    `lease` returns whether the broker's lease is held (L9), and `propose` replicates a command.
+    """
 
     def __init__(
         self,
@@ -63,7 +66,7 @@ class GroupDriver:
         self.classic = ClassicCoordinator(broker_id, image, self._moment(), lambda: str(uuid4()).encode())
         self.patterns = TopicPatterns()
         self.commit_numbers = count()
-        """Orders the commits of Kafka clients (O9). A restart begins new leader epochs."""
+        """Orders the commits of Kafka clients (O9). It may restart at 0, as a restart also raises the leader epochs."""
         self._commits = {Commit: CommitQueue(), KafkaCommit: CommitQueue(CommitKafkaOffsets)}
         self._gate = asyncio.Semaphore(MOST_PROPOSALS)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -146,7 +149,7 @@ class GroupDriver:
 
     def _carry_out(self, output: Output) -> None:
         if isinstance(output, Propose):
-            if output.purpose not in self._proposed:  # without a leader the coordinator repeats itself every second
+            if output.purpose not in self._proposed:  # the coordinator repeats unconfirmed proposals every second
                 self._proposed.add(output.purpose)
                 self._spawn(self._propose_for_coordinator(output))
             return

@@ -1,4 +1,4 @@
-"""Read `__consumer_offsets` as Kafka clients see it. Their keys have topic names, where the log has topic ids (O5)."""
+"""Read `__consumer_offsets` in Kafka's format, whose keys have topic names instead of the stored topic ids (O5)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _READ_BYTES = 64 * KIB
 
 
 class KafkaOffsetsReader:
-    """Translates one read at a time, in a worker. Readers hold no data while they wait."""
+    """Translates one read at a time, in a worker. A waiting reader has not read yet, so it holds no records."""
 
     def __init__(self, context: ReplicaContext) -> None:
         self._context = context
@@ -28,7 +28,7 @@ class KafkaOffsetsReader:
         self._turn = asyncio.Semaphore()
 
     def update(self, image: MetadataImage) -> None:
-        """Remember the names of deleted topics, which the tombstones of their offsets need."""
+        """Track topic names. Those of deleted topics are kept, to translate the tombstones of their offsets."""
         if image.topics_by_id is not self._topics:
             for topic_id in self._topics.keys() - image.topics_by_id.keys():
                 self._deleted[topic_id] = self._topics[topic_id].name

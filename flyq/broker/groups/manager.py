@@ -11,7 +11,10 @@ from flyq.replica.manager import PartitionManager
 
 
 class Groups:
-    """Create this after the broker is registered and its partitions are settled. `lease` is None if standalone."""
+    """Owns the group driver and the offsets logs.
+
+    Create it after the broker has registered and `PartitionManager.settle` has run. A standalone broker has no `lease`.
+    """
 
     def __init__(
         self,

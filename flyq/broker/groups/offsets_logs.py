@@ -1,6 +1,7 @@
-"""Write the local `__consumer_offsets` logs from metadata (O5). A lagging, corrupt or old log is rebuilt from it.
+"""Write the local `__consumer_offsets` logs from the metadata (O5).
 
-Commits do not wait for these logs, because they are durable in the Raft journal.
+A log that lags, is corrupt or has grown too large is rebuilt from the metadata. Commits do not wait for these logs,
+because they are durable in the Raft journal.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ OLD_BYTES = 8 * MIB
 """A log is rebuilt once it exceeds both this size and three times its size after the last rebuild."""
 RETRY_SECONDS = 1.0
 MAX_QUEUED = 10_000
-"""Commits continue while the disk is full or hung. Past this limit the queue is dropped, and its logs are rebuilt."""
+"""The limit on changes queued while the disk is full or hung. Past it, they are dropped and their logs are rebuilt."""
 
 
 class OffsetsLogs:

@@ -23,7 +23,7 @@ _log = logging.getLogger("flyq.broker")
 
 
 class OffsetsPartition:
-    """Implements `ServedPartition`. Reads fail while `rebuilding` is set; `rebuild` schedules a damaged log for it."""
+    """Implements `ServedPartition`. Reads fail while `rebuilding` is set. `rebuild` schedules a rebuild of the log."""
 
     def __init__(
         self,

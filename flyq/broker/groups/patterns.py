@@ -1,7 +1,7 @@
 """Resolve the regular expressions that KIP-848 members subscribe to. Each topic name is matched once per pattern.
 
-Names are numbered in the order in which they appear, and a pattern remembers the last number that it was matched
-against. Patterns take short turns in one helper process, which ends when it is idle.
+Topic names are numbered in order of appearance, and each pattern stores the number of the last name that it was tested
+against. Matching runs in one helper process, in short slices ("turns") per pattern. The process exits when it is idle.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class _Pattern:
 
 
 class TopicPatterns:
-    """The results of the most recently used patterns."""
+    """Caches the matching topic names of the most recently used patterns."""
 
     def __init__(self) -> None:
         self._source: Collection[str] = ()
@@ -48,14 +48,16 @@ class TopicPatterns:
         self._process = PatternProcess()
         self._turn = asyncio.Lock()
         self._slow_turn = asyncio.Lock()
-        """Only one slow pattern at a time queues for a turn, so that many cannot delay the others."""
+        """Only one slow pattern at a time may wait for `_turn`, so that many slow ones cannot delay the fast ones."""
         self._idle_timer: asyncio.TimerHandle | None = None
         self._stopped = False
 
     async def match(
         self, pattern: bytes, topics: Collection[str], timeout: float, previous: Iterable[str] = ()
     ) -> list[str]:
-        """Return the names of the immutable collection `topics` that are known to match after `timeout` seconds.
+        """Return the names in `topics` that are known to match, waiting at most `timeout` seconds.
+
+        `topics` must be immutable.
 
         Matching continues in the background. Names in `previous` count as matches until they have been tested.
 
@@ -78,7 +80,7 @@ class TopicPatterns:
         return entry.matched + [name for name in previous if numbers.get(name, -1) > entry.position]
 
     async def stop(self) -> None:
-        """Wait for the current turn, and end the helper process."""
+        """Wait for the match in progress, and end the helper process."""
         self._stopped = True
         await asyncio.gather(*self._running.values(), return_exceptions=True)
         self._cancel_idle_timer()

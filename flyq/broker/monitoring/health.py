@@ -53,7 +53,7 @@ class HealthFacts(msgspec.Struct, frozen=True):
     removal_errors: Sequence[str] = ()
     """Why directories of deleted partitions are still on disk."""
     differing_brokers: Mapping[int, int] = {}
-    """By broker, the index at which its metadata differed from this broker's."""
+    """The brokers whose metadata differs from this broker's, each with the Raft index of the comparison."""
     disk_full: bool = False
     disk_stalled: bool = False
 

@@ -25,7 +25,7 @@ TREND_MS = 20_000
 KEPT_TREND = 45
 """15 minutes of lag values."""
 MOST_TRENDS = 10_000
-"""The limit on (group, partition) pairs with a lag trend, of 360 bytes each. Others report their lag without one."""
+"""The limit on (group, partition) pairs with a lag history, at 360 bytes each. The rest report only the current lag."""
 _TURN = 200
 
 

@@ -88,7 +88,10 @@ class GroupLag:
             self._fresh_until = loop.time() + FRESH_SECONDS
 
     async def in_sync(self) -> dict[GroupPartition, int]:
-        """Return the lag in records for all local in-sync replicas, so that a new leader already has the trend."""
+        """Return the lag in records for all local in-sync replicas.
+
+        Followers are included, so that one that becomes the leader already has a lag history.
+        """
         found, _ = await self._wanted(self._copies(led=False))
         return {
             (group, copy.topic, copy.id.partition): max(0, copy.high_watermark - max(offset, copy.log_start_offset))
@@ -116,7 +119,7 @@ class GroupLag:
         return found, more
 
     def _copies(self, *, led: bool) -> dict[PartitionKey, ServedPartition]:
-        """Return the local replicas that are leaders or, if not `led`, that are in the ISR."""
+        """Return the local leader replicas if `led` is true, or else all local replicas that are in the ISR."""
         image, me = self._context.image(), self._context.broker_id
         found: dict[PartitionKey, ServedPartition] = {}
         for partition in self._context.partitions.partitions:

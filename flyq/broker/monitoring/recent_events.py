@@ -58,7 +58,7 @@ class RecentEvents:
         return sorted(found, key=lambda event: event.at_ms)
 
     def request(self, api: NamedApi, seconds: float, error: int) -> None:
-        """Record a finished request if it was slow. Those of one API within `SLOW_TOGETHER_MS` share an event."""
+        """Record a finished request if it was slow. Slow requests of one API share an event for `SLOW_TOGETHER_MS`."""
         if seconds < SLOW_SECONDS or api.name in _MAY_WAIT:
             return
         last, now = self._slow.get(api.name), self._wall_ms()

@@ -14,7 +14,7 @@ _NOTHING: Histogram = ((), (0,))
 
 
 class Totals(NamedTuple):
-    """Counted since the broker started."""
+    """Counters and histograms since the broker started."""
 
     received_bytes: float = 0
     received_records: float = 0

@@ -12,7 +12,8 @@ DROPPED = ("partition", "follower")
 class Series:
     """The samples of one metric.
 
-    With `by_topic`, a topic's partitions share one series: their maximum for ages, ratios and densities, or their sum.
+    With `by_topic`, a topic's partitions share one series. Ages, ratios and densities take the maximum; the rest, the
+    sum.
     """
 
     def __init__(self, name: str, by_topic: bool = False) -> None:

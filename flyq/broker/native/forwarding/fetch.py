@@ -1,8 +1,8 @@
 """Fetches from partitions that other brokers lead.
 
-All partitions are read first. If there is too little data, each leader waits without sending records; the first with
-data or an error ends the wait, and everything is read again. An idle consumer therefore holds no records in memory,
-concurrent reads per leader are bounded, and an idle partition never delays a response.
+All partitions are read first. If there is too little data, each leader gets a long poll whose response omits the
+records. The first leader with data or an error ends the wait, and all partitions are read again. An idle consumer
+therefore holds no records in memory, reads per leader are bounded, and an idle partition never delays a response.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class ForwardedFetches:
         self.numbers = itertools.count(1)
         self.stopped: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.left_behind: set[asyncio.Task[PartialResponse]] = set()
-        """References to abandoned waits on other brokers, kept until they finish."""
+        """Abandoned long polls on other brokers. Their tasks are referenced here until they finish."""
         self._gates: dict[int, asyncio.Semaphore] = {}
 
     def gate(self, broker: int) -> asyncio.Semaphore:
@@ -74,7 +74,7 @@ class ForwardedFetch:
         self._pieces = pieces
         self._loop = asyncio.get_running_loop()
         self._waits: dict[int, int] = {}
-        """By broker, the number of this fetch's wait that may still be pending there."""
+        """By broker, the id of this fetch's long poll that may still be pending there."""
 
     async def run(self) -> Reply:
         """Run the fetch. Partition errors are returned in the reply."""
@@ -151,7 +151,10 @@ class ForwardedFetch:
 
 
 def _within_limits(request: m.FetchRequest, response: m.FetchResponse, payload: Sequence[Buffer]) -> Reply:
-    """Each leader's first batch may exceed the limits, but only one in the merged response may."""
+    """Apply the size limits to the merged response.
+
+    Each leader may return an oversized first batch, but only the first batch of the whole response may be oversized.
+    """
     results, kept, total = [], [], 0
     buffers = by_size(payload, [result.size for result in response.partitions])
     for wanted, result, own in zip(request.partitions, response.partitions, buffers, strict=True):

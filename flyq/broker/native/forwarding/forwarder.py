@@ -56,7 +56,7 @@ from flyq.replica.peers.calls import Method
 MOST_FORWARDS = 2_000
 """The limit on client requests that are waiting for another broker. Further ones fail with `BrokerBusy`."""
 RECEIVED_BYTES = 64 * MIB
-"""The limit on the payloads of received requests in flight, over all peers."""
+"""The limit on the total payload size of the requests in flight that other brokers have forwarded to this one."""
 GRACE_SECONDS = 0.5
 """How long to wait for the leader beyond the request's timeout. Clients allow a longer grace period."""
 LOOK_UP_SECONDS = 10.0
@@ -68,7 +68,7 @@ OTHER_SECONDS = 2.0
 class Forwarding:
     """Sends and receives forwarded requests. `handle` executes a request on this broker.
 
-    `route` and `receive` fix a request's position in the processing order before they return.
+    Requests are processed in the order of the calls to `route` and `receive`, not in the order they are awaited.
     """
 
     def __init__(
