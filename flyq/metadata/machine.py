@@ -1,6 +1,6 @@
 """The metadata state machine that Raft replicates.
 
-`apply` returns for any input (R6). A malformed, rejected or failed command changes nothing.
+`apply` does not raise, whatever the command contains (R6). A malformed, rejected or failed command changes nothing.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class MetadataMachine:
         self._deleted: dict[int, TopicState] | None = {}
 
     def take_deleted_topics(self) -> dict[int, TopicState]:
-        """Return, by id, the topics that this machine has held and then seen deleted, and stop collecting them.
+        """Return, by id, the topics whose deletion this machine has applied so far, and stop collecting them.
 
         A starting broker calls this once to learn which directories it may delete. It is not replicated state.
         """

@@ -99,7 +99,8 @@ class RegisterBroker(
     """M1: register a new incarnation of a broker, identified by (`incarnation`, `nonce`).
 
     Attributes:
-        tried: The incarnations that the broker may have registered, from the last one that it saw applied (B1).
+        tried: The (incarnation, nonce) pairs that this data directory may have registered, starting with the last one
+            that the broker saw applied (B1). If the current registration is not among them, the directory was replaced.
         lossy: Partitions whose replica may have lost records that it had acknowledged (B3).
         damaged: Partitions whose replica is corrupt.
         level: The highest feature level that the broker supports (M9).
@@ -143,13 +144,13 @@ class SetDiskState(msgspec.Struct, frozen=True, tag="set-disk-state", forbid_unk
 
 
 class AddBroker(msgspec.Struct, frozen=True, tag="add-broker", forbid_unknown_fields=True):
-    """M10: allow a broker that does not vote to join."""
+    """M10: allow a broker to join as an observer, which does not vote in Raft."""
 
     broker_id: BrokerId
 
 
 class DrainBroker(msgspec.Struct, frozen=True, tag="drain-broker", forbid_unknown_fields=True):
-    """M10: stop or resume placing new replicas on an added broker."""
+    """M10: stop or resume placing new replicas on an observer."""
 
     broker_id: BrokerId
     draining: bool
@@ -216,7 +217,7 @@ class UncleanRecover(msgspec.Struct, frozen=True, tag="unclean-recover", forbid_
 
 
 class AcknowledgeLoss(msgspec.Struct, frozen=True, tag="acknowledge-loss", forbid_unknown_fields=True):
-    """M5: clear `data_loss_possible`, if `recovery_epoch` is the partition's latest. Needs feature level 6."""
+    """M5: clear `data_loss_possible`, unless the partition has another recovery epoch by now. Needs feature level 6."""
 
     topic_id: TopicId
     partition: Number
@@ -230,7 +231,10 @@ class ElectPreferred(msgspec.Struct, frozen=True, tag="elect-preferred", forbid_
 
 
 class PartitionTarget(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The replicas that a partition should have; None cancels. `expected`, if set, must be its original replicas."""
+    """The replicas that a partition should have. `replicas=None` cancels a running reassignment.
+
+    `expected`, if set, must be the partition's replicas from before any running reassignment.
+    """
 
     topic_id: TopicId
     partition: Number
@@ -258,7 +262,7 @@ class AlterClusterConfigs(msgspec.Struct, frozen=True, tag="alter-cluster-config
 
 
 class AlterBrokerConfigs(msgspec.Struct, frozen=True, tag="alter-broker-configs", forbid_unknown_fields=True):
-    """A8: the replication throttles of a broker, or with -1 the defaults for all. Needs feature level 6."""
+    """A8: change a broker's replication throttles. `broker_id` -1 changes the defaults. Needs feature level 6."""
 
     broker_id: Annotated[int, Meta(ge=-1, le=MAX_BROKER_ID)]
     set: Configs = {}

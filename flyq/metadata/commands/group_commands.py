@@ -69,7 +69,7 @@ class JoinGroup(msgspec.Struct, frozen=True, tag="join-group", forbid_unknown_fi
     host: Text = ""
     assignor: Annotated[str, Meta(max_length=100, pattern=r"^[ -~]*\Z")] = ""
     subscription: Subscription | None = None
-    """Set for a KIP-848 member; `topics` is what it resolves to."""
+    """Set for a KIP-848 member. `topics` then lists the topics that this subscription matches."""
 
 
 class SetMember(msgspec.Struct, frozen=True, tag="set-member", forbid_unknown_fields=True, omit_defaults=True):
@@ -122,7 +122,8 @@ class DeleteGroup(msgspec.Struct, frozen=True, tag="delete-group", forbid_unknow
 class CommittedOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """One partition of a commit.
 
-    `previous` is None for a member. A non-member gives the Raft index of the entry that it replaces, or 0 for none.
+    `previous` is None for a member. A non-member sets it to the Raft index of the committed offset that it expects to
+    replace, or to 0 if it expects none.
     """
 
     topic_id: TopicId
@@ -190,7 +191,7 @@ class ExpireOffsets(msgspec.Struct, frozen=True, tag="expire-offsets", forbid_un
     entries: Annotated[list[tuple[GroupId, TopicId, Number]], Meta(max_length=MAX_COMMIT_ENTRIES)] = []
     tombstones_below: Offset = 0
     groups: Annotated[list[GroupId], Meta(max_length=MAX_COMMIT_ENTRIES)] = []
-    """Removed if they have been unused since `before_ms`. Such groups exist only from feature level 6."""
+    """Groups to remove if they have been unused since `before_ms`. Unused groups are stored from feature level 6."""
 
 
 class StoredMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -207,7 +208,7 @@ class StoredMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
 
 
 class SetClassicGroup(msgspec.Struct, frozen=True, tag="set-classic-group", forbid_unknown_fields=True):
-    """O6: removes, adds and replaces members, if the group's `classic_index` is `previous`."""
+    """O6: remove, add and replace members of a classic group, if the group's `classic_index` is `previous`."""
 
     leader_epoch: Epoch
     group: GroupId
@@ -219,7 +220,7 @@ class SetClassicGroup(msgspec.Struct, frozen=True, tag="set-classic-group", forb
 
 
 class KafkaOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """One partition of a `KafkaCommit`. A negative offset other than -2 (earliest) deletes the committed one."""
+    """One partition of a `KafkaCommit`. A negative offset other than -2 (earliest) deletes the committed offset."""
 
     topic_id: TopicId
     partition: Number
@@ -232,8 +233,11 @@ COMMIT_NUMBER_BITS = 42
 
 
 class KafkaCommit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """O9. The coordinator numbers commits in order of arrival. `generation` is the short epoch of a KIP-848 member,
-    and negative for a client that is not a member."""
+    """O9: one commit by a Kafka client. The coordinator assigns `number` in order of arrival.
+
+    `generation` is a classic member's generation, or a KIP-848 member's epoch as `short_epoch` returns it. It is
+    negative for a client that is not a member.
+    """
 
     leader_epoch: Epoch
     number: Annotated[int, Meta(ge=0, lt=2**COMMIT_NUMBER_BITS)]
@@ -252,7 +256,7 @@ class CommitKafkaOffsets(msgspec.Struct, frozen=True, tag="commit-kafka-offsets"
 
 
 class DeleteOffsets(msgspec.Struct, frozen=True, tag="delete-offsets", forbid_unknown_fields=True):
-    """Deletes offsets even if the group has members, except those committed after the Raft index `seen`."""
+    """Delete offsets even if the group has members. Offsets committed after the Raft index `seen` are kept."""
 
     group: GroupId
     partitions: Assigned
@@ -261,7 +265,7 @@ class DeleteOffsets(msgspec.Struct, frozen=True, tag="delete-offsets", forbid_un
 
 
 class Rewind(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Moves the group's offset back to `offset`, if its entry is still the one written at the Raft index `index`."""
+    """Move the group's offset back to `offset`, unless it was committed again after the Raft index `index`."""
 
     group: GroupId
     index: Index
@@ -269,7 +273,10 @@ class Rewind(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class RewindOffsets(msgspec.Struct, frozen=True, tag="rewind-offsets", forbid_unknown_fields=True):
-    """O10: proposed by the partition's leader in `leader_epoch`. Needs feature level 6."""
+    """O10: move committed offsets back after the partition lost records. Needs feature level 6.
+
+    The partition's leader proposes this, and `leader_epoch` must still be current.
+    """
 
     topic_id: TopicId
     partition: Number

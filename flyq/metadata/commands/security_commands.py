@@ -61,7 +61,7 @@ class SwitchSecurity(
 
     Attributes:
         secret: 32 random bytes. Ignored if the cluster already has a secret.
-        super_user: A user to create, or to give this password, and to grant all permissions.
+        super_user: A user who is granted all permissions. The user is created if needed, and gets these credentials.
         first: Fail if security has ever been configured.
     """
 
@@ -84,7 +84,7 @@ class CreateUser(msgspec.Struct, frozen=True, tag="create-user", forbid_unknown_
 
 
 class AlterUser(msgspec.Struct, frozen=True, tag="alter-user", forbid_unknown_fields=True, omit_defaults=True):
-    """Replaces or removes both credentials, or `only` one of them (feature level 6)."""
+    """Replace or remove a user's SCRAM credentials. `only` selects one hash function, and needs feature level 6."""
 
     name: UserName
     scram: Scram | None

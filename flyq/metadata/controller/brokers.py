@@ -103,7 +103,7 @@ def _reregistered(
 def recovered(partition: PartitionState, broker_id: int) -> PartitionState:
     """Make `broker_id` the leader and only ISR member, in a new recovery epoch (M5).
 
-    The epoch tells other replicas that any high watermark that they learned earlier is no longer valid (F5).
+    The recovery epoch tells other replicas that the high watermarks that they learned earlier are invalid (F5).
     """
     epoch = partition.leader_epoch + 1
     return msgspec.structs.replace(
@@ -161,7 +161,7 @@ def unfence_broker(image: MetadataImage, index: int, command: UnfenceBroker) -> 
 
 
 def set_disk_state(image: MetadataImage, index: int, command: SetDiskState) -> Decision:
-    """M12: move partitions and groups from impaired brokers to others, wherever that is now possible."""
+    """Record a broker's disk state (M12). Brokers with a full or stalled disk give up leadership where possible."""
     if image.feature_level < DISK_STATE_LEVEL:
         raise InvalidRequest(f"reporting a disk's state needs feature level {DISK_STATE_LEVEL}")
     broker = _in_life(image, command.broker_id, command.incarnation)

@@ -22,7 +22,7 @@ from flyq.model.errors import InvalidRequest, UnknownBroker
 from flyq.model.feature_levels import BROKER_CONFIG_LEVEL
 
 MAX_REMEMBERED_EPOCHS = 10_000
-"""The number of producers whose bumped epoch is stored. Bumping an evicted one allocates a new id, which is as safe."""
+"""How many producers' bumped epochs are stored. An evicted producer gets a new id at its next bump, which is safe."""
 
 
 def allocate_producer_ids(image: MetadataImage, index: int, command: AllocateProducerIds) -> Decision:
@@ -37,8 +37,8 @@ def allocate_producer_ids(image: MetadataImage, index: int, command: AllocatePro
 def bump_producer_epoch(image: MetadataImage, index: int, command: BumpProducerEpoch) -> Decision:
     """Give the producer its next epoch, or a new id (M6).
 
-    A repeated request gets a higher epoch again, because a retry cannot be told from a second producer with the same
-    id. Skipping an epoch is harmless.
+    A repeated request gets a higher epoch again, because a retry cannot be distinguished from a second producer with
+    the same id. Skipping an epoch is harmless.
     """
     producers = image.producers
     if command.producer_id >= producers.next_id:
@@ -70,7 +70,7 @@ def _newest(epochs: dict[int, int]) -> dict[int, int]:
 
 
 def alter_cluster_configs(image: MetadataImage, index: int, command: AlterClusterConfigs) -> Decision:
-    """Compare-and-set the topic defaults. If min.insync.replicas changes, run M0 on the affected partitions (M5)."""
+    """Compare-and-set the topic defaults. If min.insync.replicas changes, recompute the ELRs that it affects (M5)."""
     configs = altered_configs(image.configs, command, "the cluster", image.feature_level)
     if configs == image.configs:
         return (), Reply({"configs": configs})

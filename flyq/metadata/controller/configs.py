@@ -34,7 +34,10 @@ def altered_configs(
 
 
 def checked_configs(configs: Mapping[str, str], level: int = 1, *, of_topic: bool = True) -> dict[str, str]:
-    """Return the canonical, sorted values of a topic or the cluster at a feature level. Raises `InvalidConfig`."""
+    """Validate topic settings at feature level `level`, and return them sorted and in canonical form.
+
+    `of_topic` is false for the cluster-wide defaults. Raises `InvalidConfig`.
+    """
     for key, value in configs.items():
         if not (value.isascii() and value.isprintable()):
             raise InvalidConfig(f"{key[:100]}: the value must contain only printable ASCII characters")

@@ -1,8 +1,8 @@
 """Elect the coordinator of each `__consumer_offsets` partition (O5).
 
-A coordinator stays until it is fenced, or impaired while another broker is not (M12). Partition p then goes to the
-first eligible broker at position p, p + 1, ... in the ring of brokers. A new coordinator, or a new incarnation of it,
-increments the leader epoch.
+A coordinator stays until it is fenced, or until its disk is full or stalled while another broker is healthy (M12).
+Partition p then goes to the first eligible broker in id order, starting at position p and wrapping around. A new
+coordinator, or a new incarnation of the same one, increments the leader epoch.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ def create_offsets_topic(image: MetadataImage, index: int, command: CreateOffset
 
 
 def _excluded(brokers: Iterable[int], fenced: Collection[int], impaired: Collection[int]) -> Collection[int]:
-    """Brokers that may not coordinate. Impaired brokers may if no others are left."""
+    """Return the brokers that may not coordinate: the fenced ones, and the impaired ones if any broker is healthy."""
     unfit = {*fenced, *impaired}
     return fenced if unfit.issuperset(brokers) else unfit
 
 
 def elected(number: int, brokers: Iterable[int], excluded: Collection[int]) -> int | None:
-    """Return the first broker that is not excluded, starting at position `number` in the ring of brokers."""
+    """Return the first broker that is not excluded, in id order from position `number` and wrapping around."""
     ring = sorted(brokers)
     start = number % len(ring) if ring else 0
     return next((broker for broker in ring[start:] + ring[:start] if broker not in excluded), None)

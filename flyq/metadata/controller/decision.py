@@ -23,7 +23,7 @@ def change_isr(
     unclean: int | None = None,
     fenced: Collection[int] | None = None,
 ) -> PartitionState:
-    """Run M0 with the image's impaired brokers and, unless `fenced` is given, its fenced brokers."""
+    """Call `apply_isr_change` with the image's impaired brokers and, unless `fenced` is given, its fenced brokers."""
     fenced = image.fenced if fenced is None else fenced
     return apply_isr_change(
         partition, new_isr, min_insync=min_insync, fenced=fenced, impaired=image.impaired, unclean=unclean
@@ -37,7 +37,7 @@ def changed_partitions(topic: TopicState, partitions: Sequence[PartitionState]) 
 
 
 def apply_min_insync(image: MetadataImage, topic: TopicState, configs: Mapping[str, str]) -> list[Record]:
-    """M5: run M0 on the partitions whose M changes with the topic's new effective `configs`."""
+    """Recompute the ELR of each partition whose effective min.insync.replicas changes with `configs` (M5)."""
     changed = [
         change_isr(image, partition, partition.isr, min_insync)
         for partition in topic.partitions

@@ -117,7 +117,7 @@ class GroupDraft:
 
     @property
     def is_configured(self) -> bool:
-        """Whether the group has a configuration. A stored assignor alone does not count: any member can set it."""
+        """Whether the group has settings. An assignor from an earlier command does not count: any member can set it."""
         changed = self.configs is not self._base.configs
         return any(changed or key != ASSIGNOR for key in self.configs)
 
@@ -189,7 +189,7 @@ class GroupDraft:
 
     @property
     def emptied_ms(self) -> int:
-        """When the last member left."""
+        """The time at which the last member left."""
         return self._emptied_ms
 
     def keys_of_topic(self, topic_id: int) -> Iterator[PartitionKey]:

@@ -35,7 +35,7 @@ def groups_of(image: MetadataImage) -> GroupsImage:
 
 
 def check_kafka_level(image: MetadataImage) -> None:
-    """Raise `InvalidRequest` while older brokers would reject the commands of Kafka clients (M9)."""
+    """Raise `InvalidRequest` if the feature level is too low for the group commands of Kafka clients (M9)."""
     if image.feature_level < KAFKA_LEVEL:
         raise InvalidRequest(f"groups of Kafka clients need feature level {KAFKA_LEVEL}; upgrade all brokers")
 

@@ -128,13 +128,14 @@ def _refused_nonmember(
 ) -> int:
     """Return the error code that rejects a non-member's commit, or `OK_CODE`.
 
-    A start offset never replaces an entry, and never makes a first commit fail.
+    A start offset (a commit by `START_MEMBER`) is stored only if the partition has no committed offset. A non-member
+    that expects no committed offset may overwrite a start offset.
     """
     there = current.index if current is not None else 0
     if image.feature_level >= START_OFFSETS_LEVEL:
         if commit.member == START_MEMBER:
             if current is None and group.had_kafka_members:
-                return GroupHasMembers.code  # Kafka clients would treat it as a commit, and might skip records
+                return GroupHasMembers.code  # Kafka clients would take a start offset for a commit, and skip records
             return OK_CODE if current is None else OffsetConflict.code
         if previous == 0 and current is not None and current.member == START_MEMBER:
             there = 0
@@ -142,7 +143,7 @@ def _refused_nonmember(
 
 
 def _refused_stranger(group: GroupDraft, previous: int, there: int) -> int:
-    """Require that the group is empty, and that `previous` equals `there`, the index of the current entry."""
+    """Check a non-member's commit: the group must be empty, and `previous` must be the current entry's Raft index."""
     if group.member_count:
         return GroupHasMembers.code
     return OK_CODE if previous == there else OffsetConflict.code
@@ -185,7 +186,7 @@ def _reset(image: MetadataImage, draft: PartitionDraft, group: GroupDraft, reset
 def rewind_offsets(image: MetadataImage, index: int, command: RewindOffsets) -> Decision:
     """Move offsets back after a data loss (O10).
 
-    An entry keeps its index, so that the next commit of a non-member still succeeds.
+    A rewound entry keeps its Raft index, so that a non-member's next compare-and-set commit still succeeds.
     """
     if image.feature_level < DATA_LOSS_LEVEL:
         raise InvalidRequest(f"rewinding offsets needs feature level {DATA_LOSS_LEVEL}")
@@ -206,7 +207,7 @@ def rewind_offsets(image: MetadataImage, index: int, command: RewindOffsets) -> 
         entry = replace(current, offset=rewind.offset, leader_epoch=-1, log_offset=draft.next_offset)
         try:
             group.write(key, entry if entry.member == START_MEMBER else replace(entry, member=REWOUND_MEMBER, seq=0))
-        except GroupFull:  # the marker can be longer than the member id
+        except GroupFull:  # keep the original member id if there is no room for the entry with REWOUND_MEMBER
             group.write(key, entry)
         changed.append(True)
     records = [record for _, draft in sorted(drafts.items()) for record in draft.record(image)]

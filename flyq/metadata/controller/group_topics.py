@@ -1,6 +1,7 @@
 """Update consumer groups when a topic is created, expanded or deleted.
 
-A new partition gets a start offset of 0 in the command that creates it, so no record can be written before it.
+A group that consumes the topic gets a start offset, which is a committed offset of 0, for each new partition. The
+command that creates the partition also stores that offset, so the group cannot miss the first records.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from flyq.model.feature_levels import KAFKA_LEVEL, START_OFFSETS_LEVEL
 from flyq.model.ids import KAFKA_MEMBERS, START_MEMBER
 
 MAX_START_OFFSETS = 100_000
-"""The limit for one command. More would stall every broker and could use up the space of all groups."""
+"""The most start offsets that one command may write. More would stall every broker and could fill the group state."""
 
 
 def topic_created(image: MetadataImage, index: int, topic: TopicState) -> tuple[Record, ...]:
@@ -49,7 +50,7 @@ def partitions_added(image: MetadataImage, index: int, topic: TopicState, total:
 
 
 def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: int) -> tuple[Record, ...]:
-    """Remove the topic's offsets (M7). Its groups remember the name, in case the topic is recreated."""
+    """Remove the topic's committed offsets (M7). Groups remember the topic's name, in case it is recreated."""
 
     def change(draft: PartitionDraft, group: GroupDraft) -> None:
         for key in sorted(group.keys_of_topic(topic.topic_id)):
@@ -82,7 +83,7 @@ def _needs_start_offsets(image: MetadataImage, group: GroupState, topic: TopicSt
 
 
 def _start_at_zero(draft: PartitionDraft, group: GroupDraft, topic_id: int, numbers: range, time_ms: int) -> None:
-    with suppress(GroupFull):  # must not block topic changes; the consumers report it when they commit
+    with suppress(GroupFull):  # must not block the topic change; consumers get this error when they commit
         for number in numbers:
             entry = OffsetEntry(0, -1, b"", time_ms, START_MEMBER, 1, draft.index, draft.next_offset)
             group.write((topic_id, number), entry)

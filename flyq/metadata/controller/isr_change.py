@@ -20,8 +20,8 @@ def apply_isr_change(
 ) -> PartitionState:
     """Set the ISR, update the ELR and elect a leader by rule M0. Return `partition` itself if nothing changes.
 
-    `min_insync` is M. `unclean` is a broker whose replica may have lost records, and is excluded from the ELR. Only ISR
-    and ELR members are elected, and an `impaired` broker only as a last resort (M12).
+    `min_insync` is the effective min.insync.replicas. `unclean` is a broker whose replica may have lost records, and is
+    excluded from the ELR. Only ISR and ELR members are elected, and an `impaired` broker only as a last resort (M12).
     """
     known = {*partition.isr, *partition.elr}
     isr = set(new_isr)

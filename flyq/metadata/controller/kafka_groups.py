@@ -135,7 +135,11 @@ def _check_member(group: GroupDraft, commit: KafkaCommit, key: PartitionKey) -> 
 
 
 def _check_epoch(group: GroupDraft, member: MemberState, commit: KafkaCommit, key: PartitionKey) -> int:
-    """As in Kafka, the current epoch is valid for any partition, but native owners keep the guarantee of O1."""
+    """Check the epoch of a KIP-848 member's commit, and return an error code or `OK_CODE`.
+
+    As in Kafka, a member in its current epoch may commit partitions that it does not own. The exception is a partition
+    owned by a native client, which only its owner may commit (O1).
+    """
     epoch = member.resolve_epoch(commit.generation)
     owner = group.member(group.owner(key) or commit.member)
     if epoch is None or epoch < member.assigned.get(key, member.epoch) or owner is None or owner.kafka is None:

@@ -85,7 +85,8 @@ def resign(image: MetadataImage, index: int, command: Resign) -> Decision:
 def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Decision:
     """Remove a broker's corrupt replicas from the ISR and ELR (M4).
 
-    The leader epoch is incremented even if the leader stays, so that the broker can see that this was applied (S5).
+    The leader epoch is incremented even if the leader stays. The new epoch tells the broker that its replica was
+    dropped (S5).
     """
     broker = image.brokers.get(command.broker_id)
     if broker is None or broker.incarnation != command.incarnation:

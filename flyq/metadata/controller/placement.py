@@ -10,10 +10,11 @@ from flyq.metadata.image.image import BrokerState, MetadataImage
 def place(brokers: Sequence[BrokerState], first: int, count: int, replication_factor: int) -> list[tuple[int, ...]]:
     """Return the replicas of `count` partitions, each with its preferred leader first.
 
-    `replication_factor` must not exceed the number of brokers. Leaders are assigned round-robin from ring position
-    `first`, so consecutive partitions have different leaders, also across topics if `first` keeps counting. Followers
-    are the next brokers on the ring after a shift that grows with each round, which spreads each leader's followers.
-    Brokers in unused racks are preferred, and a broker without a rack counts as its own rack.
+    `replication_factor` must not exceed the number of brokers. The brokers form a ring (see `_ring`). Leaders are
+    assigned round-robin from ring position `first`, so consecutive partitions have different leaders, also across
+    topics if `first` keeps counting. Followers are the next brokers on the ring after a shift that grows with each
+    round, which spreads each leader's followers. Brokers in racks that the partition does not use yet are preferred,
+    and a broker without a rack counts as its own rack.
     """
     ring = _ring(brokers)
     size = len(ring)
@@ -27,7 +28,7 @@ def place(brokers: Sequence[BrokerState], first: int, count: int, replication_fa
 
 
 def place_behind(brokers: Sequence[BrokerState], leader: int, at_least: int) -> int:
-    """Return the lowest `first` for `place`, from `at_least` on, whose first leader follows `leader` on the ring.
+    """Return the lowest `first >= at_least` with which `place` starts at the broker after `leader` on the ring.
 
     The new partitions of a topic then continue its round-robin order.
     """
@@ -39,7 +40,7 @@ def place_behind(brokers: Sequence[BrokerState], leader: int, at_least: int) -> 
 def place_on_usable(
     image: MetadataImage, first: int, count: int, replication_factor: int, last_leader: int | None = None
 ) -> list[list[int]]:
-    """Like `place`, but use fenced and impaired brokers only as followers that the replication factor requires.
+    """Like `place`, but use fenced and impaired brokers only as followers, and only if there are too few others.
 
     `last_leader` is the preferred leader of the last partition of a topic that grows. Returns an empty list if no
     broker has to be avoided, or if the partitions cannot be placed at all.

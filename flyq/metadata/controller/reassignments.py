@@ -26,7 +26,7 @@ def eligible_brokers(image: MetadataImage) -> dict[int, BrokerState]:
 
 
 def reassign_partitions(image: MetadataImage, index: int, command: ReassignPartitions) -> Decision:
-    """A1, A5: change every named partition, or none."""
+    """Start, change or cancel reassignments (A1, A5). If one partition is rejected, none is changed."""
     if image.feature_level < REASSIGNMENT_LEVEL:
         raise InvalidRequest(f"reassignments need feature level {REASSIGNMENT_LEVEL}; upgrade all brokers first")
     states: dict[int, dict[int, PartitionState]] = {}
@@ -123,7 +123,7 @@ def _with_replicas(
     reassignment: Reassignment | None,
     leader: int | None,
 ) -> PartitionState:
-    """Replace the replicas. Removing one starts a leader epoch, so that its acknowledgements never count again (A6)."""
+    """Replace the replicas. Removing one increments the leader epoch, so its acknowledgements stop counting (A6)."""
     dropped = [broker for broker in state.replicas if broker not in replicas]
     after = replace(state, replicas=replicas, reassignment=reassignment, leader=leader)
     after = change_isr(image, after, [broker for broker in state.isr if broker in replicas], image.min_insync(after))

@@ -16,7 +16,7 @@ from flyq.model.limits import MAX_BROKERS
 
 
 def add_broker(image: MetadataImage, index: int, command: AddBroker) -> Decision:
-    """Allow an id to connect and register. This can be repeated until the broker has registered."""
+    """Allow a new broker id to connect and register. The command can be repeated until that broker has registered."""
     roster, broker_id = image.roster, command.broker_id
     if image.feature_level < REASSIGNMENT_LEVEL:
         raise InvalidRequest(f"adding a broker needs feature level {REASSIGNMENT_LEVEL}; upgrade all brokers first")

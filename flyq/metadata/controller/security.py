@@ -94,7 +94,7 @@ def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision
     user = _user(view, command.name)
     scram, sha512 = user.scram, user.scram_sha512
     if scram and sha512 and not user.separate_passwords:
-        scram = sha512 = None  # keeping either would keep the old password valid
+        scram = sha512 = None  # both come from one password, so keeping either would keep the old password valid
     if command.only is not ScramHash.SHA_512:
         scram = _credential(command.scram)
     if command.only is not ScramHash.SHA_256:
@@ -213,7 +213,7 @@ def _changed(view: SecurityView, index: int, reply: Mapping[str, Any] | None = N
 
 
 def super_users(view: SecurityView) -> set[str]:
-    """Return the principals that an ACL allows everything, and that no ACL forbids to change ACLs.
+    """Return the principals that have an ACL allowing everything, and no ACL denying them the right to change ACLs.
 
     Users that do not exist are excluded, because they cannot log in. It does not matter whether security is enabled.
     """
@@ -241,7 +241,7 @@ def _everything(principal: str) -> Acl:
 def _with(acls: tuple[Acl, ...], more: Iterable[Acl]) -> tuple[Acl, ...]:
     """Return `acls` and `more`, sorted and without duplicates."""
     known = set(acls)
-    return tuple(sorted([*acls, *{acl for acl in more if acl not in known}]))  # cheap: most of it is in order
+    return tuple(sorted([*acls, *{acl for acl in more if acl not in known}]))  # cheap: `acls` is already sorted
 
 
 def _without(items: Mapping[str, Any], key: str) -> dict[str, Any]:
@@ -275,7 +275,7 @@ def _token(view: SecurityView, token_id: str) -> Token:
 
 
 def password_level(image: MetadataImage) -> int:
-    """The feature level for a new password. It gets no SCRAM-SHA-512 credential while a broker could not store one."""
+    """Return the feature level to use for a new password: that of SCRAM-SHA-512 only if every broker supports it."""
     upgraded = all(broker.level >= SCRAM_SHA_512_LEVEL for broker in image.brokers.values())
     return SCRAM_SHA_512_LEVEL if upgraded else SECURITY_LEVEL
 

@@ -81,7 +81,7 @@ def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Deci
 
 
 def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicConfigs) -> Decision:
-    """Compare-and-set the configuration. If min.insync.replicas changes, run M0 on the affected partitions (M5)."""
+    """Compare-and-set the configuration. If min.insync.replicas changes, recompute the ELRs that it affects (M5)."""
     topic = _living(image, command.topic_id)
     configs = altered_configs(topic.configs, command, f"topic {topic.name!r}", image.feature_level)
     if configs == topic.configs:
@@ -138,7 +138,8 @@ def _new_partitions(
 ) -> tuple[PartitionState, ...]:
     """Build partitions numbered from `first` (M7).
 
-    Each starts leaderless in epoch 0. M0 then reduces its ISR to the unfenced replicas and elects a leader in epoch 1.
+    Each starts leaderless in epoch 0. `change_isr` then reduces its ISR to the unfenced replicas and elects a leader in
+    epoch 1.
     """
     fenced, configs = image.fenced, image.effective_configs(topic)
     made = []

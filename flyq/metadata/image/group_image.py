@@ -20,7 +20,7 @@ OFFSETS_TOPIC = "__consumer_offsets"
 
 
 DELETED_TOPIC_COST = 320
-"""Bytes counted for a deleted topic's name: no more than the one offset that it replaces."""
+"""Bytes counted for remembering a deleted topic. At most the cost of one offset, so a deletion never needs room."""
 
 PartitionKey: TypeAlias = tuple[int, int]
 """(topic id, partition). A plain tuple of integers, because the garbage collector stops tracking those."""
@@ -43,14 +43,17 @@ class OffsetEntry(msgspec.Struct, frozen=True, gc=False):
 
 
 class KafkaMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The additional state of a KIP-848 member (O8). `joined` is its first epoch: Kafka clients reuse member ids."""
+    """The additional state of a KIP-848 member (O8).
+
+    `joined` is its first epoch. It distinguishes successive memberships, because Kafka clients reuse member ids.
+    """
 
     joined: int
     subscription: Subscription
 
 
 class ClassicMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The opaque data of a classic member: (name, metadata) of each protocol by preference, and its assignment."""
+    """The opaque data of a classic member: its assignment, and each protocol's (name, metadata), preferred first."""
 
     protocols: tuple[tuple[bytes, bytes], ...]
     assignment: bytes = b""
@@ -61,7 +64,8 @@ class MemberState(msgspec.Struct, frozen=True):
 
     Attributes:
         assigned: For each assigned partition, the member epoch from which the member may commit offsets for it.
-        session_ms: Never changes, so that a new coordinator cannot wait for less time than an earlier one promised.
+        session_ms: The session timeout. It never changes, so a new coordinator cannot expire the member earlier than
+            the previous coordinator promised.
         away: Set for a static member that left temporarily (member epoch -2). It may not commit, and only a member
             with the same instance id can replace it.
     """
@@ -78,10 +82,13 @@ class MemberState(msgspec.Struct, frozen=True):
     away: bool = False
     kafka: KafkaMember | None = None
     classic: ClassicMember | None = None
-    """If set, `epoch`, `assigned` and `topics` are unused."""
+    """Set for a member that uses the classic protocol. `epoch`, `assigned` and `topics` are then unused."""
 
     def resolve_epoch(self, short: int) -> int | None:
-        """Return the epoch of this KIP-848 member for which `short_epoch` is `short`, if it can have had one."""
+        """Convert an epoch sent by this KIP-848 member back to the full epoch; the inverse of `short_epoch`.
+
+        Returns None if `short` is not positive, the epoch is from before the member joined, or it is no KIP-848 member.
+        """
         epoch = self.epoch - (short_epoch(self.epoch) - short) % SHORT_EPOCHS
         return epoch if short > 0 and self.kafka is not None and epoch >= self.kafka.joined else None
 
@@ -119,7 +126,7 @@ class GroupState(msgspec.Struct, frozen=True):
 
     @property
     def is_unused(self) -> bool:
-        """Whether the group has no members, offsets or deleted topics. `emptied_ms` is then its last change."""
+        """Whether the group has no members, offsets or deleted topics. If so, `emptied_ms` is when it last changed."""
         return not (len(self.members) or len(self.offsets) or len(self.deleted_topics))
 
     def subscribes_to(self, topic: str) -> bool:
@@ -127,7 +134,10 @@ class GroupState(msgspec.Struct, frozen=True):
         return any(topic in member.topics for member in self.members.values())
 
     def expired_topics(self, before_ms: int) -> dict[int, str]:
-        """Return the deleted topics, by id, that no member has needed since `before_ms`."""
+        """Return id -> name of the deleted topics that can be forgotten.
+
+        No member subscribes to them, and they were deleted, and the group last became empty, before `before_ms`.
+        """
         return {
             topic_id: name
             for name, (topic_id, time_ms) in self.deleted_topics.items()

@@ -72,7 +72,7 @@ class PartitionState(msgspec.Struct, frozen=True):
     reassignment: Reassignment | None = None
     """While it is set, `replicas` holds the original replicas followed by the new ones."""
     removed: tuple[tuple[int, int], ...] = ()
-    """Former replicas, as (broker, the leader epoch that began with its removal) (A7)."""
+    """Former replicas, as (broker id, the first leader epoch without that replica) (A7)."""
 
     @property
     def id(self) -> PartitionId:
@@ -105,7 +105,7 @@ class PartitionState(msgspec.Struct, frozen=True):
         return len(self.isr) < len(self.original)
 
     def is_sole_replica(self, broker: int) -> bool:
-        """A9: whether the partition has no other replica, apart from new ones that are still incomplete."""
+        """A9: whether `broker` has the only replica. Replicas being added count once they are in the ISR or ELR."""
         return self.original == (broker,) and all(member == broker for member in self.isr + self.elr)
 
 
@@ -180,11 +180,14 @@ class MetadataImage:
         self.feature_level = feature_level
         self.roster = roster or Roster()
         self.broker_configs = broker_configs
-        """By broker id or `ALL_BROKERS`, without empty entries. Images share this object until it changes."""
+        """Settings by broker id, with the defaults under `ALL_BROKERS`. No entry is empty.
+
+        Successive images share this object until it changes.
+        """
         self.groups = groups
         """Consumer groups; None before `__consumer_offsets` was created (O5)."""
         self.security = security
-        """Images share this object until it changes."""
+        """Users, tokens, ACLs and quotas. Successive images share this object until it changes."""
 
     def _but(self, index: int, **changed: Any) -> MetadataImage:
         """Return a copy of this image at `index`, with the given fields replaced."""

@@ -11,14 +11,14 @@ from flyq.model.ids import PartitionId
 
 
 class Rates(NamedTuple):
-    """Bytes per second that a leader may send to all throttled replicas, and to those of one follower."""
+    """Limits in bytes per second: on all throttled traffic from the leader, and on that to one follower."""
 
     leader: int | None
     follower: int | None
 
 
 def replica_rates(image: MetadataImage, state: PartitionState, follower: int) -> Rates:
-    """Return the rates that apply to a replica; None where none does."""
+    """Return the rate limits of the partition's replica on `follower`. A rate is None if it is unlimited."""
     configs = image.topics_by_id[state.topic_id].configs
 
     def rate(broker: int | None, rate_key: str, replicas_key: str) -> int | None:
@@ -35,7 +35,10 @@ def replica_rates(image: MetadataImage, state: PartitionState, follower: int) ->
 
 
 def throttled_replicas(image: MetadataImage, leader: int) -> dict[tuple[PartitionId, int], Rates]:
-    """Return a leader's rates by partition and follower. All leaders that send to a follower share its rate equally."""
+    """Return the rate limits of the throttled replicas that `leader` sends to, by (partition, follower).
+
+    A follower's rate is divided equally among all leaders that send throttled data to it.
+    """
     own: dict[tuple[PartitionId, int], Rates] = {}
     senders: defaultdict[int, set[int | None]] = defaultdict(set)
     for topic in image.topics_by_id.values() if image.broker_configs else ():

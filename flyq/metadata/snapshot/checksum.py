@@ -1,8 +1,8 @@
 """A checksum of the metadata image that brokers compare (M13).
 
 It is the sum of the hashes of the image's parts, as the snapshot stores them, so neither their order nor a restart
-changes it. Offset tombstones are left out: how many are kept at the limit depends on when a snapshot was loaded. So is
-the image's index, which their expiry changes.
+changes it. Offset tombstones are left out, because the number kept at the limit depends on when a broker loaded a
+snapshot. The image's index is left out too, because expiring tombstones changes it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from flyq.metadata.snapshot.security_snapshot import security_fields
 from flyq.metadata.snapshot.snapshot import broker_config_fields, broker_fields, topic_fields
 
 _Part: TypeAlias = tuple[tuple[str, object], object, Callable[[], object]]
-"""A key, the immutable value, and a function that returns its fields."""
+"""One hashed part of the image: its cache key, its immutable value, and a function that returns the fields to hash."""
 
 _encode = msgspec.json.Encoder(order="deterministic").encode
 

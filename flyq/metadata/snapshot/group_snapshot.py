@@ -10,8 +10,8 @@ member    = [id, epoch, [[topic_id, partition, since] ...], [topic ...], rebalan
 entry     = [topic_id, partition, offset, leader_epoch, metadata, time_ms, member, seq, index, log_offset]
 tombstone = [group, topic_id, partition, log_offset, time_ms]
 
-At feature level 5, a classic group continues with [deleted ...], generation and classic_index, and a member that is a
-Kafka client with kafka and classic, one of which is null:
+From feature level 5, a classic group always has [deleted ...], followed by `generation` and `classic_index`. A member
+that is a Kafka client ends with two more fields, `kafka` and `classic`, one of which is null:
 
 generation = [number, phase, protocol type, protocol, leader]
 kafka      = [joined, [[topic ...], pattern]]

@@ -6,14 +6,15 @@
     partition = [replicas, isr, elr, leader or null, leader_epoch, partition_epoch, recovery_epoch, data_loss_possible,
                  null or [original, target, throttle, started_ms], [[removed broker, leader_epoch] ...]]
     producers = [next_id, [[producer_id, epoch] ...]]
-    roster    = [added, draining, removed]; lists of broker ids, after `security`, unless all are empty
-    settings  = [[broker id or -1, configs] ...]; if there are any, after a roster that may then be empty
+    roster    = [added, draining, removed]; lists of broker ids. Follows `security`; omitted if all are empty
+    settings  = [[broker id or -1, configs] ...]; omitted if empty. Follows `roster`, which is then always written
 
-See `group_snapshot` and `security_snapshot` for the last two fields. A broker or partition omits its last two fields
-if they are empty. Versions 5 and 6 are written at those feature levels, and version 4 before. So that older releases
-can read it, an image without `security` is written as version 3, or as version 2 if it has no `groups` either; these
-omit the fields. Version 1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after
-`partition_epoch`. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds the checksums.
+See `group_snapshot` and `security_snapshot` for `groups` and `security`. A broker or partition omits its last two
+fields if they are empty. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds checksums.
+
+Versions 5 and 6 are written at those feature levels. Below level 5, the lowest possible version is written, so that
+older releases can read it: 4 with `security`, 3 if it ends after `groups`, and 2 if it has neither. Version 1 is still
+read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`.
 """
 
 from __future__ import annotations
