@@ -55,7 +55,7 @@ class ReplicaContext:
         return await self._loop.run_in_executor(self._pool, lambda: job(*args, **kwargs))
 
     async def run_decoding(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Like `run`, for a repeatable job that decodes records within the memory budget."""
+        """Like `run`, for a job that decodes records. The job must be safe to repeat: see `budget.run`."""
         return await budget.run(self._pool, lambda: job(*args, **kwargs))
 
     @property

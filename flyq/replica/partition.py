@@ -161,7 +161,7 @@ class Partition:
         return found
 
     def copies(self) -> dict[int, str]:
-        """On the leader, return each new replica outside the ISR with the reason why it is stuck, if it is."""
+        """On the leader, map each new replica outside the ISR to the reason why it is stuck, or to an empty string."""
         role, state = self.replica.role, self.replica.state
         if state.reassignment is None or not isinstance(role, Leader):
             return {}

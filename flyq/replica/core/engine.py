@@ -207,7 +207,7 @@ class ReplicationEngine:
             self._look_around(now)
 
     def _look_around(self, now: Now) -> None:
-        """Resign the partitions with too few reachable followers, provided that the controller is reachable (L8)."""
+        """Resign partitions with too few reachable followers, if the lease shows the controller is reachable (L8)."""
         if not self.shared.lease.held(now.seconds):
             return
         reached = {peer for peer, link in self._links.items() if link.is_reached(now.seconds)}

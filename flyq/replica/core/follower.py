@@ -1,11 +1,11 @@
 """The follower state machine for one partition and leader epoch (F1 to F6, L10).
 
-A push is validated again after each step that it requires, because truncation can invalidate earlier checks.
-`_validate_push` therefore depends only on the log and `matched`. Logs are compared offset by offset, because one
-compacted batch may span many local batches.
+A push may need a step (a disk operation such as a truncation) before it can be applied. It is validated again after
+each step, because the log may have changed. Logs are compared offset by offset, because a hole (an empty batch that
+stands for offsets removed by compaction) may span many local batches.
 
-Invariants: `matched` <= LEO, and the log below it equals the leader's. Only F2 and F4 truncate, and never below the
-local high watermark (I8).
+Invariants: `matched` is at most the log end offset, and the log below `matched` equals the leader's. Only F2 and F4
+truncate, and never below the local high watermark (I8).
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class Follower:
         self._held.append((push, batches))
         self._held_bytes += push.size
         self.work(now)
-        if self._held and self._held[-1][0] is push:  # it waits for the disk, and must not keep its whole frame alive
+        if self._held and self._held[-1][0] is push:  # still queued: copy its data so that the frame can be freed
             self._held[-1] = replace(push, data=to_keep(push.data), producers=to_keep(push.producers)), batches
 
     def work(self, now: Now) -> None:
@@ -135,22 +135,28 @@ class Follower:
         return self._take(push, batches, now)
 
     def _strays(self, push: PartitionPush) -> int:
-        """Return where a stale tail begins, or `NONE`. From LESO on, all records must have the leader's epoch (F2)."""
+        """Return the offset of a stale tail that must be truncated, or `NONE` (F2).
+
+        Every record at or after the leader epoch start offset (`first_own`) must have the leader's epoch.
+        """
         log = self._store.log
         z = max(push.first_own, log.log_start_offset)
         stray = log.log_end_offset > z and self._store.epoch_of(z) < push.leader_epoch
         return z if stray else NONE
 
     def _start_is_void(self, push: PartitionPush) -> bool:
-        """Return whether the local log start predates an unclean recovery and exceeds the leader's (F5)."""
+        """Return whether the local log start exceeds the leader's and was set before an unclean recovery (F5)."""
         log = self._store.log
         return log.log_start_offset > push.log_start and log.start_learned < self._recovery_epoch
 
     def _must_restart(self, push: PartitionPush, start: int) -> bool:
-        """Return whether the log must be reset (F6).
+        """Return whether the log must be discarded and replicated again from the leader's log start (F6).
 
-        It must if it ends below the leader's log start, or below a tombstone horizon that it has not yet reset for
-        (S8). The log start may lie inside a batch, so a log that is empty at the base of that batch is not reset again.
+        That is the case if the log ends below the leader's log start offset. The exception is a log that is empty and
+        begins at `start`, where the push begins: the leader's log start may lie inside the push's first batch.
+
+        It is also the case if the log ends below the leader's tombstone horizon, because it may have missed deletions
+        (S8). That reset happens only once per leader epoch and compaction generation.
         """
         log = self._store.log
         if log.log_end_offset < push.log_start and not log.log_start_offset == log.log_end_offset == start:
@@ -160,8 +166,8 @@ class Follower:
     def _restart(self, push: PartitionPush, start: int) -> bool:
         """Discard the log and restart at the leader's log start (F6).
 
-        The push must begin there. If records follow, it must contain a batch, because the log start may lie inside the
-        batch and the log must restart at its base offset (L10).
+        The push must begin at or below that offset. If the leader has committed records, the push must also contain a
+        batch: the leader's log start may lie inside that batch, and the log must restart at the batch's base (L10).
         """
         if start > push.log_start or (not push.data and push.high_watermark > start):
             return self._nack(self._leader(), push, GAP, _FROM_YOUR_START)
@@ -245,7 +251,7 @@ class Follower:
     def _refuse_records(self, push: PartitionPush) -> bool:
         """Drop the batches for lack of space, but still follow the leader's log start, which frees space (S7).
 
-        The local log has been verified up to its end. No ack is sent: the leader would resend the batches at once.
+        The whole local log matches the leader's. No ack is sent, because the leader would resend the batches at once.
         """
         log = self._store.log
         self.matched = max(self.matched, log.log_end_offset)
@@ -310,11 +316,14 @@ class Follower:
         self._round = push.round
         self._start_wanted = max(self._start_wanted, push.log_start)
         self._store.flush_if_due(now)
-        # Under `group`, unflushed records are acknowledged when their flush completes.
+        # With flush.policy `group`, unflushed records are acknowledged when their flush completes.
         self._acknowledge(always=self._store.policy != "group" or log.flushed_offset >= self.matched)
 
     def _acknowledge(self, *, always: bool = False) -> None:
-        """Send an ack if it has changed, or if `always`. Under `group`, only flushed records count as matched (F6)."""
+        """Send an ack if it differs from the last one, or if `always` is true.
+
+        With flush.policy `group`, only flushed records are reported as matched (F6).
+        """
         log = self._store.log
         if self.matched == NONE or self.leader is None:
             return
@@ -386,7 +395,7 @@ def first_stray(epochs: LeaderEpochCache, header: BatchHeader, start: int, end: 
 
 
 def clipped(data: memoryview, batches: Batches, begin: int) -> tuple[memoryview, Batches]:
-    """Return the data and batches to append at offset `begin`, clipping a hole that starts below it (F3, F4)."""
+    """Return the data and batches to append at offset `begin`. A hole that starts earlier is shortened (F3, F4)."""
     at, header = batches[0]
     if header.is_hole and header.base_offset < begin:
         hole = clip_hole(header, begin)

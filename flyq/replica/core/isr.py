@@ -19,7 +19,7 @@ PROPOSE_AGAIN_SECONDS = 1.0
 NEARLY_CAUGHT_UP_SECONDS = 0.25
 """A10: the high watermark may wait for a new replica that is at most this far behind."""
 HOLD_SECONDS = 1.0
-"""A10: the longest that a proposal waits for its members before it is sent or withdrawn."""
+"""How long a held proposal waits for its members to catch up before it is sent or withdrawn (A10)."""
 
 
 def quorum(isr: Iterable[int], proposed: Iterable[int] | None) -> frozenset[int]:
@@ -58,9 +58,9 @@ class IsrProposer:
     def __init__(self) -> None:
         self.proposal: IsrProposal | None = None
         self.barrier = NONE
-        """A10: the log end offset at which the open proposal was made, if it advances a reassignment."""
+        """During a reassignment, the log end offset that members should reach before the proposal is sent (A10)."""
         self.held_until: float | None = None
-        """A10: set while that proposal has never been sent."""
+        """The deadline of a held proposal, which is open but has never been sent; otherwise None (A10)."""
         self.withdrawn_at = self._sent_at = float("-inf")
 
     @property
@@ -76,7 +76,7 @@ class IsrProposer:
         return True
 
     def hold(self, log_end: int, now: float) -> None:
-        """Keep the new proposal back until `release` or `withdraw`."""
+        """Hold the new proposal: do not send it until `release` is called."""
         self.barrier, self.held_until = log_end, now + HOLD_SECONDS
 
     def release(self) -> None:
@@ -118,7 +118,8 @@ def may_join(
 ) -> bool:
     """Return whether a follower may join the ISR (L7, A3).
 
-    It must be unfenced, have reached the high watermark and LESO (`first_own`), and have adopted the log start offset.
+    It must be unfenced, have reached the high watermark and the leader epoch start offset (`first_own`), and have
+    adopted the leader's log start offset.
     """
     if fenced or position == NONE or progress.must_flush:
         return False
@@ -126,7 +127,10 @@ def may_join(
 
 
 def without_impaired(isr: Collection[int], me: int, impaired: Collection[int], min_insync: int) -> set[int]:
-    """L7: impaired followers would delay every write, so they belong to the ISR only while it needs them to reach M."""
+    """Return `isr` without the followers whose disk is full or stalled, if `min_insync` healthy members remain (L7).
+
+    Such followers would delay every write.
+    """
     healthy = {broker for broker in isr if broker not in impaired}
     return healthy | {me} if len(healthy) >= min_insync else set(isr)
 

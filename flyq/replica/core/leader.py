@@ -1,7 +1,7 @@
 """The leader state machine for one partition and leader epoch (L1, L2, L5 to L10, C1 to C3).
 
 Invariants: the high watermark never exceeds what every quorum member has acknowledged in this epoch (L5), and only the
-leader advances it. `first_own` (LESO) is the log end offset at the start of the epoch.
+leader advances it. `first_own` is the leader epoch start offset: the log end offset when the epoch began.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Leader:
     # -- the epoch --------------------------------------------------------------------------------------------
 
     def begin(self, now: Now) -> None:
-        """Start serving. In a recovery epoch, flush the whole log before pushing or serving (L1)."""
+        """Start serving. If the epoch began with an unclean recovery, flush the whole log first (L1)."""
         if self.leader_epoch == self.state.recovery_epoch:
             self._store.exclusive(FlushAll())
         else:
@@ -132,7 +132,7 @@ class Leader:
             self.resign(now)
 
     def _check_room(self) -> None:
-        """Reject a write that too few replicas have room for. It would only push them out of the ISR (L2)."""
+        """Reject a write if too few ISR members have disk space: it would only push them out of the ISR (L2)."""
         image = self._shared.image
         live = image.impaired.intersection(self.state.replicas) - image.fenced
         full = sorted(broker for broker in live if image.brokers[broker].disk_full)
@@ -187,8 +187,8 @@ class Leader:
     def _acknowledgeable(self) -> int:
         """Return the offset below which acks=all succeeds (L6), or `NONE`.
 
-        Under `group` the quorum must also have flushed, since the high watermark may have advanced under another
-        policy. The ISR size is checked again (I9), since min.insync.replicas may have risen before a retry arrives.
+        With flush.policy `group`, the quorum must also have flushed, because the high watermark may have advanced under
+        an earlier policy. The ISR size is checked again (I9), because min.insync.replicas may have risen since then.
         """
         log = self._store.log
         if len(self.state.isr) < self.min_insync:
@@ -198,7 +198,11 @@ class Leader:
         return min(log.high_watermark, least(log.flushed_offset, self._shared.me, self._members, self.pusher.flushed))
 
     def _written(self, own: int) -> int:
-        """The offset below which acks=1 succeeds. A10: before a possible handover, the quorum must have the records."""
+        """Return the offset below which acks=1 succeeds.
+
+        This is normally `own`, the leader's position. While an ISR proposal may complete a reassignment and so change
+        the leader, the whole quorum must have the records (A10).
+        """
         if self.in_sync.barrier == NONE:
             return own
         return least(own, self._shared.me, self._members, self.pusher.position)
@@ -214,7 +218,10 @@ class Leader:
         )
 
     def _is_nearly_in_sync(self, broker: int, now: Now) -> bool:
-        """A10: under constant writes a new replica may never reach a high watermark that does not wait for it."""
+        """Return whether a new replica is close enough to be proposed for the ISR early (A10).
+
+        Under constant writes it might otherwise never reach the high watermark, which does not wait for it.
+        """
         progress = self.pusher.followers[broker]
         return (
             progress.copy is not None
@@ -224,7 +231,10 @@ class Leader:
         )
 
     def _review_held_proposal(self, expired: bool, now: Now) -> None:
-        """A10: a held proposal is sent only if it satisfies L7."""
+        """Release a held ISR proposal once its members have caught up, or decide on it when the hold expires (A10).
+
+        It is released only if every added member may join the ISR (L7). If not, it is withdrawn on expiry.
+        """
         in_sync, watermark = self.in_sync, self._store.log.high_watermark
         if (
             not expired
@@ -376,7 +386,10 @@ class Leader:
             self._store.exclusive(MoveStart(self._wanted_start, self.leader_epoch))
 
     def _answer_starts(self) -> None:
-        """L10: respond when at least M replicas, including all that could be elected, have stored the new start."""
+        """Complete the DeleteRecords requests whose log start offset every electable replica has stored (L10).
+
+        The ISR and ELR together must have at least min.insync.replicas members.
+        """
         if len(self.state.isr) + len(self.state.elr) < self.min_insync:
             return
         eligible = self._members.union(self.state.elr)
@@ -413,7 +426,8 @@ class Leader:
     def latest_offset(self, leader_epoch: int, now: Now) -> int:
         """Return the high watermark, for ListOffsets(latest).
 
-        Raises `NotAvailable` until it has reached LESO (C2), `LeaseExpired` (L9), or the errors of `check_epoch`.
+        Raises `NotAvailable` while the high watermark is below the leader epoch start offset (C2), `LeaseExpired` (L9),
+        or the errors of `check_epoch`.
         """
         self.check_epoch(leader_epoch)
         if not self._shared.lease.held(now.seconds):

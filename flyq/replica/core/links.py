@@ -32,7 +32,8 @@ _REMEMBERED = 4_096
 class _Sent(msgspec.Struct, frozen=True, gc=False):
     """A frame in flight.
 
-    Its echo confirms everything sent up to the time `at`, and a running total of `pushed` catch-up bytes.
+    When the peer echoes `seq`, it has received everything sent up to the time `at`. `pushed` is the running total of
+    catch-up bytes sent up to and including this frame.
     """
 
     seq: int

@@ -191,12 +191,12 @@ _HEAD = _Form(
 
 
 def to_keep(data: Buffer) -> Buffer:
-    """Return `data` for retention, copying it if it is a small slice that would keep a large buffer alive."""
+    """Return `data` for long-term use, copying it if it is a small slice that would keep a large buffer alive."""
     return data if len(data) * 2 >= memoryview(memoryview(data).obj).nbytes else bytes(data)
 
 
 def asks_only(push: PartitionPush) -> PartitionPush | None:
-    """Return a copy of an empty push for retention, or None if the push has a payload.
+    """Return a copy of an empty push to keep for later, or None if the push has a payload.
 
     The copy drops the empty slices, which would keep the frame's whole payload alive.
     """
@@ -255,8 +255,9 @@ def decode_frame(head: Buffer, payload: Buffer) -> PeerFrame:
 def pushed_batches(push: PartitionPush) -> list[tuple[int, BatchHeader]]:
     """Validate the batches of a push (S5) and return the (position, header) of each.
 
-    Checksums must match, offsets must be contiguous from `prev_offset` + 1, and epochs must not decrease. Exactly the
-    batches from LESO on must have the leader's epoch. Raises `CorruptBatch` or `InvalidBatch`.
+    Checksums must match, offsets must be contiguous from `prev_offset` + 1, and epochs must not decrease. Batches at or
+    after the leader epoch start offset must have the leader's epoch, and earlier batches an older one. Raises
+    `CorruptBatch` or `InvalidBatch`.
     """
     found: list[tuple[int, BatchHeader]] = []
     data, at, expected, epoch = push.data, 0, push.prev_offset + 1, push.prev_epoch

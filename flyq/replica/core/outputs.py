@@ -56,11 +56,11 @@ class ReadAhead(Step, frozen=True):
 
 
 class MarkUnflushed(Step, frozen=True):
-    """List the partition in the `unflushed` marker, before its first append under `interval` or `os` (B3)."""
+    """Add the partition to the `unflushed` marker file before it appends with flush.policy `interval` or `os` (B3)."""
 
 
 class FlushAll(Step, frozen=True):
-    """Flush the whole log before leading in a recovery epoch (L1). Result: the log end offset."""
+    """Flush the whole log before leading after an unclean recovery (L1). Result: the log end offset."""
 
 
 class Prepare(Step, frozen=True):
@@ -126,7 +126,7 @@ class Swap(Step, frozen=True):
 
 
 class ApplyConfig(Step, frozen=True):
-    """Apply a topic configuration, in the order that B3 requires, and flush. Result: the log end offset."""
+    """Apply a topic configuration, flush, and update the `unflushed` marker file (B3). Result: the log end offset."""
 
     config: TopicConfig
 
@@ -203,7 +203,7 @@ class Outbox:
     def ack(self, peer: int, ack: PartitionAck) -> None:
         """Queue an ack to a leader.
 
-        Acks are cumulative (F6), so one replaces the last queued ack if that is for the same partition and round.
+        Acks are cumulative (F6), so an `OK` ack replaces the last queued `OK` ack for the same partition and round.
         """
         acks = self.acks.setdefault(peer, [])
         if acks and acks[-1].code == ack.code == OK and _same_round(acks[-1], ack):

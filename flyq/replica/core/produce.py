@@ -115,7 +115,7 @@ class Produce:
     def _append(self, queued: _Queued, now: Now) -> bool:
         """Append a request atomically (L2), and return whether anything was written.
 
-        Duplicate batches are not appended (P3), but their response still waits for L6 in this leader epoch.
+        Duplicate batches are not appended (P3), but their response still waits until they are committed (L6).
         """
         log = self._store.log
         try:
@@ -127,7 +127,8 @@ class Produce:
             data, batches = (queued.data, queued.batches) if known is None else known.cut_out(queued.data)
             result = log.append(data, batches, self._leader_epoch, now.wall_ms)
         except DuplicateSequence as error:
-            # The batch is in the log at an unknown offset. The error implies success, so it waits like one (L6).
+            # The batch is in the log at an unknown offset. Clients take this error as success, so it is not sent until
+            # the batch is committed (L6).
             self._number += 1
             heapq.heappush(
                 self._all, (int(error.details["below"]), self._number, WriteOutcome(queued.request, error=error))

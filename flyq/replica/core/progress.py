@@ -64,7 +64,7 @@ class Progress:
         self.next = self.base = log_end
         """The start offsets of the next push and of the last probe."""
         self.throttles: tuple[Throttle, ...] = ()
-        """A8: the limits that replace the broker's own while the follower is outside the quorum."""
+        """Throttles used instead of the broker's catch-up throttle while the follower is outside the quorum (A8)."""
         self.round = 0
         self.probing = True
         self.waiting = False

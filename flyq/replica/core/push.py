@@ -20,7 +20,7 @@ from flyq.storage.files.log_types import ReadResult
 from flyq.storage.producers.snapshot import Rows, encode_snapshot
 
 IMPAIRED_PUSH_BYTES = 16 * KIB
-"""A follower with a full disk drops each push, which is then sent again."""
+"""The push size for a follower with a full or stalled disk. Small, because the follower may drop every push."""
 
 _NOTHING = b""
 _NEXT = attrgetter("next")
@@ -76,7 +76,7 @@ class Pusher:
             progress.copy.throttled = bool(throttles)
 
     def _throttles(self, progress: Progress) -> tuple[Throttle, ...]:
-        """A8: a follower's throttles replace the broker's limit for followers that are catching up."""
+        """Return the follower's own throttles or, if it has none, the broker's catch-up throttle (A8)."""
         return progress.throttles or (self._shared.throttle,)
 
     def _charge(self, progress: Progress, size: int) -> None:
@@ -84,7 +84,10 @@ class Pusher:
             throttle.take(size)
 
     def pause_copy(self, peer: int, error: CorruptLog, now: Now) -> bool:
-        """A9: handle corruption met while reading for `peer`. Returns false unless this is the sole replica."""
+        """Pause pushes to `peer` after a read for it found corruption, if this is the partition's sole replica (A9).
+
+        Return False if it is not the sole replica. The caller must then mark it as damaged.
+        """
         progress = self.followers.get(peer)
         if not self._state.is_sole_replica(self._shared.me):
             return False
@@ -94,7 +97,7 @@ class Pusher:
         return True
 
     def position(self, broker: int) -> int:
-        """Return a follower's position (L4), or `NONE`: `flushed` if the local policy is `group`, else `matched`."""
+        """Return a follower's position (L4), or `NONE`: `flushed` if flush.policy is `group`, otherwise `matched`."""
         progress = self.followers.get(broker)
         if progress is None:
             return NONE
@@ -187,7 +190,8 @@ class Pusher:
     def _must_be_read(self, start: int) -> bool:
         """Return whether a worker must read the push from `start`.
 
-        That is so if it needs producer state, or if a log start move in flight may delete it and must finish first.
+        A worker is needed if the push must carry producer state. It is also needed if a `MoveStart` step in flight may
+        delete these batches, because the read is then queued behind that step.
         """
         busy = self._store.busy
         return self._begins_copies(start) or (type(busy) is MoveStart and start <= busy.offset)
@@ -273,7 +277,7 @@ class Pusher:
         progress.note_caught_up(end, now.seconds)
         if progress.copy is not None and sender not in self._members:
             progress.copy.acknowledged(end - progress.matched, now.seconds)
-        # An ack from an earlier round also ends the probe if it covers it: the probe may have been resent meanwhile.
+        # The probe may have been resent in a new round, so an older round's ack that reaches its offset also ends it.
         if ack.round == progress.round or progress.matched >= progress.base:
             if progress.probing:
                 progress.not_before = now.seconds  # ends the backoff after an earlier NOT_READY
@@ -337,7 +341,7 @@ class Pusher:
             self.pump_one(peer, progress, now)
 
     def _is_late(self, peer: int, progress: Progress, now: Now) -> bool:
-        """Return whether an ack is overdue. It is not while the push is queued, as a retry would only add load."""
+        """Return whether an ack is overdue. False until the peer has received the push: a retry would only add load."""
         if now.seconds < max(progress.sent_at + RESEND_SECONDS, progress.look_at):
             return False
         link = self._shared.links.get(peer)

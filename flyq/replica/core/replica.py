@@ -89,7 +89,7 @@ class Replica:
             self.guarded(lambda role: role.update(state, min_insync, now), now)
 
     def _update_flush(self) -> None:
-        """A3: a new replica flushes as it copies."""
+        """Make a replica that a reassignment is adding flush continuously, whatever the flush policy (A3)."""
         self.store.flush.eager = self._shared.me in self.state.adding
 
     def configure(self, config: TopicConfig, now: Now) -> None:
@@ -161,8 +161,8 @@ class Replica:
     def swap(self, prepared: Prepared) -> bool:
         """Request that a compacted segment be swapped in (S8). Returns False if the log is busy or damaged.
 
-        The generation rises first, so that a follower learns of removed tombstones no later than it receives the
-        compacted batches (F6).
+        The compaction generation is incremented first, so that a follower learns of removed tombstones no later than it
+        receives the compacted batches (F6).
         """
         if self.store.busy is not None or self.damage is not None:
             return False
@@ -198,7 +198,7 @@ class Replica:
         self._shared.out.drops.append(LedPartition(*self.id, self.state.leader_epoch))
 
     def _may_set_aside(self) -> bool:
-        """S5, A9: a damaged log is kept until it has been dropped, and for good if it is the only one."""
+        """Whether a damaged log may be set aside: it has left the ISR and ELR, and is not the sole replica (S5, A9)."""
         return self._is_dropped() and not self.state.is_sole_replica(self._shared.me)
 
     def _is_dropped(self) -> bool:

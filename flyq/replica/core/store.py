@@ -86,7 +86,7 @@ class Store:
         self.replace(log)
 
     def replace(self, log: ReplicaLog) -> None:
-        """Start using `log`. Under `interval` or `os`, it is marked unflushed before any append (B3)."""
+        """Start using `log`. With flush.policy `interval` or `os`, mark it as unflushed before any append (B3)."""
         self.log = log
         self.flush = FlushPolicy(log.config, log.flushed_offset)
         self.policy = self.flush.policy
@@ -96,7 +96,7 @@ class Store:
 
     @property
     def own(self) -> int:
-        """This replica's position (L5): the flushed offset under `group`, otherwise the log end offset."""
+        """This replica's position (L5): the flushed offset if flush.policy is `group`, otherwise the log end offset."""
         return self.log.flushed_offset if self.policy == "group" else self.log.log_end_offset
 
     def exclusive(self, step: Step) -> None:

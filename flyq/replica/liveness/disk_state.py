@@ -11,7 +11,7 @@ from flyq.model.feature_levels import DISK_STATE_LEVEL
 SUSPECT_SECONDS = 0.5
 """A write that takes this long starts the probes. It does not prove a stall, because the write may be large."""
 SLOW_PROBE_SECONDS = 0.7
-"""Creating a partition takes about ten flushes in a row, which must fit into the 10 s of I20."""
+"""Creating a partition takes about ten flushes in a row, which must finish within 10 s (I20)."""
 SLOW_PROBES = 2
 HUNG_PROBE_SECONDS = 2.0
 HUNG_WRITE_SECONDS = 5.0
@@ -70,7 +70,7 @@ class DiskReporter:
     def report(
         self, image: MetadataImage, incarnation: int, now: float, *, full: bool, stalled: bool
     ) -> Command | None:
-        """Return the command to propose, if any. Nothing is reported while a broker lacks the feature level."""
+        """Return the command to propose, if any. Nothing is reported until every broker supports disk reports."""
         broker = image.brokers.get(self._me)
         if broker is None or broker.incarnation != incarnation or now - self._reported_at < REPORT_SECONDS:
             return None
