@@ -82,7 +82,7 @@ class LogManager:
         self._points = RecoveryPoints(fs, self._data_dir)
         self._notes: list[str] = []
         self.flush_failed = False
-        """Whether the flush at startup failed, in which case any owned log may differ from its data on disk (S3)."""
+        """Whether the flush at startup failed. If so, the page cache may hold records that are not on disk (S3)."""
 
     @property
     def logs(self) -> Mapping[PartitionId, Log]:
@@ -158,7 +158,7 @@ class LogManager:
                 parallel_map(confirm, [self._data_dir, *(self._folders[partition] for partition in found)], threads)
             # B1: add a manifest entry after the directory is durable and before the first append.
             manifest.enter({p: wanted[p][0] for p in found if p not in manifest})
-            for marker in (life.unflushed, life.lossy, life.damaged):  # a crash within `remove` may leave some
+            for marker in (life.unflushed, life.lossy, life.damaged):  # a crash in `remove` may leave stale entries
                 marker.discard(marker.partitions.difference(manifest))
             if note := self._points.load(manifest):
                 report.notes.append(note)
@@ -256,8 +256,8 @@ class LogManager:
     def _clear_the_way(self, identity: PartitionIdentity, name: str, owners: Mapping[str, PartitionId]) -> None:
         """Delete an existing directory called `name` if it has no records, and otherwise set it aside.
 
-        It belongs to an older topic, or to this partition if a crash preceded the manifest entry. In the latter case
-        it has no records (B1).
+        The directory belongs either to an older topic, or to this partition if the broker crashed before adding it to
+        the manifest. In the latter case it has no records (B1).
         """
         folder = f"{self._data_dir}/{name}"
         if identity.partition_id in self._to_quarantine or folder in self._to_quarantine.values():
@@ -296,7 +296,7 @@ class LogManager:
             purge_removed(self._fs, self._data_dir)
 
     def quarantine(self, *partitions: PartitionId) -> None:
-        """Close the logs and move their directories to `quarantine/`, along with any that an earlier call left.
+        """Close the logs and move their directories to `quarantine/`. Also retry any moves that failed earlier.
 
         Even if the move fails, `remove` and `create` no longer touch these directories. The manifest is unchanged.
         Raises `ReadOnlyFolder`, `StorageFull`, `StorageFailed`.
@@ -334,7 +334,7 @@ class LogManager:
             parallel_map(record, missing, threads)
 
     def record_metadata_index(self, index: int) -> None:
-        """Store the index of the metadata that the logs follow."""
+        """Store the metadata log index up to which the partitions on disk reflect the metadata."""
         with self._lock, translated("writing the metadata index", self._data_dir):
             write_metadata_index(self._fs, self._data_dir, index)
 
@@ -360,7 +360,7 @@ class LogManager:
         with self._lock:
             if (folder := self._folders.get(partition)) is None:
                 raise PartitionOffline(f"the directory of {topic}-{partition.partition} is missing")
-            if (log := self._logs.pop(partition, None)) is not None:  # opening it did not detect the damage
+            if (log := self._logs.pop(partition, None)) is not None:  # open if recovery did not detect the damage
                 self._points.keep(partition, log)
                 log.close(clean=False)
         open_log = partial(self._open_log, partition, topic, config, RecoveryPoint(), names_durable=False)
@@ -387,12 +387,12 @@ class LogManager:
         return self._folders.get(partition)
 
     def mark_unflushed(self, partitions: Iterable[PartitionId]) -> None:
-        """Durably mark partitions as unflushed, before their first append under `interval` or `os` (B3)."""
+        """Durably mark partitions as unflushed, before their first append with flush.policy `interval` or `os` (B3)."""
         with self._lock, translated("writing the unflushed marker", self._data_dir):
             self._state().life.unflushed.add(partitions)
 
     def unmark_unflushed(self, partitions: Iterable[PartitionId]) -> None:
-        """Remove partitions from the `unflushed` marker. They must be fully flushed and under `group` (B3)."""
+        """Unmark partitions as unflushed. They must be fully flushed and have flush.policy=group (B3)."""
         with self._lock, translated("writing the unflushed marker", self._data_dir):
             self._state().life.unflushed.discard(partitions)
 
@@ -419,7 +419,7 @@ class LogManager:
     def mark_damaged(self, partitions: Iterable[PartitionId]) -> None:
         """Mark partitions in which a read found corruption (S5).
 
-        Registrations report each one until its replica is set aside or removed.
+        The broker's registrations report each of them until its replica is set aside or removed.
         """
         with self._lock, translated("writing the damaged marker", self._data_dir):
             self._state().life.damaged.add(partitions)
@@ -431,7 +431,7 @@ class LogManager:
             self._points.write(self._sound())
 
     def _sound(self) -> dict[PartitionId, Log]:
-        """Return the open logs that have not failed."""
+        """Return the logs that are not closed."""
         return {partition: log for partition, log in self._logs.items() if not log.closed}
 
     # -- stop ---------------------------------------------------------------------------------------------
@@ -472,7 +472,8 @@ class OpenReport(msgspec.Struct):
         damaged: Logs that failed to open and were left in place. Call `set_aside` when the cluster allows it (S4).
         missing: Partitions in the manifest without a directory. They count as damaged, never as empty (B1).
         absent: Wanted partitions that were never created here. Call `create`.
-        unwanted: This cluster's directories that are not wanted. Call `remove` once the metadata is current (B1).
+        unwanted: This cluster's partitions that the metadata does not place on this broker. Call `remove` once the
+            metadata is current (B1).
         foreign: Directories that were moved to `set-aside/`.
         notes: Messages for the operator.
     """

@@ -3,7 +3,7 @@
 One owner calls `append`, `ready_to_append`, `read(cached_only=True)`, `mark_flushed` and the properties on the event
 loop. Other methods block and run in a worker thread, holding `_lock` while they change files. The owner pauses appends
 during `prepare_append`, `begin_epoch`, `truncate_to`, `reset_to`, `swap`, `close` and `delete`. `sync` may run during
-appends. Reads and compaction passes may run at any time, so an append publishes the end offset last.
+appends. Reads and compaction passes may run at any time, so an append updates the log end offset last.
 
 A truncation or reset is recorded in the state file first, and recovery completes it after a crash, so a power failure
 between unlinks cannot leave a gap. If the disk is too full to record it, nothing changes. If the disk fills later, the
@@ -139,12 +139,12 @@ class Log:
         self.leader_epochs = recovered.epochs
         self.report = recovered.report
         self.producers = recovered.producers
-        """Derived from the log (P2), and changed under the same threading rules."""
+        """The idempotent producers' state, derived from the log (P2). The log's threading rules apply to it too."""
         self._fs = fs
         self._clock = clock
         self._cache = cache
         self._trimmed_to = self._trim_declined_at = 0
-        """The log start offsets at the last trim, and when a trim was last found not to be worthwhile."""
+        """The log start offset at the last trim (S7), and at the last check that found a trim not worthwhile."""
         self._snapshots_from = -1
         """No producer snapshot remains below this offset."""
         self._state = state = recovered.state
@@ -214,7 +214,7 @@ class Log:
     ) -> Log:
         """Open and recover a log (S4). Its `report` describes the repairs.
 
-        `names_durable` means that the directory has been synced since an earlier process last changed it. Raises
+        `names_durable` means that the caller has already synced the directory, so recovery need not. Raises
         `ForeignFolder`, `StorageFull`, `StorageFailed`, or `CorruptLog` (details: folder, offset, reason), which leaves
         the log's data unchanged.
         """
@@ -270,7 +270,7 @@ class Log:
                 self._status.fail(error, "deleting the log")
 
     def _save_producers(self) -> None:
-        """Snapshot the producers to spare the next startup a scan, unless the disk is full."""
+        """Snapshot the producer state, so that the next startup need not replay the log. A full disk is ignored."""
         if self._fs.exists(snapshot_path(self.folder, self._range.end)):
             return
         try:
@@ -298,7 +298,7 @@ class Log:
 
     @property
     def high_watermark(self) -> int:
-        """The high watermark. Setting a lower value does nothing; one beyond the log end offset raises (I7)."""
+        """The high watermark. Setting a lower value does nothing; a value beyond the log end offset raises (I7)."""
         return self._high_watermark
 
     @high_watermark.setter
@@ -467,14 +467,14 @@ class Log:
         )
 
     def _longest_open_ms(self) -> int:
-        """Return the age at which to roll. Only sealed segments are compacted, so the compaction lag limits it."""
+        """Return the age at which to roll. max.compaction.lag.ms caps it, as only sealed segments are compacted."""
         config = self.config
         if config.max_compaction_lag_ms != FOREVER and config.compacts:
             return min(config.segment_ms, config.max_compaction_lag_ms)
         return config.segment_ms
 
     def roll_due(self, now_ms: int, *, disk_low: bool = False) -> bool:
-        """Whether the active segment should be rolled although nothing is appended."""
+        """Return whether the active segment should be rolled now, without waiting for the next append."""
         active = self._segments.active
         info = active.info_at(now_ms)
         return (
@@ -556,8 +556,8 @@ class Log:
     def begin_epoch(self, leader_epoch: int, start_offset: int | None = None) -> None:
         """Durably record that `leader_epoch` starts at `start_offset`, before the epoch's first append (S1).
 
-        Runs in a worker. `start_offset` defaults to the log end offset. Does nothing for the latest epoch, and raises
-        `FencedLeaderEpoch` for an older one.
+        Runs in a worker. `start_offset` defaults to the log end offset. Does nothing if `leader_epoch` is already the
+        log's latest epoch, and raises `FencedLeaderEpoch` if it is older.
         """
         with self._lock:
             self._status.check_usable()
@@ -604,7 +604,7 @@ class Log:
         """Append batches that already have offsets and leader epochs.
 
         The offsets must continue the log without a gap, and `begin_epoch` must have been called for each epoch. Raises
-        `InvalidBatch` or like `append`, in which case nothing is written.
+        `InvalidBatch` or the same errors as `append`; nothing is written in either case.
         """
         base = offset = self._range.end
         for _, header in batches:
@@ -983,7 +983,7 @@ class Log:
                 return
             if offset > self._flushed:
                 end = self._range.end
-                self._sync_active()  # or a power failure could leave a log that ends before its start
+                self._sync_active()  # otherwise a power failure could leave a log that ends before its start
                 self._flushed = end
             try:
                 self._raise_start(offset, learned_in)
@@ -1059,9 +1059,10 @@ class Log:
                 self._status.fail(error, "unlinking deleted segments")
 
     def locate_retained(self, limits: RetentionLimits) -> int:
-        """Return the offset of a batch in the oldest segment before which `limits` allow deletion.
+        """Return the base offset of a batch in the oldest segment. `limits` allow deleting all records before it.
 
-        Returns 0 if `limits` are out of date. Runs in a worker. Raises `CorruptLog`, `StorageFailed`, `LogClosed`.
+        Returns 0 if the oldest segment has changed since `limits` were computed. Runs in a worker. Raises `CorruptLog`,
+        `StorageFailed`, `LogClosed`.
         """
         with self._lock:
             self._status.check_usable()
@@ -1078,7 +1079,7 @@ class Log:
 
     @property
     def may_trim(self) -> bool:
-        """Whether the log start has moved within a sealed segment since a trim was last done or declined."""
+        """Whether the log start offset has advanced within the oldest sealed segment since the last trim or check."""
         oldest, start = self._segments.all[0], self._range.start
         return (
             oldest is not self._segments.active
@@ -1088,10 +1089,10 @@ class Log:
         )
 
     def prepare_trim(self, pace: Callable[[int], None]) -> Prepared | None:
-        """Write a trimmed replacement of the oldest segment for `swap` (S7).
+        """Write a copy of the oldest segment, with the batches below the log start offset emptied, for `swap` (S7).
 
-        Returns None unless the log start offset has passed half of the segment's size since its last trim. Runs in a
-        worker and raises like a compaction pass.
+        Returns None unless the batches deleted since the last trim make up at least half of the segment's size. Runs
+        in a worker and raises the same errors as `CompactionPass`.
         """
         self._settle_last_swap()
         with self._lock:
@@ -1143,7 +1144,7 @@ class Log:
         return backlog_of(segments, self.compaction_view(now_ms), self.config, now_ms, self._high_watermark)
 
     def _first_timestamp(self, dirty: list[Segment], now_ms: int) -> int:
-        """Return the timestamp of the first uncompacted batch, capped by broker time."""
+        """Return the timestamp of the first uncompacted batch, capped by the broker's time of the segment's appends."""
         if not dirty:
             return NO_TIMESTAMP
         try:
@@ -1171,7 +1172,7 @@ class Log:
         """Create a compaction pass over the oldest `count` segments of a `compaction_view`. Runs in a worker.
 
         `salt` must be random. Raises `LogClosed`, `CorruptLog`, `StorageFull`, `StorageFailed`, or `Abandoned` if fewer
-        segments can be compacted by now, for example because retention deleted some.
+        than `count` segments can still be compacted, for example because retention deleted some.
         """
         self._settle_last_swap()
         segments, state, config = self._segments.all, self._state, self.config
@@ -1218,7 +1219,8 @@ class Log:
     def _protected(self, segments: tuple[Segment, ...]) -> frozenset[int]:
         """Return the base offsets of each unexpired producer's last batches before the end of `segments`.
 
-        Within `segments`, these include its last batches below the current or any later high watermark.
+        Compaction keeps the headers of these batches. Wherever the high watermark moves later, they include every batch
+        in `segments` that is among a producer's last batches below it (S8).
         """
         now_ms = self._now_ms()
         table: ProducerTable
@@ -1233,7 +1235,7 @@ class Log:
         """Durably replace the source segments with the compacted one. Runs in a worker with appends paused.
 
         Reads in flight complete on the old segments. Returns False and leaves the log unchanged if it was truncated or
-        reset, or a source was removed, since the pass began. Raises `StorageFull` (the log is unchanged),
+        reset, or a source segment was removed, since the pass began. Raises `StorageFull` (the log is unchanged),
         `StorageFailed`, `LogClosed`.
         """
         with self._lock:
@@ -1271,8 +1273,8 @@ class Log:
     def _commit_swap(self, prepared: Prepared) -> None:
         """Record the swap in the state file, after which even a crash cannot undo it. Raises like `swap`.
 
-        The saved high watermark covers the compacted range (S4), and the tombstone horizon is durable before the swap
-        (S8).
+        The same write saves a high watermark that covers the compacted range (S4) and the new tombstone horizon (S8),
+        so both are durable before any segment is replaced.
         """
         state = msgspec.structs.replace(
             self._present_state(),

@@ -27,7 +27,7 @@ class LogState(msgspec.Struct, frozen=True):
         recovery_offset: Everything below this offset was flushed.
         generation: Counts truncations and resets.
         active_since_ms: Wall time of the first append to the segment at `active_base`, or 0. Used for `segment.ms`.
-        pending: An unfinished truncation, reset or swap, which ends at `pending_offset`.
+        pending: The unfinished operation, if any: a truncation or reset to `pending_offset`, or a swap that ends there.
         start_learned: The leader epoch in which `log_start_offset` last advanced (F5).
         tombstone_horizon: Tombstones may have been removed below this offset (S8).
         restart_epoch: The leader epoch for which this replica was last reset (F6).
@@ -73,7 +73,7 @@ def write_state(fs: FileSystem, folder: str, state: LogState) -> None:
 
 
 def read_state(fs: FileSystem, folder: str) -> LogState:
-    """Raises `FileNotFoundError`, `OSError`, `CorruptState`."""
+    """Read `log.state`. Raises `FileNotFoundError`, `OSError`, `CorruptState`."""
     path = f"{folder}/{STATE_FILE}"
     content = read_checked(fs, path, _KIND)
     try:
@@ -101,7 +101,7 @@ def reset_state(state: LogState, offset: int, previous_epoch: int) -> LogState:
 
 
 def reset_epochs(state: LogState) -> tuple[EpochEntry, ...]:
-    """Return the leader epoch entries of an empty log: the epoch before its start, if known."""
+    """Return the leader epoch entries after a reset: only the epoch of the record before the log start, if known."""
     if state.start_epoch < 0 or state.log_start_offset == 0:
         return ()
     return (EpochEntry(state.start_epoch, state.log_start_offset - 1),)

@@ -30,7 +30,7 @@ from flyq.storage.segment.timestamps import first_at_or_after
 HINTS = 64
 """Number of file positions cached for sequential readers."""
 READ_ATTEMPTS = 5
-"""How often a read is tried when truncation, compaction or deletion replaces its segment."""
+"""The number of attempts for a read whose segment is replaced by truncation, compaction or deletion."""
 _MIN_READ = 4 * KIB
 """Read at least a page, which often holds the first batch."""
 _MAX_AHEAD = 256 * KIB
@@ -126,7 +126,7 @@ class LogReader:
             need = max(found.need, max_bytes)
 
     def _segment_of(self, offset: int) -> Segment:
-        """The segment that holds `offset`, which is at or above the start and below the end."""
+        """Return the segment that contains `offset`, which must be below the log end offset."""
         segments = self._segments.all
         if offset >= segments[-1].base_offset:
             return segments[-1]

@@ -298,7 +298,10 @@ class Recovery:
                 self._report.removed.append(name)
 
     def _settled(self, state: LogState, active: Segment) -> LogState:
-        """Return the recovered state, saving it if the file was lost, had a pending operation or is beyond the log."""
+        """Return the recovered state.
+
+        It is also saved if the state file was lost, had a pending operation, or had a high watermark above the log end.
+        """
         end, watermark, epoch = active.next_offset, state.high_watermark, state.high_watermark_epoch
         if self._point.generation == state.generation and self._point.high_watermark > watermark:
             watermark, epoch = self._point.high_watermark, self._point.high_watermark_epoch
@@ -313,7 +316,7 @@ class Recovery:
             pending_offset=0,
             swap_base=0,
         )
-        # A saved high watermark beyond the end must be overwritten, or it would later cover new, uncommitted records.
+        # Overwrite a saved high watermark above the log end offset, or it would later cover new, uncommitted records.
         if state.pending or self._state_lost or state.high_watermark > end:
             write_state(self._fs, self._folder, settled)
             return settled

@@ -61,7 +61,7 @@ class LogSegments:
         freed = 0
         while self.deleted and self.deleted[0][1] <= cutoff_ms:
             segment = self.deleted[0][0]
-            segment.retired = True  # first, or a concurrent reader would report the missing file as corruption
+            segment.retired = True  # before unlinking, or a concurrent reader would take the missing file as corruption
             for suffix in SEGMENT_SUFFIXES:
                 self._fs.unlink(segment.stem + suffix + DELETED_SUFFIX)
             segment.retire()

@@ -2,9 +2,10 @@
 
 Without its state, a retry of a producer's first batch looks like a new producer and would be appended twice. The
 partition therefore keeps one bit per evicted id until the state would have expired, and fences that id. Ids are
-allocated consecutively, so the bits are kept in pages.
+allocated consecutively, so the bits are kept in pages: bitmaps that each cover `PAGE_IDS` ids.
 
-In a snapshot a page is a row with an id that no batch can carry. Older versions read it as an idle producer.
+A snapshot stores each page as a producer row, with an id too large for any real producer. Older FlyQ versions read such
+a row as an idle producer.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ FIRST_PAGE_ROW = 2**63
 PAGE_IDS = 512
 _PAGE_BYTES = PAGE_IDS // 8
 _PADDING = bytes(16)
-"""Makes a page a valid window of five entries."""
+"""Pads a page to the size of a window of five batches, so that its snapshot row passes validation."""
 _NUMBER_MASK = 2**PRODUCER_NUMBER_BITS - 1
 
 
@@ -27,7 +28,7 @@ class EvictedProducers:
     def __init__(self, max_pages: int = MAX_EVICTED_PAGES) -> None:
         self._max_pages = max_pages
         self._pages: OrderedDict[int, tuple[int, int]] = OrderedDict()
-        """Bitmap and time of the latest batch, by page number, oldest first."""
+        """Maps a page number to its bitmap and the time of its producers' latest batch. Oldest page first."""
 
     def __contains__(self, producer_id: object) -> bool:
         if not isinstance(producer_id, int) or producer_id < 0:

@@ -1,7 +1,8 @@
 """Validates producer epochs and sequence numbers before a leader appends (P3). No I/O.
 
 Cases are checked in this order: evicted or unknown producer, older epoch, newer epoch, next in sequence, duplicate,
-older than the window, gap. If one batch is rejected, none of the request's batches for the partition is written.
+older than the window (the producer's last five batches), gap. If one batch is rejected, none of the request's batches
+for the partition is written.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _RETRY_MS = 120_000
 
 
 class ResumingBatches(list[tuple[int, BatchHeader]]):
-    """Marks a single batch that may start at any sequence if its producer is unknown (P6)."""
+    """A list of one batch, which may start at any sequence number if its producer is unknown (P6)."""
 
     __slots__ = ()
 
@@ -37,9 +38,9 @@ class ResumingBatches(list[tuple[int, BatchHeader]]):
 def check_sequences(
     table: ProducerTable, batches: Sequence[tuple[int, BatchHeader]], now_ms: int, may_evict: bool = False
 ) -> list[int] | None:
-    """Return None if all batches are new. Otherwise return, for each batch, `NEW` or the base offset of its duplicate.
+    """Return None if all batches are new. Otherwise return, per batch, `NEW` or the base offset of the original batch.
 
-    With `may_evict`, a new producer is admitted to a full table.
+    With `may_evict`, a new producer is accepted even if the table is full; the append then evicts another producer.
 
     Raises `FencedProducer`, `UnknownProducer`, `OutOfOrderSequence`, `TooManyProducers`, and `DuplicateSequence`,
     whose `below` detail is an offset above the original batch.
@@ -79,7 +80,10 @@ def check_sequences(
 
 
 def _may_be_retrying(table: ProducerTable, producer_id: int, now_ms: int) -> bool:
-    """Return whether an evicted producer may still be retrying. It has been idle longer than any in the table."""
+    """Return whether the producer was evicted and may still be retrying a batch.
+
+    Its own idle time is unknown, but is at least that of the longest idle producer in the table.
+    """
     return producer_id in table.evicted and table.longest_idle_ms(now_ms) < MAX_IDEMPOTENT_DELIVERY_MS
 
 

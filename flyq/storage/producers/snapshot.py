@@ -1,8 +1,8 @@
 """Producer snapshots: `<offset>.psnap` holds the producer state at that log end offset (P2).
 
 A snapshot is written on roll and clean close, after the data it covers is durable. State is restored from the latest
-usable snapshot by replaying later batches. One is kept per segment, because a follower may need the state at the log
-start offset (F6), which can be in any segment. `reset.psnap` preserves the state across a crash during a reset.
+usable snapshot by replaying later batches. One snapshot is kept per segment, because a follower may need the state at
+the log start offset (F6), which can be in any segment. `reset.psnap` preserves the state across a crash during a reset.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ def fold(table: ProducerTable, segments: Sequence[Segment], start: int, end: int
 def drop_snapshots(fs: FileSystem, folder: str, *, above: int = -1, below: int = 0) -> bool:
     """Delete the snapshots above or below an offset, and return whether there were any. Raises `OSError`.
 
-    The caller must sync the directory to make this durable. It is harmless if a crash restores those below.
+    The caller must sync the directory to make this durable. A crash that restores snapshots below `below` is harmless.
     """
     found = [o for o in snapshot_offsets(fs.list_dir(folder)) if (o > above if above >= 0 else o < below)]
     for offset in found:

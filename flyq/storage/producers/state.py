@@ -116,7 +116,7 @@ class ProducerTable:
         self.expire(now_ms)
         while len(self._states) > self.limit:
             producer_id, state = next(iter(self._states.items()))
-            self.evicted.add(producer_id, state.seen_ms)  # first, so that a worker finds it in one of the two
+            self.evicted.add(producer_id, state.seen_ms)  # before the delete, so that a worker never misses the id
             del self._states[producer_id]
 
     def active(self, now_ms: int, wall_ms: int) -> list[tuple[int, int, int, int]]:
@@ -152,7 +152,10 @@ class ProducerTable:
         return self.evicted.rows(now_ms) + rows
 
     def rows_then(self, then: ProducerTable, now_ms: int) -> list[tuple[int, int, int, bytes]]:
-        """Return the rows of the earlier table `then`, with current idle times and only the current producers (P4)."""
+        """Return the rows of `then`, which is this table as of an earlier offset.
+
+        Producers that are no longer in this table are omitted, and idle times are taken from this table (P4).
+        """
         states = list(self._states.items())
         found = [(number, state.seen_ms, then._states.get(number)) for number, state in states]
         rows = [(n, old.epoch, max(0, now_ms - seen), old.window) for n, seen, old in found if old is not None]

@@ -1,6 +1,7 @@
 """The in-memory offset and time index of a segment, and the journal that persists it.
 
-One thread appends while others search. The searched column grows last, so a match always exists in the other column.
+One thread appends while others search. Each index is a pair of arrays. An append extends the searched array last, so a
+search never finds an entry that the other array still lacks.
 """
 
 from __future__ import annotations
@@ -146,7 +147,7 @@ class ActiveIndex:
     def load(self, offsets: bytes, times: bytes, below: int) -> bool:
         """Load entries up to and including the relative offset `below`. The caller has verified their checksums.
 
-        Returns False and loads nothing unless both columns strictly increase.
+        Returns False and loads nothing unless the offsets, positions and timestamps all strictly increase.
         """
         pairs = list(OFFSET_ENTRY.iter_unpack(offsets))
         timed = list(TIME_ENTRY.iter_unpack(times))
@@ -169,8 +170,8 @@ class ActiveIndex:
 class IndexJournal:
     """The two append-only files that persist an active segment's index.
 
-    They are never fsynced: recovery rebuilds missing or torn entries from the log. Time entries are written first, and
-    offset entries are valid only together with them.
+    They are never fsynced: recovery rebuilds missing or torn entries from the log. Time entries are written first. A
+    block of offset entries is valid only if the time entries written before it are intact too.
     """
 
     def __init__(self, fs: FileSystem, stem: str, base_offset: int, tag: str) -> None:
@@ -181,7 +182,7 @@ class IndexJournal:
         self._fresh = True
 
     def read(self) -> tuple[bytes, bytes]:
-        """Return the valid offset and time entries. The next write appends only if both files are entirely valid."""
+        """Return the valid offset and time entries. If either file has an invalid part, the next write starts anew."""
         time_data, offset_data = self._bytes(TIMES), self._bytes(OFFSETS)
         times = decode_journal(TIMES, time_data, self._times.seed)
         offsets = decode_journal(OFFSETS, offset_data, self._offsets.seed, times.crcs)

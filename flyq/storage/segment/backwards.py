@@ -1,7 +1,7 @@
 """Iterates over a segment's batches in reverse, in bounded memory.
 
-Batches can only be parsed forward, so each window is scanned from an earlier index entry to collect positions, then
-read in chunks from its end.
+Batches can only be parsed forward. Each range of the file is therefore first scanned from an earlier index entry to
+find batch boundaries, and then read in chunks from its end.
 """
 
 from __future__ import annotations
