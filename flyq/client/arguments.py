@@ -32,7 +32,7 @@ _SUBSTITUTES: dict[Any, Any] = {
     bytes: (bytes, bytearray, memoryview),
 }
 _GROUP_INTERVALS = ("max_poll_interval_ms", "auto_commit_interval_ms")
-"""Ignored without a group, so they may be None or unparsed text. With one, `GroupSettings` checks them."""
+"""Arguments that are unused without a group, so None and any string are accepted. `GroupSettings` validates them."""
 
 
 def to_ms(duration: T | timedelta) -> T | int:
@@ -84,7 +84,7 @@ def check_records(records: object) -> None:
 
 
 def check_destination(topic: object, partition: object) -> None:
-    """Check a producer's `topic` and `partition`. The topic lookup reports other invalid names through the delivery."""
+    """Check the types of a producer's `topic` and `partition`. Other invalid topic names fail the delivery later."""
     if not isinstance(topic, Hashable):
         raise InvalidName(f"a topic name must be str, not {type(topic).__name__}")
     if partition is not None and not isinstance(partition, int | Real):
@@ -122,7 +122,7 @@ def is_partition(value: object) -> bool:
 def _predicate(hint: Any) -> Callable[[Any], bool]:
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if origin in (Union, UnionType):
-        # Beside str, as in `ssl`, a bool is told apart by its type.
+        # If the union also has str, as `ssl` does, the function branches on the type, so only a real bool is accepted.
         options = [
             _predicate(Literal[True] if argument is bool and str in arguments else argument) for argument in arguments
         ]

@@ -37,14 +37,14 @@ class LoopOwner:
         _owners.add(self)
 
     def check(self) -> None:
-        """Raise `UsageError` unless the caller runs in the loop, or between two runs of it."""
+        """Raise `UsageError` unless the caller runs in the owning loop, or that loop is stopped but can run again."""
         if threading.get_ident() == self.thread and self._loop.is_running():  # `check_loop` costs a system call
             self._checks += 1
             if self._checks == _CHECKS_PER_BURST:
                 self.verify()
             return
         check_loop(self._loop)
-        if self.thread is None:  # Parent and child would use the same sequence numbers.
+        if self.thread is None:  # After a fork, parent and child would use the same sequence numbers.
             raise UsageError(f"this client was started in another process; {_ADVICE}")
         if asyncio._get_running_loop() is self._loop:
             self.thread = threading.get_ident()
@@ -81,7 +81,7 @@ class CooperativeYield:
     """Yields to the event loop from calls that would otherwise never suspend.
 
     A call yields after its work is done, so that later calls cannot overtake it. A cancelled call must have no effect,
-    so a cancellation during the yield is deferred to the task's next await. `deferred` holds those tasks.
+    so a cancellation during the yield is deferred to the task's next await. `deferred` holds the affected tasks.
     """
 
     def __init__(self) -> None:

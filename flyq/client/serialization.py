@@ -54,7 +54,7 @@ def _serializer(name: str, given: Serializer[Any] | None) -> Callable[[Any], Any
 
 
 class RecordSerializer:
-    """`key` and `value` return bytes or None, or raise `InvalidRecord`."""
+    """Holds the serializing functions `key` and `value`, which return bytes or None, or raise `InvalidRecord`."""
 
     def __init__(self, key: Serializer[Any] | None, value: Serializer[Any] | None) -> None:
         self.key = _serializer("key_serializer", key)
@@ -72,7 +72,7 @@ class RecordSerializer:
         try:
             if isinstance(record, Message):
                 return Message(self.value(record.value), self.key(record.key), record.headers, record.timestamp)
-            # A named tuple can be a typed value.
+            # With a value serializer, a named tuple is a value, not a (key, value) pair.
             is_tuple = type(record) is tuple if self._has_typed_values else isinstance(record, tuple)
             if is_tuple and len(record) in (2, 3):
                 return (self.key(record[0]), self.value(record[1]), *record[2:])
@@ -82,7 +82,7 @@ class RecordSerializer:
 
 
 class RecordDeserializer:
-    """Creates typed copies of records."""
+    """Creates copies of records with deserialized keys and values."""
 
     def __init__(self, key: Deserializer[Any] | None, value: Deserializer[Any] | None) -> None:
         self._key = _function("key_deserializer", key, "decode")

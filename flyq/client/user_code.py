@@ -50,7 +50,7 @@ async def call_in(executor: Executor, function: Callable[..., Any], *args: Any) 
 
 
 def _outcome(function: Callable[..., Any], *args: Any) -> BaseException | Awaitable[Any] | None:
-    """Return the function's exception instead of raising it, to tell it from the executor's own."""
+    """Call the function and return any exception, so that it is not mistaken for a failure of the executor."""
     try:
         result = function(*args)
     except BaseException as error:

@@ -141,7 +141,7 @@ class ClusterAdmin:
     async def leader_logs(
         self, states: Iterable[c.PartitionDescription], *, silent: frozenset[int] = frozenset()
     ) -> dict[tuple[int, int], m.LogInfo]:
-        """Return the leaders' logs by topic ID and partition, omitting `silent` and unresponsive brokers."""
+        """Return the leaders' logs by topic ID and partition. Skip brokers that are in `silent` or do not respond."""
         led: dict[int, list[m.PartitionRef]] = {}
         for state in states:
             if state.leader is not None and state.leader not in silent:

@@ -27,7 +27,7 @@ GRACE_SECONDS = 2.0
 _CONTROLLER_SECONDS = 2.0
 _QUIET_SECONDS = 1.0
 _BROKER_SECONDS = 3.0
-"""The limit for a connection or response when all brokers are queried, because one may be down."""
+"""The timeout for connecting to or querying a specific broker. It is short because that broker may be down."""
 
 
 class RequestExecutor:
@@ -69,7 +69,7 @@ class RequestExecutor:
             watching.cancel()
 
     async def _wait_until_hung(self, connection: Connection) -> None:
-        """Return once the broker ignores a metadata request while the cluster has another controller."""
+        """Return once a metadata request to the broker times out and another broker has become the controller."""
         broker = connection.hello.broker_id
         while True:
             await asyncio.sleep(_QUIET_SECONDS)
@@ -97,7 +97,7 @@ class RequestExecutor:
             return await self.cluster.any_connection(frozenset((controller,)))
 
     async def _confirm_controller(self) -> None:
-        """Refresh the metadata if the controller has been quiet: a hung broker keeps its connections open."""
+        """Refresh the metadata if the controller sent nothing recently: a hung broker keeps its connections open."""
         cluster, controller = self.cluster, self.cluster.cache.controller
         if controller is None or len(cluster.cache.brokers) < 2 or not (known := cluster.ready_connection(controller)):
             return

@@ -216,7 +216,10 @@ class GroupAdmin:
         return offsets
 
     async def describe(self, groups: Mapping[bytes, int] | Iterable[bytes]) -> dict[bytes, o.GroupInfo]:
-        """Return unconverted descriptions for the CLI. A mapping gives each group's expected number of offsets."""
+        """Return the broker's raw group descriptions, for the CLI.
+
+        If `groups` is a mapping, it gives each group's expected number of offsets, which is used to size the requests.
+        """
         expected = groups if isinstance(groups, Mapping) else dict.fromkeys(groups, 100)
         found: dict[bytes, o.GroupInfo] = {}
         async for info in self._described(expected):
@@ -224,7 +227,7 @@ class GroupAdmin:
         return found
 
     async def _described(self, expected: Mapping[bytes, int]) -> AsyncIterator[o.GroupInfo]:
-        """A broker omits groups that would make its response too large, so those are requested again."""
+        """Yield each group's description. Groups that the broker omits to limit its response are requested again."""
         left = list(expected)
         while left:
             some: list[bytes] = []
@@ -250,7 +253,7 @@ class GroupAdmin:
     async def reset_offsets(
         self, group: bytes, resets: Sequence[o.ResetPartition], *, timeout_ms: int = 30_000, dry_run: bool = False
     ) -> None:
-        """Apply conditional resets for the CLI. They are atomic only if they fit in one request."""
+        """Send offset resets that the CLI has prepared. They are atomic only if they fit in one request."""
         for part in request_parts(resets):
             request = o.ResetOffsetsRequest(group, part, timeout_ms, dry_run)
             answer = await self._executor.write(apis.RESET_OFFSETS, request, o.GroupResult, timeout_ms)

@@ -15,7 +15,7 @@ from flyq.model.units import format_size
 
 
 class Planner:
-    """Each method updates `replicas`.
+    """Computes a placement. Each public method updates the `replicas` attribute, which holds the result.
 
     Args:
         racks: The rack of every broker, or an empty string.
@@ -43,7 +43,7 @@ class Planner:
         self._topic_load = Counter((tp.topic, broker) for tp, brokers in replicas.items() for broker in brokers)
 
     def drain(self, partitions: Iterable[TopicPartition], brokers: Collection[int]) -> None:
-        """Replace the replicas on `brokers`, which must not be available. Raises `InvalidReplicationFactor`."""
+        """Move the replicas off `brokers`, which must not be in `available`. Raises `InvalidReplicationFactor`."""
         for tp in partitions:
             replicas = self.replicas[tp]
             for old in [broker for broker in replicas if broker in brokers]:
@@ -93,7 +93,10 @@ class Planner:
                     self._replace(tp, old, new)
 
     def _move_while(self, allowed: Callable[[str, int, int], bool]) -> None:
-        """Every move narrows a gap of at least two replicas, so this ends."""
+        """Move replicas to less loaded brokers while `allowed(topic, old, new)` permits a move.
+
+        The loop ends because every move is between brokers whose replica counts differ by at least two.
+        """
         load, moved = self._load, True
         while moved:
             moved = False
@@ -113,7 +116,7 @@ class Planner:
                         break
 
     def _balance_leaders(self) -> None:
-        """Reorder replica lists, which copies no data."""
+        """Even out the preferred leaders by reordering replica lists, which copies no data."""
         leads = Counter(replicas[0] for replicas in self.replicas.values())
         writable = {broker for broker in self._available if self._room.get(broker, 0) >= 0}
         moved = True

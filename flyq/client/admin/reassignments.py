@@ -37,7 +37,7 @@ from flyq.protocol import apis
 T = TypeVar("T")
 
 _PER_REQUEST = 500
-"""Partitions or topic names that always fit in one request."""
+"""A number of partitions or topic names that always fits in one request."""
 _POLL_SECONDS = 0.2
 _HEADROOM_SHARE, _MAX_HEADROOM = 0.05, 1 << 30
 """A move must leave this much of a disk free, for metadata and for records that arrive meanwhile."""
@@ -161,7 +161,7 @@ class ReassignmentAdmin:
                     planner.resize(tp, factor, one.isr)
             planner.drain(selected, drain)
 
-        await asyncio.to_thread(compute)  # seconds for the largest clusters
+        await asyncio.to_thread(compute)  # takes seconds for the largest clusters
         return await self._with_progress(_retargeted(selected, planner.replicas))
 
     async def reassign(
@@ -185,7 +185,10 @@ class ReassignmentAdmin:
         return changes if throttle is None else [msgspec.structs.replace(one, throttle=throttle) for one in changes]
 
     async def _check_room(self, current: Mapping[TopicPartition, r.Assignment], changes: list[_Observed]) -> None:
-        """Only brokers that gain a replica are checked, so that a running move can always be throttled or undone."""
+        """Raise `InvalidRequest` if the new replicas do not fit on a broker's disk.
+
+        Only brokers that gain a replica are checked, so that a running move can always be throttled or undone.
+        """
         gaining: set[int] = set()
         needed: Counter[int] = Counter()
         for one in changes:
@@ -204,7 +207,10 @@ class ReassignmentAdmin:
                 )
 
     async def _room(self, brokers: Collection[int], excluded: Collection[TopicPartition] = ()) -> dict[int, int]:
-        """Return the bytes that each responding broker can take after the running moves, except `excluded` ones."""
+        """Return the usable disk space of each responding broker, in bytes.
+
+        Space that running reassignments still need is subtracted, except for the partitions in `excluded`.
+        """
 
         async def ask(connection: Connection) -> DescribeBrokerResponse:
             request = DescribeBrokerRequest()

@@ -232,5 +232,5 @@ def config_strings(configs: Mapping[str, Any]) -> dict[str, str]:
 
 def _config_string(value: object) -> str:
     if isinstance(value, timedelta):
-        return f"{to_ms(value)}ms"  # with a unit, so that a size or a count refuses it
+        return f"{to_ms(value)}ms"  # the unit makes settings that expect a size or a count reject the value
     return str(value).lower() if isinstance(value, bool) else str(value)

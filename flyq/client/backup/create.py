@@ -15,7 +15,7 @@ from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 
 
 class BackupRun:
-    """One run on a directory that is open for writing. `advance` receives the size of each copied chunk."""
+    """Writes one backup to a directory that is open for writing. `advance` receives the size of each copied chunk."""
 
     def __init__(
         self, remote: Remote, directory: BackupDirectory, advance: Callable[[int], None], *, full: bool = False
@@ -85,7 +85,7 @@ class BackupRun:
         self.warnings += [f"topic {name} is not included: {reason}" for name, reason in self._skipped.items()]
         deleted = self._known - set(map(_identity, manifest.metadata.topics))
         losses = self._losses + [f"topic {name} was deleted" for name, _, _ in sorted(deleted)]
-        if losses and self.previous is not None:  # it may be the only remaining copy
+        if losses and self.previous is not None:  # the previous backup may hold the only copy of the lost records
             name = self._directory.keep(self.previous)
             losses = [f"{loss}; the previous backup is kept as {name}" for loss in losses]
         self.warnings += losses

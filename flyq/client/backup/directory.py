@@ -33,7 +33,7 @@ class Chunk(NamedTuple):
 
 
 def leading_batches(data: memoryview, offset: int, *, below: int = MAX_OFFSET, check_crc: bool = False) -> Chunk:
-    """Return the valid batches at the start of `data` that continue from `offset` and end by `below`."""
+    """Return the valid, consecutive batches at the start of `data`, from `offset` up to `below` (exclusive)."""
     at, last_epoch = 0, -1
     while len(data) - at >= HEADER_SIZE:
         epoch = parse_header(data, at).leader_epoch
@@ -45,7 +45,7 @@ def leading_batches(data: memoryview, offset: int, *, below: int = MAX_OFFSET, c
 
 
 class BackupDirectory(PrivateDirectory):
-    """Data files never change. A backup takes effect when its manifest replaces the previous one."""
+    """A directory of immutable data files. A backup takes effect when its manifest replaces the previous one."""
 
     @contextlib.contextmanager
     def opened(self, *, write: bool = False) -> Iterator[None]:
@@ -71,7 +71,7 @@ class BackupDirectory(PrivateDirectory):
             raise ForeignFolder(f"{self.path} is not empty and is not a backup; use a new directory")
 
     def read_manifest(self, name: str = MANIFEST) -> Manifest:
-        """Raises `CorruptState`, `UnsupportedVersion` or `UsageError`."""
+        """Read and validate a manifest. Raises `CorruptState`, `UnsupportedVersion` or `UsageError`."""
         if name != MANIFEST and not _KEPT_MANIFEST.fullmatch(name):
             raise UsageError(f"{name!r} is not a manifest name; use one of: {', '.join([MANIFEST, *self.kept()])}")
         path = self.path_of(name)
@@ -103,7 +103,7 @@ class BackupDirectory(PrivateDirectory):
                 self.remove(name)
 
     def size_problem(self, file: DataFile) -> str:
-        """Return why a file is evidently unusable, or an empty string."""
+        """Return a message if the file is missing or has the wrong size, or else an empty string."""
         path = self.path_of(file.name)
         try:
             size = self.size(file.name)
@@ -125,7 +125,7 @@ class BackupDirectory(PrivateDirectory):
             yield chunk
 
     def problems(self, files: Iterable[DataFile], advance: Callable[[int], None]) -> dict[str, str]:
-        """Verify files completely, and return a message for the name of each bad one."""
+        """Verify the size, offsets and checksum of each file. Return an error message by name for each bad file."""
         found = {}
         for file in files:
             try:

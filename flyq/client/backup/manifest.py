@@ -22,7 +22,10 @@ _HEADER = re.compile(rb"flyq-backup ([0-9]{1,9}) ([0-9a-f]{64})\n")
 
 
 class DataFile(msgspec.Struct):
-    """Consecutive batches. `timestamp` is the first batch's largest, and `last_epoch` the last batch's leader epoch."""
+    """A file of consecutive batches.
+
+    `timestamp` is the maximum timestamp of the first batch. `last_epoch` is the leader epoch of the last batch.
+    """
 
     name: Annotated[str, msgspec.Meta(pattern=DATA_FILE)]
     base_offset: Id
@@ -34,7 +37,7 @@ class DataFile(msgspec.Struct):
 
 
 class PartitionBackup(msgspec.Struct):
-    """The first file may begin before `start_offset`. An empty partition has no files."""
+    """The files of one partition, or none if it is empty. The first file may begin before `start_offset`."""
 
     start_offset: Id
     files: list[DataFile]
@@ -49,7 +52,7 @@ class PartitionBackup(msgspec.Struct):
 
 
 class Manifest(msgspec.Struct):
-    """`partitions` is keyed by topic name. `created_ms` is when the backup began."""
+    """The contents of one backup. `partitions` is keyed by topic name. `created_ms` is when the backup began."""
 
     backup_id: BackupId
     created_ms: Annotated[int, msgspec.Meta(ge=0, lt=2**47)]
@@ -68,7 +71,7 @@ def encode_manifest(manifest: Manifest) -> bytes:
 
 
 def decode_manifest(data: bytes, path: str) -> Manifest:
-    """Raises `CorruptState` or `UnsupportedVersion`, naming `path`."""
+    """Decode and validate a manifest. Raises `CorruptState` or `UnsupportedVersion`, with `path` in the message."""
     header = _HEADER.match(data)
     if header is None:
         raise CorruptState(f"{path} is damaged or is not a backup manifest")

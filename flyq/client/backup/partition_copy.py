@@ -28,7 +28,7 @@ _ATTEMPTS = 5
 
 
 class PartitionCopy:
-    """A worker thread writes each chunk while the next one is requested."""
+    """Copies one partition into the backup. A worker thread writes each chunk while the next one is requested."""
 
     def __init__(
         self, remote: Remote, directory: BackupDirectory, workers: Executor, topic: ExportedTopic, partition: int
@@ -63,7 +63,7 @@ class PartitionCopy:
         )
 
     async def check_truncation(self, previous: PartitionBackup) -> None:
-        """Set `truncated` for a backup that will not be continued."""
+        """Set `truncated` if the log has lost records that `previous` holds. For use before a full copy."""
         try:
             await self._read_after(previous, 0)
         except LogTruncated:
@@ -82,14 +82,14 @@ class PartitionCopy:
             if not backup.files:
                 await self._close_file()
                 horizon = log.tombstone_horizon
-            # A tombstone that expired before it was copied would leave its key's older value in the backup. Below the
-            # horizon at which the copy began, those values were already gone.
+            # A tombstone that expired before it was copied would leave its key's older value in the backup. Tombstones
+            # that had expired when the copy began (below `horizon`) are harmless: their older values were gone too.
             if log.tombstone_horizon > max(horizon, backup.end_offset):
                 return False
-            if reused > 2 * (log.log_size + FILE_BYTES):  # mostly records that compaction has removed since
+            if reused > 2 * (log.log_size + FILE_BYTES):  # compaction has since removed most of the reused records
                 return False
             horizon = min(horizon, log.tombstone_horizon)
-            # Records may be missing because newer ones replaced them, so those must be copied too.
+            # Compaction may have removed records in favour of newer ones, so copy far enough to include the newer ones.
             target = max(min(target, log.log_end_offset), log.compactable_to)
             if data:
                 await self._append(backup, data)

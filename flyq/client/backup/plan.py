@@ -20,7 +20,11 @@ _DEFAULT_REPLICATION_FACTOR = 3
 
 
 class RestoreOptions(NamedTuple):
-    """`topics` None selects all. `configs` are canonical overrides. `access` covers users, tokens, ACLs and quotas."""
+    """Options of a restore.
+
+    `topics` is None to restore all topics. `configs` holds topic configuration overrides, in canonical form. `access`
+    also restores users, tokens, ACLs and quotas.
+    """
 
     topics: Sequence[str] | None = None
     replication_factor: int | None = None
@@ -29,7 +33,7 @@ class RestoreOptions(NamedTuple):
 
 
 class TopicPlan(NamedTuple):
-    """`complete` means that an earlier run has restored the topic."""
+    """The plan for one topic. `complete` means that an earlier run has already restored it."""
 
     source_id: int
     new: NewTopic
@@ -39,7 +43,7 @@ class TopicPlan(NamedTuple):
 
 
 class RestorePlan:
-    """The changes that a restore will make. Raises `TopicExists` or `GroupHasMembers`. `principal` is the operator."""
+    """The changes that a restore by the user `principal` will make. Raises `TopicExists` or `GroupHasMembers`."""
 
     def __init__(
         self, manifest: Manifest, target: ClusterMetadata, options: RestoreOptions, principal: str, now_ms: int
@@ -66,7 +70,7 @@ class RestorePlan:
         if self._options.topics is not None:
             return {}
         missing = {key: value for key, value in self._source.configs.items() if key not in self._target.configs}
-        if self._target.topics:  # a default such as retention.ms could delete their records
+        if self._target.topics:  # a new default such as retention.ms could delete records of existing topics
             missing = {}
         for key, value in self._source.configs.items():
             if (self._target.configs | missing).get(key) != value:
@@ -86,7 +90,7 @@ class RestorePlan:
         configs = {key: value for key, (value, _) in original.items() if value != inherited[key][0]}
         configs |= {**topic.configs, **self._options.configs}
         factor = topic.replication_factor
-        if factor >= source.brokers:  # the original cluster had no room for more
+        if factor >= source.brokers:  # the original cluster had too few brokers for a higher factor
             factor = max(factor, _DEFAULT_REPLICATION_FACTOR)
         factor = self._options.replication_factor or min(factor, target.brokers)
         if existing is not None:

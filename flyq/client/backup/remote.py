@@ -23,7 +23,7 @@ M = TypeVar("M", bound=Message)
 R = TypeVar("R", bound=PartitionResult)
 
 CONCURRENCY = 4
-"""Partitions in flight, each with at most two chunks in memory."""
+"""The number of partitions copied concurrently. Each has at most two chunks in memory."""
 
 
 class Remote:
@@ -32,10 +32,13 @@ class Remote:
     def __init__(self, client: Client) -> None:
         self._cluster = client._open_cluster()
         self.principal = ""
-        """Set by `metadata`."""
+        """The authenticated principal of this client. Set by `metadata`."""
 
     async def metadata(self) -> b.ClusterMetadata:
-        """Export the metadata. Afterwards `UnknownTopic` for one of its topics means that it was deleted."""
+        """Export the cluster metadata and bring the client's cache up to date with it.
+
+        Afterwards, `UnknownTopic` for an exported topic means that the topic was deleted.
+        """
         first, metadata = await self._page(0)
         self.principal, response = first.principal, first
         while response.next_page:
@@ -61,7 +64,7 @@ class Remote:
         return response, msgspec.json.decode(data, type=b.ClusterMetadata)
 
     async def call(self, api: apis.Api, request: Message, response: type[M]) -> tuple[M, memoryview]:
-        """Send a request that is safe to repeat to any broker."""
+        """Send an idempotent request to any broker, with retries."""
         tried: set[int] = set()
 
         async def attempt() -> tuple[M, memoryview]:
@@ -83,7 +86,7 @@ class Remote:
         response: type[R],
         payload: Sequence[Buffer] = (),
     ) -> tuple[R, memoryview]:
-        """Send a request that is safe to repeat to a partition's leader."""
+        """Send an idempotent request to a partition's leader, with retries."""
         tp, data = TopicPartition(topic, request.partition), memoryview(b"")
 
         async def ask(connection: Connection, leaders: list[LeaderRef]) -> list[R]:

@@ -1,4 +1,4 @@
-"""Carries out a restore plan. Every step can be repeated, and topics open to clients only at the end (M11)."""
+"""Carries out a restore plan. Every step can be repeated, and clients can use the topics only at the end (M11)."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ _LONGEST_HOLE = 2**31 - 1
 
 
 class RestoreRun:
-    """The caller has verified the files. All methods raise `FlyqError`."""
+    """One run of a restore. The caller must verify the backup's files first. All methods raise `FlyqError`."""
 
     def __init__(self, remote: Remote, directory: BackupDirectory, plan: RestorePlan) -> None:
         self._remote = remote
         self._directory = directory
         self._plan = plan
         self._topic_ids: dict[int, int] = {}
-        """The new id for each id in the backup."""
+        """Maps each topic ID in the backup to the ID of the restored topic."""
 
     async def validate(self) -> None:
         """Check that the cluster would accept the topics, without changing it."""
@@ -117,7 +117,8 @@ class RestoreRun:
             resets, starts = [], []
             for entry in entries:
                 key = self._topic_ids[entry.topic_id], entry.partition
-                # A start offset cannot replace the one that a group gets when a topic is recreated.
+                # An `initial` entry is the group's starting position, not a real commit. It cannot overwrite the offset
+                # that a group gets when a topic is recreated, so delete that offset first.
                 resets.append(o.ResetPartition(*key, None if entry.initial else entry.offset, NO_EPOCH, entry.metadata))
                 if entry.initial:
                     starts.append(o.OffsetCommitPartition(*key, entry.offset, previous=0))

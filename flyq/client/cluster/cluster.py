@@ -1,7 +1,7 @@
 """The client's broker connections and cluster metadata.
 
 There is one connection per broker, opened on demand and reopened with backoff. Requests that any broker can serve are
-hedged, so that an unresponsive broker does not block them.
+hedged (also sent to another broker if the first is slow), so that an unresponsive broker does not block them.
 """
 
 from __future__ import annotations
@@ -229,7 +229,10 @@ class Cluster:
         return found
 
     def _is_replaced(self, errors: Sequence[FlyqError]) -> bool:
-        """Whether another cluster has all bootstrap addresses or most broker addresses. Fewer may be address reuse."""
+        """Whether a different cluster responded at all bootstrap addresses, or at most of the known broker addresses.
+
+        A few such responses may only mean that an address was reused.
+        """
         foreign = {error.details.get("foreign_address") for error in errors}
         known = {str(Address(at.host, at.port)) for at in self.cache.brokers.values()}
         return foreign.issuperset(map(str, self._bootstrap)) or 2 * len(foreign & known) > len(known)
@@ -303,7 +306,7 @@ class Cluster:
         return connection
 
     def _adopt(self, connection: Connection) -> Connection:
-        """Register a new connection and return it. If the broker already has one, close the new and return the old."""
+        """Register and return a new connection. If the broker has a usable one, return that and close the new one."""
         if self._closed:
             connection.abort()
             raise ClientClosed("the client is closed")
@@ -390,7 +393,7 @@ class Cluster:
         view = self.cache.topics.get(name)
         if view is not None:
             return view
-        # Lookups share a request, so a name that cannot be encoded would fail those of other topics too.
+        # Several topics share one metadata request, so a name that cannot be encoded would fail the others too.
         if not isinstance(name, str):
             raise InvalidName(f"a topic name must be str, not {type(name).__name__}")
         check_topic_name(name)
@@ -406,7 +409,7 @@ class Cluster:
         return found
 
     def take_hint(self, tp: TopicPartition, topic_id: int, error: FlyqError) -> None:
-        """Use the leader that an error names, unless the topic was recreated, which restarts leader epochs."""
+        """Cache the leader that an error names. Skip this if the topic was recreated, which restarts leader epochs."""
         view = self.cache.topics.get(tp.topic)
         if view is not None and view.topic_id == topic_id:
             self.cache.take_hint(tp.topic, tp.partition, error.details)

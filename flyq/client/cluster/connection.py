@@ -52,7 +52,7 @@ class Connection(Protocol):
         ...
 
     async def wait_until_read(self) -> None:
-        """Wait until the broker has read the requests without a response, or the connection is closed."""
+        """Wait until the broker has read all requests sent with `expect_reply=False`, or the connection is closed."""
         ...
 
     async def aclose(self) -> None:
