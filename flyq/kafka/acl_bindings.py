@@ -26,7 +26,7 @@ _OPERATION_CODES = {operation: code for code, operation in OPERATIONS.items()}
 
 
 def to_acl(binding: AclBinding) -> AclInfo:
-    """Raises `InvalidRequest` or `InvalidName`."""
+    """Convert a Kafka binding to a FlyQ ACL. Raises `InvalidRequest` or `InvalidName`."""
     kind, name = _KINDS.get(binding.resource_type), binding.resource_name
     if kind is None:
         raise InvalidRequest("the resource must be a topic, a group, a transactional id or the cluster")
@@ -55,7 +55,7 @@ def to_acl(binding: AclBinding) -> AclInfo:
 
 
 def to_binding(acl: AclInfo) -> AclBinding | None:
-    """None for ACLs on users and on everything, which Kafka cannot express."""
+    """Convert a FlyQ ACL to a Kafka binding. Return None if Kafka lacks its resource kind (users, or all kinds)."""
     if acl.resource_kind not in _KIND_CODES:
         return None
     name = _CLUSTER if acl.resource_kind is ResourceKind.CLUSTER else acl.pattern

@@ -39,7 +39,7 @@ class Api:
         serve: Handles a request body. An exception closes the connection, unless `error_response` can report it.
         throttled: Requests are delayed while the client exceeds a rate quota.
         pipelined: A request may start while earlier requests of this API are in flight on its connection.
-        errors: Overrides the codes of `error_response`; None disables it.
+        errors: Overrides for the error codes that `error_response` sends. If None, it sends no response.
     """
 
     key: int
@@ -62,7 +62,7 @@ class Api:
         return self.flexible is not None and version >= self.flexible
 
     def error_response(self, call: Call, error: FlyqError) -> Body:
-        """Encode the failure of a whole request; None if this version has no field for it."""
+        """Encode a response with a top-level error. Return None if this API or version cannot report one."""
         names = {field.name for field in fields(self.response, call.version)}
         if self.errors is None or "error_code" not in names:
             return None
@@ -88,7 +88,8 @@ def api(
 ) -> Api:
     """Declare an API whose handler takes and returns decoded messages. See `Api` for the arguments.
 
-    `large`: the response can be far larger than the request, so it is encoded in a worker thread.
+    With `large`, the response of an asynchronous handler is encoded in a worker thread. Use it if the response can be
+    far larger than the request. It has no effect on a handler that returns its response directly.
     """
 
     def serve(call: Call, reader: Reader) -> Result:

@@ -59,7 +59,7 @@ def supported_versions(error: Code) -> ApiVersionsResponse:
 
 
 def _api_versions(call: Call, request: ApiVersionsRequest) -> ApiVersionsResponse:
-    """Version 1 of Kafka's `group.version` means that KIP-848 is enabled."""
+    """List the API versions and the features. `group.version` 1 tells Kafka clients that KIP-848 is enabled."""
     response, level = supported_versions(Code.NONE), call.broker.image.feature_level
     features = (("flyq.feature.level", HIGHEST_LEVEL, level), ("group.version", 1, 1))
     response.supported_features = [SupportedFeature(name, 1, highest) for name, highest, _ in features]

@@ -1,7 +1,8 @@
 """Keeps an idempotent producer's batch from overtaking an earlier one that was refused (P6). No I/O.
 
-A partition that does not know a Kafka producer accepts any sequence. If it refused the first batch and then accepted
-the second, the first could never be written. So only a client's oldest unacknowledged batch may resume a producer.
+A partition that has no state for a Kafka producer accepts any sequence number. If it refused the first batch and then
+accepted the second, the first could never be written. So only the client's oldest unacknowledged batch may set the
+starting sequence of such a producer.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ class BatchOrder:
     def received(self, stream: int, sequence: int) -> bool:
         """Record a batch, and return whether it is the oldest one that the client has yet to deliver.
 
-        Clients retry in order, so a sequence that does not advance starts a retry. This also unblocks a client that
-        gave up on the refused batch or delivered it to another leader.
+        Clients retry in order, so a sequence no higher than the previous one is the first batch of a retry. This rule
+        also unblocks a client that gave up on the refused batch or delivered it to another leader.
         """
         previous = self._newest.pop(stream, None)
         self._newest[stream] = sequence

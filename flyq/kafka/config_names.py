@@ -57,7 +57,7 @@ _KAFKA_DEFAULTS = {key: ConfigValue(known.default, "default") for key, known in 
 def config_entries(
     resource_type: int, configs: Mapping[str, ConfigValue], *, synonyms: bool = False, documentation: bool = False
 ) -> list[ConfigEntry]:
-    """Translate a resource's settings. The only synonym of a setting is the one that takes effect."""
+    """Translate a resource's settings. A setting's synonyms list only the value in effect, not the overridden ones."""
     entries = []
     for key, config in ({**_KAFKA_DEFAULTS, **configs} if resource_type == TOPIC else configs).items():
         name, source = KAFKA_NAMES[resource_type].get(key, key), _SOURCES[config.origin]

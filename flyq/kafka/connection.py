@@ -54,14 +54,14 @@ _COPY_BELOW = 16 * limits.KIB
 _PRODUCE, _FETCH = 0, 1
 _RATES: dict[int, tuple[str, ...]] = {key: (REQUESTS,) for key, api in APIS.items() if api.throttled}
 _RATES |= {_PRODUCE: (REQUESTS, BYTES_IN), _FETCH: (REQUESTS, BYTES_OUT)}
-"""As in Kafka, a byte quota does not delay metadata requests and commits."""
+"""The rate quotas that apply to each API. As in Kafka, a byte quota does not delay metadata requests and commits."""
 _POLICY = ThrottlePolicy(_PRODUCE, _RATES, refuses=False)
 _PIPELINED = frozenset(key for key, api in APIS.items() if api.pipelined)
 _HANDSHAKE = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
 
 
 class ConnectionCounts(Protocol):
-    """Shared with the native port, so that one limit covers both."""
+    """Connection counters that are shared with the native port, so that one limit covers both ports."""
 
     limit: int
     open: int
@@ -83,7 +83,7 @@ class _Exchange(msgspec.Struct):
 
 
 class KafkaConnection(BaseServerConnection):
-    """`tasks` collects running handlers, which outlive a connection that closes."""
+    """A connection that speaks Kafka's protocol. `tasks` collects running handlers, which can outlive it."""
 
     def __init__(self, broker: KafkaBroker, counts: ConnectionCounts, tasks: set[asyncio.Future[Any]]) -> None:
         super().__init__(broker.registry, Peer(forward=False), KafkaAssembler, _POLICY)
@@ -93,7 +93,7 @@ class KafkaConnection(BaseServerConnection):
         self._exchanges: deque[_Exchange] = deque()
         self._admitted = ""  # the principal whose connection quota was checked
         self._expired: Login | None = None
-        self._in_sequence = True  # no response has been left out
+        self._in_sequence = True  # False once a response was skipped; later ones must then not be sent
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -119,7 +119,7 @@ class KafkaConnection(BaseServerConnection):
         super().connection_lost(exc)
 
     def check_deadlines(self, now: float) -> None:
-        """Also close a connection that holds memory behind a long poll or a rebalance while others need it."""
+        """Check the deadlines. If memory is scarce, also close when large requests queue behind a slow request."""
         if self._session.login_penalty and self._exchanges:
             return
         super().check_deadlines(now)
@@ -132,11 +132,11 @@ class KafkaConnection(BaseServerConnection):
         if self._session.login_penalty:
             self.close()
         else:
-            self._drop_waiting(keep_unacknowledged=True)  # refusing a request would discard the writes behind it
+            self._drop_waiting(keep_unacknowledged=True)  # refusing them would also drop the acks=0 writes behind them
             super().shut_down()
 
     def _session_expired(self) -> None:
-        """As in Kafka, wait for the next request: clients reauthenticate only when they have something to send."""
+        """Note the expiry, but act only at the next request: Kafka clients reauthenticate only before they send."""
         self._expired = self.peer.session
 
     def _is_unacknowledged(self, frame: Frame) -> bool:

@@ -14,7 +14,7 @@ NO_TRANSACTIONS = "FlyQ does not support transactions; remove transactional.id"
 
 
 class Code(IntEnum):
-    """46 (duplicate sequence) is left out on purpose: clients report it as a successful write."""
+    """Kafka's error codes. 46 (duplicate sequence) is left out on purpose: clients report it as a successful write."""
 
     UNKNOWN_SERVER_ERROR = -1
     NONE = 0

@@ -10,7 +10,7 @@ from flyq.protocol.assembler import Frame, FrameAssembler
 from flyq.protocol.frame import FrameHeader, Kind
 
 MAX_REQUEST = 8 * MIB
-"""Bytes of a request other than Produce. The largest are the assignments in SyncGroup."""
+"""The size limit for requests other than Produce. The largest of them is SyncGroup, which carries assignments."""
 
 _START = struct.Struct(">ihh")
 _PRODUCE = 0
@@ -24,7 +24,7 @@ class _Header(FrameHeader, frozen=True, gc=False):
 
 
 class KafkaAssembler(FrameAssembler):
-    """A frame's payload is the whole request after its size."""
+    """Assembles Kafka requests. A frame's payload is the whole request except for its size prefix."""
 
     def _cut(self, frames: list[Frame], end: int) -> tuple[int, FrameHeader | None]:
         at, shared = 0, self._shared

@@ -16,7 +16,7 @@ from flyq.security.tls.port_tls import PortTls
 
 
 class KafkaListener:
-    """Open connections belong to the broker's registry, which closes them between `stop_accepting` and `close`."""
+    """The Kafka port. The broker's registry closes open connections, after `stop_accepting` and before `close`."""
 
     def __init__(self, broker: KafkaBroker, counts: ConnectionCounts, tls: Callable[[], PortTls] | None) -> None:
         self._tasks: set[asyncio.Future[Any]] = set()

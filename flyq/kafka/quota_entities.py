@@ -12,7 +12,7 @@ from flyq.model.errors import InvalidRequest, UnsupportedVersion
 from flyq.model.security import ANONYMOUS, EVERY_USER, LEAST_QUOTAS, USER_PREFIX, check_user_name, user_principal
 
 Entity: TypeAlias = dict[str, str | None]
-"""Names by entity type; None is the default."""
+"""A Kafka quota entity: a name for each entity type. None stands for the default user or client id."""
 
 LIMITS = {"producer_byte_rate": "bytes_in_per_second", "consumer_byte_rate": "bytes_out_per_second"}
 _UNSUPPORTED = {
@@ -20,7 +20,7 @@ _UNSUPPORTED = {
     "controller_mutation_rate": "partitions",
     "connection_creation_rate": "connections",
 }
-"""Kafka's other keys, with the most similar limit."""
+"""Kafka's quota keys that FlyQ cannot enforce, each with the most similar FlyQ limit."""
 _USER, _CLIENT, _IP = "user", "client-id", "ip"
 _ANONYMOUS = "ANONYMOUS"
 _EXACT, _DEFAULT, _ANY = range(3)
@@ -28,7 +28,7 @@ _MAX_RATE = 2**62
 
 
 def to_subject(parts: Sequence[t.EntityPart]) -> str:
-    """Raises `InvalidRequest` or `InvalidName`."""
+    """Convert a Kafka entity to a FlyQ quota subject. Raises `InvalidRequest` or `InvalidName`."""
     entity = {part.entity_type: part.entity_name for part in parts}
     if _IP in entity:
         raise InvalidRequest(
@@ -50,7 +50,7 @@ def to_subject(parts: Sequence[t.EntityPart]) -> str:
 
 
 def to_entity(subject: str) -> Entity | None:
-    """None for an address, whose limits Kafka cannot express."""
+    """Convert a quota subject to a Kafka entity. Return None for an address, whose limits Kafka cannot express."""
     if subject.startswith(subjects.ADDRESS):
         return None
     principal, client = subjects.split_subject(subject)
@@ -85,7 +85,7 @@ def _limit(key: str, value: float) -> tuple[str, int]:
 
 
 def entity_filter(components: Iterable[t.FilterComponent], strict: bool) -> Callable[[Entity], bool]:
-    """Raises `InvalidRequest`, or `UnsupportedVersion` for an unknown entity type, as Kafka does."""
+    """Build a predicate for a filter. Raises `InvalidRequest`, or `UnsupportedVersion` for an unknown entity type."""
     types, names = set[str](), {}
     for component in components:
         kind = component.entity_type

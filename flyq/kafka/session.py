@@ -1,4 +1,4 @@
-"""What handlers work with: the broker, the state of a connection, and the current request."""
+"""The context of a handler: the broker, the state of a connection, and the current request."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ R = TypeVar("R", bound=Message)
 
 
 class KafkaSettings(NamedTuple):
-    """`advertise_local`: give each client the address that it connected to instead of the registered one."""
+    """Listener settings. With `advertise_local`, the broker advertises the address that each client connected to."""
 
     auto_create_topics: bool = True
     num_partitions: int = 1
@@ -174,7 +174,7 @@ class Call:
         return nodes
 
     def missing_topic(self, name: str) -> Code:
-        """Return the error for a topic that does not exist, without revealing that to an unauthorized user."""
+        """Return the error for a missing topic. A client that may not describe it gets an authorization error."""
         visible = self.allows(Operation.DESCRIBE, ResourceKind.TOPIC, name)
         return Code.UNKNOWN_TOPIC_OR_PARTITION if visible else Code.TOPIC_AUTHORIZATION_FAILED
 
@@ -183,7 +183,7 @@ class Call:
         return sum(1 << code for code in _APPLICABLE[kind] if self.allows(OPERATIONS[code], kind, name))
 
     def allows(self, operation: Operation, kind: ResourceKind, name: str) -> bool:
-        """Look up the ACLs without auditing. Services enforce them."""
+        """Return whether the client has a permission, without auditing. Enforcement is left to the services."""
         peer = self.peer
         if peer.scopes and not any(covers(scope, operation) for scope in peer.scopes):
             return False

@@ -51,7 +51,7 @@ async def create(call: Call, request: t.CreateAclsRequest) -> t.CreateAclsRespon
     except e.FlyqError as error:
         _report_all(results, error)
         return t.CreateAclsResponse(0, results)
-    # Refusing an ACL here is cheap, whereas each refusal by the service takes a command that reads all ACLs.
+    # Check the ACL limit here, where it is cheap. Each refusal by the service costs a pass over all ACLs.
     known = set(map(astuple, call.broker.image.security.acls))
     for binding, result in zip(request.creations, results, strict=True):
         try:
@@ -90,7 +90,7 @@ async def delete(call: Call, request: t.DeleteAclsRequest) -> t.DeleteAclsRespon
 
 
 async def _apply(call: Call, entries: Sequence[tuple[s.AclInfo, Outcome]], *, add: bool) -> None:
-    """Kafka decides each ACL on its own, but the service is all or nothing, so a rejected batch is split."""
+    """Apply ACL changes with a result for each. The service is all or nothing, so a rejected batch is halved."""
     if not 0 < len(entries) <= MAX_ACLS_PER_COMMAND:
         for at in range(0, len(entries), MAX_ACLS_PER_COMMAND):
             await _apply(call, entries[at : at + MAX_ACLS_PER_COMMAND], add=add)

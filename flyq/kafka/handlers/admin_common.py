@@ -16,10 +16,10 @@ K = TypeVar("K", bound=Hashable)
 R = TypeVar("R", bound=Result)
 
 RETRY: Overrides = dict.fromkeys((e.BrokerShuttingDown, e.NotReady, e.NotLeader), Code.REQUEST_TIMED_OUT)
-"""For requests that any broker serves, where "not leader" would mislead."""
+"""Error codes for requests that any broker can serve: a retriable timeout, because "not leader" would mislead."""
 CLUSTER_ERRORS: Overrides = {**RETRY, e.NotAuthorized: Code.CLUSTER_AUTHORIZATION_FAILED}
 _CHUNK = 100
-"""Within the limits of every service request, and quick enough for one turn of the event loop."""
+"""Items per service request: within every service's limits, and few enough not to stall the event loop."""
 
 
 class Outcome(Protocol):
@@ -44,7 +44,7 @@ def duplicates(keys: Iterable[K]) -> set[K]:
 async def in_chunks(
     items: Sequence[T], run: Callable[[list[T], int], Awaitable[Sequence[R]]], result: type[R], timeout_ms: int = 0
 ) -> AsyncIterator[tuple[T, R]]:
-    """Yield each item with its result. `run` gets a chunk and the milliseconds left; its error fails that chunk."""
+    """Yield each item with its result, calling `run(chunk, ms_left)`. If that raises, the chunk's items all fail."""
     now = asyncio.get_running_loop().time
     # Clients send 0 to skip waiting for the result, but still expect the change.
     deadline = now() + (min(max(timeout_ms / 1000, 1), 300) if timeout_ms > 0 else 30)

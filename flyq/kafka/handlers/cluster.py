@@ -25,7 +25,7 @@ _RECOVER = "an unclean election can lose records; use flyq admin partitions reco
 
 
 async def describe_cluster(call: Call, request: t.DescribeClusterRequest) -> t.DescribeClusterResponse:
-    await call.run(m.MetadataRequest([]), m.MetadataResponse)  # Metadata's permission, because it shows no more
+    await call.run(m.MetadataRequest([]), m.MetadataResponse)  # authorize like Metadata, which reveals as much
     broker, live = call.broker, call.nodes()
     if request.endpoint_type != _BROKERS:
         known = request.endpoint_type == _CONTROLLERS
@@ -106,7 +106,7 @@ async def elect_leaders(call: Call, request: t.ElectLeadersRequest) -> t.ElectLe
     named = request.topic_partitions
     topics = [t.TopicElections(one.topic, [*map(t.PartitionElection, one.partitions)]) for one in named or ()]
     try:
-        # An empty request authorizes the client before the image is consulted.
+        # An empty request checks the client's permission before the metadata image is read.
         await call.run(KafkaElectLeadersRequest([], validate_only=True), c.ElectLeadersResponse)
         if request.election_type not in (_PREFERRED, _UNCLEAN):
             raise e.InvalidRequest(f"unknown election type {request.election_type}")

@@ -112,7 +112,7 @@ async def replace_all(call: Call, request: t.AlterConfigsRequest) -> t.AlterConf
 
 
 async def alter(call: Call, request: t.IncrementalAlterConfigsRequest, replace: bool = False) -> t.AlterConfigsResponse:
-    """`replace` also resets the settings that are not named, except those that only FlyQ has."""
+    """Alter configs. With `replace`, also reset the settings that the request omits, except FlyQ-only ones."""
     keys = [(one.resource_type, one.resource_name) for one in request.resources]
     repeated, results = duplicates(keys), []
     for key, one in dict(zip(keys, request.resources, strict=True)).items():
@@ -123,7 +123,7 @@ async def alter(call: Call, request: t.IncrementalAlterConfigsRequest, replace: 
             await _alter(call, one, replace, request.validate_only)
         except e.FlyqError as error:
             report(result, error, _ERRORS.get(one.resource_type, RETRY))
-        await asyncio.sleep(0)  # a refusal may not have yielded, and thousands can follow
+        await asyncio.sleep(0)  # a refused change may never yield to the event loop, and there can be thousands
     return t.AlterConfigsResponse(0, results)
 
 
@@ -149,7 +149,7 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
 
 
 async def _alter_brokers(call: Call, broker_id: int, values: dict[str, str], removed: list[str], dry_run: bool) -> None:
-    """Throttles and the defaults for topics are separate commands, so both are validated before either is proposed."""
+    """Change replication throttles and topic defaults. These are two commands, so validate both before applying one."""
     keys = {key for key in (*values, *removed) if broker_id != ALL_BROKERS or key in BROKER_CONFIG_KEYS}
     throttles = {key: values[key] for key in values if key in keys}, [key for key in removed if key in keys]
     defaults = {key: values[key] for key in values if key not in keys}, [key for key in removed if key not in keys]
@@ -167,7 +167,7 @@ def _shortened_replica_lists(values: dict[str, str]) -> dict[str, str]:
 
 
 def _deletes_unknown_key(kind: int, change: t.ConfigChange) -> bool:
-    """Kafka ignores such a change."""
+    """Return whether a change deletes a topic config key that does not exist. Kafka ignores such a change."""
     known = change.name in TOPIC_CONFIG_KEYS or change.name in KAFKA_NAMES[TOPIC] or change.name == RESTORE_INCOMPLETE
     return kind == TOPIC and change.config_operation == _DELETE and not known
 

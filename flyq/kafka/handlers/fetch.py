@@ -1,4 +1,4 @@
-"""Fetch. The service's buffers go into the response as they are. There are no fetch sessions."""
+"""Fetch. Record buffers from the fetch service go into the response unchanged. Fetch sessions are not supported."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply) -> Body:
                     if isolated:  # a newer leader may have the offset, and a reset would skip or repeat records
                         code = Code.NOT_LEADER_OR_FOLLOWER
             elif not result.lease and not size:
-                code = Code.NOT_LEADER_OR_FOLLOWER  # L9: make the client look for a newer leader
+                code = Code.NOT_LEADER_OR_FOLLOWER  # no leader lease (L9): make the client look for a newer leader
             out += _RESULT.pack(wanted.partition, code, end, end, result.log_start_offset)
             if version < 5:
                 del out[-8:]

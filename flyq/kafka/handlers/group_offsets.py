@@ -78,7 +78,7 @@ async def _fetch(call: Call, query: t.GroupQuery) -> t.GroupOffsets:
         offsets = (await call.run(message, NamedOffsetsResponse)).partitions
     except FlyqError as error:
         code = kafka_code(error, GROUP_ERRORS)
-        if code is Code.COORDINATOR_NOT_AVAILABLE:  # not every client retries that here
+        if code is Code.COORDINATOR_NOT_AVAILABLE:  # not every client retries this code for OffsetFetch
             code = Code.NOT_COORDINATOR
     # The partitions repeat the group's error: a client that overlooked it would reset its position.
     results = (

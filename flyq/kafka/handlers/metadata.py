@@ -19,7 +19,7 @@ from flyq.model.security import CLUSTER, ResourceKind
 _CREATE_TIMEOUT_MS = 2_000
 """Short, because the connection's other requests wait. The client retries if the topic is not ready by then."""
 _MAX_CREATED = 100
-"""Topics that one request creates. The client's retries create the rest."""
+"""The most topics that one request creates. The client's retries create the rest."""
 _FINAL = (Code.TOPIC_AUTHORIZATION_FAILED, Code.INVALID_TOPIC_EXCEPTION, Code.POLICY_VIOLATION)
 
 
@@ -74,7 +74,7 @@ async def _describe_ids(call: Call, uuids: list[bytes]) -> list[t.MetadataTopic]
             found.append(t.MetadataTopic(Code.UNKNOWN_TOPIC_ID, None, uuid))
         else:
             by_name[name] = uuid
-    # An error must not reveal the name.
+    # An error must not reveal the topic's name, because the client may not be authorized to see it.
     return found + [
         t.MetadataTopic(topic.error_code, None, by_name[topic.name or ""]) if topic.error_code else topic
         for topic in await describe_topics(call, list(by_name))

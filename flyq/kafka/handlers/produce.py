@@ -1,4 +1,4 @@
-"""Produce and InitProducerId. Batches reach the produce service before the handler returns."""
+"""Produce and InitProducerId. The Produce handler passes batches on synchronously, which preserves their order."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ _BATCH = struct.Struct(">qi31xqhi")
 _RESULT = struct.Struct(">ihqq")
 """Partition, error code, base offset and log append time."""
 _LOCAL_TIMEOUT_MS = 30_000
-"""Kafka applies the request's timeout only to acks=all, so other requests may carry any value."""
+"""The timeout for acks=0 and acks=1. Kafka ignores the request's own timeout for those, so it may have any value."""
 _RECORD_MESSAGES = 10
-"""Record errors that repeat the error message. Clients report the others with the partition's error."""
+"""How many record errors repeat the error message. For the others, clients report the partition's message."""
 _RETRY = Code.NOT_ENOUGH_REPLICAS
 """Every client retries this error, and knows that nothing was written."""
 _ERRORS: Overrides = {e.BrokerBusy: _RETRY, e.NotAvailable: _RETRY, e.CorruptLog: Code.KAFKA_STORAGE_ERROR}
@@ -51,7 +51,7 @@ class _Write(msgspec.Struct, gc=False):
 
 
 _Topics = list[tuple[bytes, list[_Write]]]
-"""Each topic's name and partition count as they were encoded, which the response repeats, and its partitions."""
+"""For each topic: its encoded name and partition count, which the response repeats, and its partitions."""
 
 
 def produce(call: Call, reader: Reader) -> Result:
@@ -192,7 +192,7 @@ def _error_code(write: _Write, result: m.ProduceResult) -> Code:
 
 
 async def init_producer_id(call: Call, request: t.InitProducerIdRequest) -> t.InitProducerIdResponse:
-    """Without a transaction, Kafka ignores the client's current id and issues a new one."""
+    """Issue a new producer id. As in Kafka without transactions, the client's current id is ignored."""
     if request.transactional_id == "" or (request.producer_id == -1) != (request.producer_epoch == -1):
         return t.InitProducerIdResponse(0, Code.INVALID_REQUEST)
     if request.transactional_id is not None:

@@ -1,4 +1,8 @@
-"""DescribeClientQuotas and AlterClientQuotas. Kafka's default user is the subject `default`, overlaid by `User:*`."""
+"""DescribeClientQuotas and AlterClientQuotas.
+
+Kafka's default user maps to FlyQ's quota subject `default`. Limits set on `User:*` override those of `default`, so they
+are reported as the default user's, and removed when a Kafka client changes the same limit.
+"""
 
 from __future__ import annotations
 

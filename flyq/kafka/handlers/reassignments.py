@@ -26,7 +26,7 @@ def _timeout_ms(requested: int) -> int:
 async def alter(call: Call, request: t.AlterPartitionReassignmentsRequest) -> t.AlterPartitionReassignmentsResponse:
     timeout_ms, may_resize = _timeout_ms(request.timeout_ms), request.allow_replication_factor_change
     deadline = asyncio.get_running_loop().time() + timeout_ms / 1000
-    # An empty request authorizes the client and brings the image up to date before it is consulted.
+    # An empty request checks the client's permission and brings the metadata image up to date before it is read.
     await call.run(r.AlterReassignmentsRequest([], None, timeout_ms, True), r.AlterReassignmentsResponse)
     responses, entries = [], []
     for topic in request.topics:
@@ -49,7 +49,7 @@ async def alter(call: Call, request: t.AlterPartitionReassignmentsRequest) -> t.
 
 
 async def _apply(call: Call, entries: Sequence[tuple[r.ReplicaTarget, t.PartitionResult]], deadline: float) -> None:
-    """Kafka decides each partition on its own, but the service is all or nothing, so a rejected batch is split."""
+    """Apply reassignments with a result for each. The service is all or nothing, so a rejected batch is halved."""
     left_ms = int((deadline - asyncio.get_running_loop().time()) * 1000)
     try:
         if left_ms <= 0:
@@ -63,7 +63,7 @@ async def _apply(call: Call, entries: Sequence[tuple[r.ReplicaTarget, t.Partitio
             return
         for _, result in entries:
             _fail(result, kafka_code(error, _PARTITION_ERRORS), error.message)
-        await asyncio.sleep(0)  # a rejection may not have yielded, and thousands can follow
+        await asyncio.sleep(0)  # a rejected request may never yield to the event loop, and there can be thousands
         return
     for (target, result), changed in zip(entries, response.changed, strict=True):
         if target.replicas is None and not changed:

@@ -14,7 +14,7 @@ from flyq.model.messages import kafka_cluster as kc
 from flyq.model.messages.core import error_fields
 
 _MOVE_ERRORS: Overrides = {**CLUSTER_ERRORS, **dict.fromkeys((e.NotLeader, e.NotReady), Code.REPLICA_NOT_AVAILABLE)}
-"""kafka-reassign-partitions retries that error until a reassignment has created the replica."""
+"""kafka-reassign-partitions retries REPLICA_NOT_AVAILABLE until a reassignment has created the replica."""
 
 
 async def alter_log_dirs(call: Call, request: t.AlterReplicaLogDirsRequest) -> t.AlterReplicaLogDirsResponse:

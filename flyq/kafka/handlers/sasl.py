@@ -1,6 +1,7 @@
 """SASL authentication with SCRAM-SHA-256, SCRAM-SHA-512 and PLAIN. Every failure closes the connection.
 
-Clients treat any error response as fatal, so an attempt during a pause of logins gets none; they reconnect instead.
+Kafka clients treat any error response as fatal. An attempt made while logins are in backoff after earlier failures
+therefore gets no response: the connection closes, and the client reconnects.
 """
 
 from __future__ import annotations

@@ -117,7 +117,7 @@ async def delete_topics(call: Call, request: t.DeleteTopicsRequest) -> t.DeleteT
         if not outcome.error:
             result.name, result.topic_id = name, call.broker.topic_uuid(outcome.topic_id)
         elif topic_id is not None and outcome.error == e.NotAuthorized.code:
-            result.error_message = None  # it contains the name
+            result.error_message = None  # the message would reveal the topic's name
     return t.DeleteTopicsResponse(0, results)
 
 
@@ -169,7 +169,7 @@ async def delete_records(call: Call, request: t.DeleteRecordsRequest) -> t.Delet
 
 
 def _only_compacts(call: Call, name: str) -> bool:
-    """Kafka refuses to delete the records of such a topic."""
+    """Return whether cleanup.policy is exactly `compact`. Kafka refuses DeleteRecords for such a topic."""
     image = call.broker.image
     topic = image.topic(name)
     return topic is not None and image.effective_configs(topic).get("cleanup.policy") == "compact"

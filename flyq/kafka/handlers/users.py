@@ -22,7 +22,7 @@ _TWICE = "the request names this user more than once"
 
 
 def _iterations(call: Call, name: str) -> dict[int, int]:
-    """By mechanism, for each credential that the user has."""
+    """Return the iteration count of each of the user's SCRAM credentials, by Kafka's mechanism code."""
     user = call.broker.image.security.user(name) or User(name)
     return {code: scram.iterations for code, algorithm in _MECHANISMS.items() if (scram := user.credential(algorithm))}
 
@@ -72,7 +72,7 @@ async def alter(call: Call, request: t.AlterCredentialsRequest) -> t.AlterCreden
 
 
 def _change(call: Call, item: t.Deletion | t.Upsertion) -> s.UserChange:
-    # After a deletion the user remains: deleting it would also delete its ACLs, which Kafka keeps.
+    # Deleting a credential keeps the user: deleting the user would also delete its ACLs, which Kafka keeps.
     change = KafkaUserChange(s.Change.ALTER, item.name, only=_MECHANISMS[item.mechanism])
     if isinstance(item, t.Upsertion):
         fields = astuple(salted_credential(item.salted_password, item.salt, item.iterations, change.only))
@@ -81,7 +81,7 @@ def _change(call: Call, item: t.Deletion | t.Upsertion) -> s.UserChange:
         else:
             change.scram_sha512 = s.ScramSha512(*fields)
         new = call.broker.image.security.user(item.name) is None
-        if new and call.allows(Operation.CREATE, ResourceKind.USER, item.name):  # a denial must not reveal it
+        if new and call.allows(Operation.CREATE, ResourceKind.USER, item.name):  # or a denial would reveal `new`
             change.change = s.Change.CREATE
     return change
 
