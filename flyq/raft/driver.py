@@ -1,7 +1,8 @@
-"""Run the Raft machine on the event loop: each turn delivers events and executes the outputs (RF1).
+"""Run the Raft machine on the event loop (RF1).
 
-Messages, proposals, completed writes and a 20 ms timer trigger turns. Triggers in one loop iteration share a turn,
-which batches writing, sending and applying. An exception in a turn stops the node and is reported once (RF2).
+A turn ticks the machine and executes its outputs. Messages, proposals, completed writes and a 20 ms timer trigger
+turns. Triggers in one loop iteration share a turn, which batches writing, sending and applying. An exception in a turn
+stops the node and is reported once (RF2).
 """
 
 from __future__ import annotations

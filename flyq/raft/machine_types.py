@@ -59,7 +59,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     writer_stall_ms: int = 2000
     rejoin_ask_ms: int = 200
     founding_wait_ms: int = 5000
-    """How long the first election waits for absent voters: time to connect, and one election timeout (RF22)."""
+    """How long a new cluster's first election waits for absent voters. Covers connecting and one timeout (RF22)."""
     stall_grace_ms: int = 200
     """After a stall of its own process, a node reads messages for this long before it times out any peer (RF10)."""
     max_command_bytes: int = MAX_COMMAND_BYTES
@@ -118,7 +118,7 @@ class LoadedState(msgspec.Struct, frozen=True):
     full: bool = True
     loss_accepted: bool = False
     new: bool = False
-    """The files are as `cluster init` or `cluster grow` wrote them (RF22)."""
+    """The node has not voted since `cluster init` or `cluster grow` wrote its files (RF22)."""
 
 
 # -- events: the machine's inputs -----------------------------------------------------------------------------
@@ -291,7 +291,7 @@ class Result(enum.Enum):
     BUSY = "busy"
     """Nothing was done."""
     UNKNOWN = "unknown"
-    """It may be committed, now or later."""
+    """The proposal may have been committed, or may still be."""
 
 
 class Outcome(msgspec.Struct, frozen=True):

@@ -47,8 +47,8 @@ class ClusterNode:
         folder: `<data>/raft`. If it has no marker file, the node rejoins (RF18). `MemberStore.initialise` creates the
             directories of a new cluster.
         on_failure: Called once after a fatal error. The node is then unusable, but `stop` still shuts it down.
-        incarnation: The broker's incarnation, which must be higher than in every earlier run. Peers that know the same
-            or a higher one demand a rejoin (RF19).
+        incarnation: The broker's incarnation, which must be higher than in every earlier run. A peer that has seen an
+            earlier run with the same or a higher one makes this node rejoin (RF19).
         proposal_seconds: How long a proposal may wait to commit before it fails with `OutcomeUnknown`.
     """
 
@@ -195,7 +195,7 @@ class ClusterNode:
         await self._transport.start(driver)
 
     async def _hand_over(self) -> None:
-        """Finish pending proposals and transfer leadership, within two election timeouts."""
+        """Wait for pending proposals and then for a leadership transfer, each for at most one election timeout."""
         driver = self._driver
         assert driver is not None
         with contextlib.suppress(TimeoutError):

@@ -12,7 +12,11 @@ from flyq.raft.machine_types import Outcome, Propose, Result
 
 
 class PendingTable:
-    """Every uncommitted entry counts towards the limit, even an expired or `inherited` one: the log still holds it."""
+    """The uncommitted proposals of one leadership term.
+
+    Every uncommitted entry counts towards the byte limit, because the log still holds it. That includes expired
+    proposals and the entries `inherited` from earlier terms.
+    """
 
     def __init__(self, max_bytes: int, inherited: Iterable[Entry]) -> None:
         self._uncommitted = deque((entry.index, len(entry.command) + PROPOSAL_OVERHEAD) for entry in inherited)

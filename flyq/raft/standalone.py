@@ -91,7 +91,8 @@ class StandaloneNode(ClusterNode):
 
     async def take_snapshot(self) -> None:
         """See `Consensus.take_snapshot`."""
-        # A restarted engine treats its base as a stored snapshot, and would skip another at that index.
+        # An engine restarted after a full disk assumes that a snapshot exists at its restart index, and would not write
+        # one there. The barrier moves the applied index past it.
         while self._check_open().waits_for_room or self._applier.index == self._restart_index:
             await super().barrier()  # restarts the engine if there is space again
         await super().take_snapshot()
@@ -107,7 +108,7 @@ class StandaloneNode(ClusterNode):
         return driver
 
     async def _join(self, driver: Driver) -> None:
-        """Wait until the leader's no-op is committed or refused."""
+        """Wait until the leader's initial no-op is committed, or a full disk has stopped the driver."""
         machine = driver.engine.machine
         await driver.until(lambda: machine.commit == machine.log.last_index)
 

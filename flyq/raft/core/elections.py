@@ -28,7 +28,7 @@ class Election:
         """After a stall of this process, no peer times out before this time (RF10)."""
         self._pre_votes: set[int] = set()
         self._request: VoteRequest | None = None
-        # A lease that this node supported before it restarted may still be valid. There was none in term 0.
+        # A leader may still hold a lease based on this node's responses before the restart. Term 0 has no leader.
         self._heard_at = now if state.term else now - self._config.election_min_ms * MS
         self._timeout_at = now
         if peers.by_id:
@@ -81,7 +81,7 @@ class Election:
         return now - self._heard_at < self._config.election_min_ms * MS
 
     def on_vote_request(self, peer: int, request: VoteRequest, now: int, *, leader_active: bool) -> None:
-        """Respond even to refuse, so that the candidate learns this node's term."""
+        """Grant or refuse a vote. A refusal is sent too, so that the candidate learns this node's term."""
         state, term, granted = self._state, self._state.term, False
         # Defect disruptive-vote: any candidate deposes a live leader, whose lease may still be valid.
         if not leader_active or (request.transfer and not request.pre):
@@ -152,7 +152,7 @@ class Election:
             self._start_round(Role.CANDIDATE, self._library.campaign())
 
     def on_term_durable(self, now: int) -> None:
-        """The timeout starts after the write, so that a node with a slow disk can still be elected (RF16)."""
+        """Restart the election timer once the term and vote are stored, so that a slow disk can still win (RF16)."""
         self.reset_timer(now)
         self._check_won()  # Defect sole-voter-election: a sole voter leads before its vote is durable.
 

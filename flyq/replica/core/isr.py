@@ -17,7 +17,7 @@ LAG_SECONDS = 5.0
 """Like replica.lag.time.max.ms: the leader proposes to remove a member that has not been caught up for this long."""
 PROPOSE_AGAIN_SECONDS = 1.0
 NEARLY_CAUGHT_UP_SECONDS = 0.25
-"""A10: the high watermark may wait for a new replica that is at most this far behind."""
+"""A new replica at most this far behind may be proposed for the ISR before it reaches the high watermark (A10)."""
 HOLD_SECONDS = 1.0
 """How long a held proposal waits for its members to catch up before it is sent or withdrawn (A10)."""
 

@@ -132,7 +132,7 @@ class Progress:
         self.in_flight_bytes = 0
 
     def note_caught_up(self, log_end: int, now: float) -> None:
-        """Update `caught_up_at`: the latest time whose leader log end offset the follower has reached (L7)."""
+        """Update `caught_up_at`: the follower has every record that the leader had at that time (L7)."""
         if self.matched >= log_end:
             self.caught_up_at, self.mark_end, self.mark_time = now, log_end, now
         elif self.matched >= self.mark_end:

@@ -14,7 +14,7 @@ SESSION_SECONDS = 1.5
 REFUSED_SECONDS = 0.3
 """A broker whose reconnections have been refused for this long is considered dead."""
 STALE_SECONDS = 4.0
-"""A broker that is behind and applies nothing for that long counts as silent: it acts on outdated metadata."""
+"""Heartbeats are ignored once a broker's metadata has been behind, without advancing, for this long."""
 TICK_SECONDS = 0.1
 AGAIN_SECONDS = 0.5
 """The retry interval for a proposal whose effect is not yet in the metadata."""
@@ -51,7 +51,7 @@ class Sessions:
         self._fenced_at: dict[int, int] = {}
 
     def heard(self, broker: int, beat: BrokerHeartbeat, now: float) -> bool:
-        """Record a heartbeat, and return whether to respond. The metadata may show another incarnation."""
+        """Record a heartbeat, and return whether to respond. Its incarnation is not checked against the metadata."""
         session = self._session(broker)
         if beat.incarnation < session.incarnation:
             return True

@@ -34,8 +34,8 @@ T = TypeVar("T")
 AGAIN_SECONDS = 60.0
 """Retry delay after a log's compaction has failed, for example on a full disk."""
 SLICE_SECONDS = 0.002
-"""A pass alternates between working and sleeping for this long. It is below the 5 ms GIL switch interval, which cut
-the measured period of a 1 ms event loop timer during a pass from 6.7 ms to 2.6 ms."""
+"""A pass alternates between working and sleeping for this long. Staying below the 5 ms GIL switch interval keeps the
+event loop responsive: during a pass, a 1 ms timer fired every 2.6 ms instead of every 6.7 ms."""
 LONGEST_REST_SECONDS = 0.05
 """Caps the sleep after a large batch or a machine suspend."""
 
@@ -248,10 +248,13 @@ class Compactor:
     # -- one log ------------------------------------------------------------------------------------------
 
     async def _trim(self, partition: Partition) -> None:
-        """S7: free the deleted part of the oldest segment. It runs here because it writes the same files as a pass."""
+        """Rewrite the oldest segment without its records below the log start offset, to free their space (S7).
+
+        This runs in the compaction thread, because it writes the same files as a compaction pass.
+        """
         context, log = self._context, partition.log
         job = partial(log.prepare_trim, self._pace(log))
-        # Releasing the reserve stops all appends, which a disk that only lacks room for the rewrite does not justify.
+        # Releasing the disk reserve stops all appends, so it is used only if a full disk has already stopped them.
         prepared = await (context.run_freeing(job, self._run) if context.disk_full else self._run(job))
         if prepared is not None and not await partition.swap(prepared):
             self._not_before[partition.id] = self._loop.time() + AGAIN_SECONDS

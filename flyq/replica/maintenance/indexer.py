@@ -125,7 +125,7 @@ class Indexer:
         return id(log), fields, log.log_start_offset, log.high_watermark, changes
 
     async def _turn(self, partition: Partition) -> bool:
-        """Index one log for a turn, and return whether work remains. Errors do not affect other logs or appends."""
+        """Index one log for up to `TURN_SECONDS`, and return whether work remains. Errors affect only this index."""
         name, log = f"{partition.topic}-{partition.id.partition}", partition.log
         try:
             index = self.lookups.index_of(log)

@@ -3,7 +3,7 @@
 Invariants: messages on a connection arrive in order. Nothing is parsed before the peer's certificate is validated (R4)
 or, without TLS (loopback or `insecure`), before its hello names a broker of this cluster. Send queues and calls in both
 directions are bounded per peer. A response is sent only on the connection of its request. The broker with the higher id
-connects and the other probes while disconnected, so both detect refused connections (B5).
+connects. While disconnected, the other one probes the peer's port, so that both detect refused connections (B5).
 """
 
 from __future__ import annotations
