@@ -36,7 +36,7 @@ class ActiveGroup:
         self.target: Assignment | None = None
         self.dirty_at: float | None = None
         self.unsettled: set[bytes] = set()
-        """Members that may need a `SetMember` command."""
+        """Members whose stored assignment or subscription may have to change, with a `SetMember` command."""
         self._restless = restless
 
     def disturb(self, now: float) -> None:
@@ -60,7 +60,7 @@ class ActiveGroup:
     def retarget(self, image: MetadataImage) -> bool:
         """Recompute the target, and return whether any member's target changed.
 
-        Departing members get nothing, except static members that are away.
+        Fenced and leaving members get no partitions, except static members that have left temporarily (`away`).
         """
         self.dirty_at = None
         before = {member.member_id: self.wanted(member) for member in self.state.members.values()}
@@ -74,7 +74,7 @@ class ActiveGroup:
         return any(self.wanted(member) != before[member.member_id] for member in self.state.members.values())
 
     def wanted(self, member: MemberState) -> Set[PartitionKey]:
-        """Return the member's target, or its current assignment if no target has been computed."""
+        """Return the member's target assignment, or its current one if no target has been computed."""
         if self.target is None:
             return frozenset(member.assigned)
         return self.target.get(member.member_id, frozenset())
@@ -89,7 +89,7 @@ class ActiveGroup:
         return self.dirty_at is not None or len(wanted) != len(member.assigned) or bool(wanted - member.assigned.keys())
 
     def progress(self, member: MemberState) -> int:
-        """Return how far the member is from having its target assignment."""
+        """Return `ASSIGNED`, `ASSIGNING`, or `AWAITING_RELEASE` if other members hold all partitions that it lacks."""
         missing = self.wanted(member) - member.assigned.keys()
         if self.dirty_at is not None or any(key not in self.state.owners for key in missing):
             return ASSIGNING
@@ -98,7 +98,7 @@ class ActiveGroup:
     # -- steps ----------------------------------------------------------------------------------------------
 
     def steps(self, members: Iterable[bytes], leader_epoch: int, now: float) -> Iterator[SetMember]:
-        """Yield the next command of each of these members, unless one is in flight."""
+        """Yield the `SetMember` that moves each member towards its target, unless one was proposed recently."""
         if self.target is None:
             return
         for member_id in sorted(members):

@@ -151,7 +151,7 @@ class _Balancer:
         return True
 
     def _top(self, heap: list[tuple[int, int, bytes]]) -> tuple[int, int, bytes]:
-        """Drop stale heap entries and return the smallest valid one. One exists, because the giver is in the heap."""
+        """Drop stale heap entries and return the smallest valid one. The member giving up a partition is always one."""
         while heap[0][0] != len(self.found[heap[0][2]]):
             heappop(heap)
         return heap[0]

@@ -1,7 +1,7 @@
 """Batch a broker's offset commits into metadata commands, without I/O (O1).
 
-Commits accumulate briefly, while another command is in flight, or until the batch is full. A wholly invalid commit is
-rejected before batching; individual partitions are validated when the command is applied.
+Commits wait briefly to share a command: longer while another command is in flight, and not at all once the batch is
+full. A malformed commit is rejected before batching; individual partitions are validated when the command is applied.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Done(NamedTuple):
 
 
 class CommitQueue:
-    """Batches commits of the one kind that `command` takes."""
+    """Batches either native or Kafka commits. `command` builds the metadata command from a list of them."""
 
     def __init__(self, command: Callable[[list[Any]], CommitOffsets | CommitKafkaOffsets] = CommitOffsets) -> None:
         self._command = command

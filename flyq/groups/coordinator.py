@@ -1,7 +1,8 @@
 """The group coordinator for the offsets partitions that one broker leads, without I/O, clock or randomness (O4).
 
 Members, epochs and assignments are stored in the metadata, and every command carries the coordinator's leader epoch.
-The coordinator keeps only deadlines and each member's last report, and nothing for empty groups.
+In memory, the coordinator keeps only deadlines, target assignments and each member's last report. It keeps no member
+state for empty groups.
 """
 
 from __future__ import annotations
@@ -79,7 +80,7 @@ class JoinRateLimiter:
         self._buckets: dict[bytes, TokenBucket] = {}
 
     def may_join(self, group: bytes, now: float) -> bool:
-        """Count a join if the group's rate allows it."""
+        """Count a join and return True, or return False if the group has exceeded its join rate."""
         bucket = self._buckets.pop(group, None) or TokenBucket(JOINS_PER_SECOND, JOIN_BURST, now)
         self._buckets[group] = bucket
         if len(self._buckets) > MAX_RATE_LIMITED_GROUPS:
@@ -128,7 +129,7 @@ class GroupCoordinator:
     # -- metadata -------------------------------------------------------------------------------------------
 
     def metadata(self, image: MetadataImage, delta: GroupsDelta, topics: Iterable[str] | None, moment: Moment) -> None:
-        """Follow a metadata change. `topics` names the topics that gained or lost partitions; None means any."""
+        """Apply a metadata change. `topics` names the topics that gained or lost partitions, or is None if unknown."""
         self._image = image
         if image.groups is None:
             return
@@ -168,7 +169,7 @@ class GroupCoordinator:
                         self._begin(group_id, state, moment)
 
     def _begin(self, group_id: bytes, state: GroupState, moment: Moment) -> None:
-        """Take over a group. Sessions are extended, because the previous coordinator may just have responded."""
+        """Take over a group. Sessions get extra time, because the previous coordinator may just have renewed them."""
         group = self._groups[group_id] = ActiveGroup(group_id, state, self._restless)
         for member in state.members.values():
             self._met(group, member, moment.now + member.session_ms / 1000 + NEW_COORDINATOR_SECONDS)
@@ -237,7 +238,7 @@ class GroupCoordinator:
                     live.topics = None
             if live is not None and member.away and not live.away:
                 self._went_away(group, member, live, moment)
-        group.unsettle(changed)  # members that wait for a freed partition are still unsettled
+        group.unsettle(changed)  # members that wait for a freed partition are already in `unsettled`
         if not len(state.members):
             del self._groups[group_id]
 
@@ -318,7 +319,8 @@ class GroupCoordinator:
     ) -> None:
         """Respond to a heartbeat and extend the session, unless the member is leaving or the lease has expired.
 
-        The session counts from now. The member counts from its send time, so it sees the session expire first (O3).
+        The coordinator counts the session from now, and the member from when it sent the heartbeat. The member
+        therefore sees the session expire first (O3).
         """
         if live.going:
             self._refuse(token, request, FencedMember(f"member {request.member.hex()} is being removed"))
@@ -364,7 +366,7 @@ class GroupCoordinator:
     def heartbeat(
         self, token: Token, request: GroupHeartbeatRequest, moment: Moment, *, client_id: str = "", host: str = ""
     ) -> None:
-        """Handle a heartbeat. The response comes from the next `take` or a later one."""
+        """Handle a heartbeat. Its response is queued, now or later, for the caller to collect with `take`."""
         try:
             self._check(request, moment)
             group = self._groups.get(request.group)
@@ -401,7 +403,10 @@ class GroupCoordinator:
             raise LeaseExpired("the coordinator's lease has expired; retry")
 
     def _check_instance(self, request: GroupHeartbeatRequest) -> None:
-        """A KIP-848 member must hold the instance id that it sends. Native members rejoin and wait for it instead."""
+        """Check that a KIP-848 member still holds the instance id that it sends.
+
+        Native members are not checked: one that was replaced rejoins, and waits until the instance id is free.
+        """
         if not isinstance(request, KafkaHeartbeat) or request.instance is None or request.epoch == JOIN:
             return
         group = self._groups.get(request.group)
@@ -434,7 +439,10 @@ class GroupCoordinator:
         self._propose_join(request, client_id, host)
 
     def _release_instance(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
-        """Make the holder of the joining member's instance id leave temporarily, once its lease has expired (O4)."""
+        """Free the instance id that a joining member asks for, if the lease of its current holder has expired (O4).
+
+        The holder is marked as temporarily absent, so that the joining member can inherit its partitions.
+        """
         group = self._groups.get(request.group)
         holder = None if group is None or request.instance is None else group.state.instances.get(request.instance)
         if group is None or holder is None or not holder.startswith(STATIC_PREFIX):
@@ -505,7 +513,7 @@ class GroupCoordinator:
         moment: Moment,
     ) -> None:
         if request.epoch == JOIN and live.going:
-            self._evict(request.group, request.member, moment)  # it owns nothing now
+            self._evict(request.group, request.member, moment)  # a rejoining member has given up all its partitions
             raise NotReady("the previous membership under this id is being removed; retry")
         epoch = JOIN if request.epoch == JOIN else state.resolve_epoch(request.epoch)
         if epoch is None:
@@ -594,9 +602,9 @@ class GroupCoordinator:
         self._plan(group_id, member_id, live, moment.now)
 
     def fence(self, group_id: bytes, member_id: bytes, moment: Moment) -> bool:
-        """Fence a member for an operator. Return False if this coordinator has no such member.
+        """Fence a member at an operator's request. Return False if this coordinator has no such member.
 
-        Its heartbeats fail from now on. It is removed when it leaves, or one session after its last successful one.
+        Its heartbeats fail from now on. It is removed when it leaves, or when its session expires.
         """
         group = self._groups.get(group_id)
         live = group.live.get(member_id) if group is not None else None

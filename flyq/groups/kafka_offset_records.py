@@ -29,10 +29,11 @@ _VALUE_VERSION = 3
 
 
 def kafka_batch(batch: Buffer, header: BatchHeader, topic_name: Callable[[int], str | None]) -> bytearray:
-    """Translate a checked batch. Raises `CorruptBatch`.
+    """Translate a batch that has already been validated. Raises `CorruptBatch`.
 
     The result always has a record at the batch's last offset, because tools such as kminion wait for the record before
-    the high watermark. A hole, or a record whose topic name is no longer known, becomes a tombstone for empty names.
+    the high watermark. A hole batch (a gap without records), or a record whose topic name is no longer known, becomes a
+    tombstone with empty group and topic names.
     """
     target = header._replace(magic=MAGIC_KAFKA, attributes=header.attributes & ~HOLE)
     if header.record_count:
@@ -65,7 +66,7 @@ def _value(entry: OffsetEntry) -> bytes:
 
 
 def _string(data: bytes) -> bytes:
-    """Bytes that are not UTF-8 are escaped, as in ListGroups and OffsetFetch."""
+    """Encode a Kafka string. Bytes that are not UTF-8 are escaped, as in ListGroups and OffsetFetch."""
     text = data.decode(errors="backslashreplace").encode()
     return struct.pack(">h", len(text)) + text
 

@@ -58,14 +58,18 @@ Output: TypeAlias = MemberResponse | Propose
 
 
 class KafkaHeartbeat(GroupHeartbeatRequest):
-    """A KIP-848 heartbeat (O8). `epoch` is a short epoch, and `owned` is valid only with `reports_owned`."""
+    """A KIP-848 heartbeat (O8).
+
+    `epoch` is the 32-bit form that `short_epoch` returns. `owned` is valid only if `reports_owned` is set, because
+    Kafka clients omit the list while it is unchanged.
+    """
 
     subscription: Subscription = Subscription()
     reports_owned: bool = False
 
 
 class PendingMember:
-    """A member that metadata does not show yet."""
+    """A joining member that is not in the metadata yet."""
 
     __slots__ = ("abandoned", "proposed_at", "request", "token")
 
@@ -132,7 +136,7 @@ class ActiveMember:
         return before is None or self.owned != before
 
     def sent(self, assigned: frozenset[PartitionKey]) -> None:
-        """Note the assignment in a response. A native member's next heartbeat reflects it, so nothing is kept."""
+        """Record the assignment sent in a heartbeat response. Only KIP-848 members need this."""
 
     def released(self, state: MemberState) -> frozenset[PartitionKey]:
         """Return the assigned partitions that the member no longer owns, whether or not they were revoked (O4)."""
@@ -159,7 +163,11 @@ class ActiveMember:
 
 
 class ActiveKafkaMember(ActiveMember):
-    """A KIP-848 member. It adopts an epoch before its partitions, so absence alone does not release one (O8)."""
+    """A KIP-848 member (O8).
+
+    Kafka clients adopt a new epoch before they take its partitions. A partition that is missing from a heartbeat
+    therefore counts as released only if the coordinator has also revoked it.
+    """
 
     __slots__ = ("_last_sent", "_may_own", "_newest_epoch")
 
@@ -167,11 +175,11 @@ class ActiveKafkaMember(ActiveMember):
         super().__init__(until)
         self._last_sent = frozenset(state.assigned)
         self._may_own = self._last_sent
-        """Its last report, and every partition sent to it since."""
+        """The partitions that the member last reported as owned, plus all that were sent to it since."""
         self._newest_epoch = 0
 
     def heard(self, state: MemberState, request: GroupHeartbeatRequest) -> bool:
-        """Release the partitions that were revoked and are reported absent. Returns whether there are any."""
+        """Release the revoked partitions that the member no longer reports. Return whether any were released."""
         assert isinstance(request, KafkaHeartbeat)
         if request.epoch == JOIN:
             self._may_own = frozenset()
@@ -186,7 +194,7 @@ class ActiveKafkaMember(ActiveMember):
         return self.owned != before
 
     def sent(self, assigned: frozenset[PartitionKey]) -> None:
-        """The member may take these partitions at any time from now on."""
+        """Record the assignment sent to the member, which may take these partitions at any time from now on."""
         self._last_sent = assigned
         self._may_own |= assigned
 

@@ -3,8 +3,8 @@
     key   = CBOR [1, group, topic_id, partition]
     value = CBOR [1, offset, leader_epoch, metadata, time_ms, member, seq, index], or none: a tombstone
 
-`leader_epoch` belongs to the record before the offset (-1 if unknown). `member` and `seq` identify the commit (O1;
-empty and 0 after a reset). `index` is the index of the metadata command that wrote it.
+`leader_epoch` is that of the record just before the committed offset, or -1 if unknown. `member` and `seq` identify the
+commit (O1), and are empty and 0 after a reset. `index` is the Raft index of the command that committed the offset.
 """
 
 from __future__ import annotations

@@ -62,7 +62,7 @@ Row = tuple[int, int, bytes, bytes | None]
 def rebuilt(partition: OffsetsPartition) -> Iterator[bytearray]:
     """Yield the contiguous batches of the whole log, from offset 0 to `next_offset`.
 
-    Live entries and tombstones keep their offsets and leader epochs. Hole batches fill the gaps.
+    Live entries and tombstones keep their offsets and leader epochs. Hole batches, which have no records, fill gaps.
     """
     rows = _rows(partition)
     at = 0

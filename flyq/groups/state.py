@@ -11,7 +11,7 @@ MAX_CACHED_GROUPS = 10_000
 
 
 def group_state(image: MetadataImage, group: GroupState) -> str:
-    """A group is stable when every member is present and has exactly its target assignment."""
+    """Return the group's state. It is stable when no member is away and each has exactly its target assignment."""
     if not len(group.members):
         return "empty"
     if group.classic is not None:
@@ -31,13 +31,13 @@ def reported_target(image: MetadataImage, group: GroupState) -> Assignment | Non
 
 
 class GroupStateCache:
-    """Lets listings and scrapes skip the assignor of each group whose members and topics are unchanged."""
+    """Caches `group_state`, so that listings and metrics need not run the assignor for unchanged groups."""
 
     def __init__(self) -> None:
         self._states: dict[bytes, tuple[object, str]] = {}
 
     def get(self, image: MetadataImage, group_id: bytes, group: GroupState) -> str:
-        """Return `group_state`."""
+        """Return the group's state, from the cache if its members, assignor and topics are unchanged."""
         cached = self._states.pop(group_id, None)
         if not len(group.members) or group.classic is not None:
             return group_state(image, group)

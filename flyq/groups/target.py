@@ -49,5 +49,5 @@ def assignor_of(configs: Mapping[str, str]) -> str:
 
 
 def _bounded(keys: set[PartitionKey]) -> set[PartitionKey]:
-    """Partitions that do not fit in a heartbeat stay without an owner."""
+    """Limit an assignment to the number of partitions that fit in a heartbeat. The rest stay without an owner."""
     return keys if len(keys) <= MAX_ASSIGNED_PARTITIONS else set(sorted(keys)[:MAX_ASSIGNED_PARTITIONS])

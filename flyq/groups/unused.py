@@ -1,4 +1,7 @@
-"""Decides when to activate the feature level that keeps unused groups. Until then, brokers can be downgraded."""
+"""Decide when to raise the feature level so that groups without members or offsets are kept.
+
+The level is raised only when needed, because brokers cannot be downgraded afterwards.
+"""
 
 from __future__ import annotations
 
@@ -11,12 +14,12 @@ from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
 
 
 def should_keep_unused_groups(image: MetadataImage, command: Command) -> bool:
-    """Whether `UNUSED_GROUPS_LEVEL` can be activated, and `command` might otherwise remove a group as a side effect."""
+    """Whether to activate `UNUSED_GROUPS_LEVEL` first, because `command` might remove a group as a side effect."""
     if image.groups is None or image.feature_level >= UNUSED_GROUPS_LEVEL:
         return False
     if any(broker.level < UNUSED_GROUPS_LEVEL for broker in image.brokers.values()):
         return False
-    if isinstance(command, RemoveMember):  # the removal of the other members may be in flight
+    if isinstance(command, RemoveMember):  # ignore other members, because their removal may be in flight too
         group = image.groups.group(command.group)
         return group is not None and not (command.away or len(group.offsets) or len(group.deleted_topics))
     if not isinstance(command, SetClassicGroup | DeleteOffsets | ResetOffsets | DeleteTopic):

@@ -18,7 +18,10 @@ PART_BYTES = MAX_COMMAND_BYTES - 80 * KIB
 
 
 class Baseline(NamedTuple):
-    """A group's members in memory and in the metadata when they last agreed. Only later changes are compared."""
+    """A group's members in memory and in the metadata at the last stored checkpoint.
+
+    The next checkpoint compares only the members that have changed since then.
+    """
 
     in_memory: PersistentMap[bytes, StoredMember] = PersistentMap()
     in_metadata: PersistentMap[bytes, MemberState] = NO_MEMBERS
@@ -40,7 +43,7 @@ def _stored(member: MemberState | None) -> StoredMember | None:
 
 
 def restore(state: GroupState, now: float) -> ClassicGroup:
-    """Continue a group from the metadata."""
+    """Rebuild a group in memory from its state in the metadata."""
     members = (_stored(state.members[member_id]) for member_id in sorted(state.members))
     return ClassicGroup(state.classic or Generation(), filter(None, members), now)
 
@@ -59,7 +62,7 @@ class Checkpoint:
     def next_command(
         self, group_id: bytes, state: GroupState, leader_epoch: int, time_ms: int
     ) -> SetClassicGroup | None:
-        """Return the next step from `state` to this checkpoint, or None if it is stored."""
+        """Return the next command that brings the stored `state` closer to this checkpoint, or None if they match."""
         in_memory, in_metadata = self._baseline
         changed = sorted(self.members.changed_keys(in_memory) | state.members.changed_keys(in_metadata))
         different = [key for key in changed if self.members.get(key) != _stored(state.members.get(key))]
@@ -70,7 +73,8 @@ class Checkpoint:
         for member in filter(None, map(self.members.get, different)):
             size += KIB + len(member.assignment) + sum(16 + len(name) + len(data) for name, data in member.protocols)
             if part and size > PART_BYTES:
-                # A coordinator that finds an incomplete checkpoint must rebalance.
+                # More commands will follow. Store the phase "joining", so that a new coordinator rebalances if it finds
+                # only part of the checkpoint.
                 generation = replace(generation, number=(state.classic or Generation()).number, phase="joining")
                 break
             part.append(member)

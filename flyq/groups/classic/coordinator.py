@@ -45,7 +45,7 @@ MIN_SESSION_MS, MAX_SESSION_MS = 6_000, 1_800_000
 STORE_TIMEOUT_SECONDS = 5.0
 """Held responses fail after this long, so that clients look for another coordinator."""
 MAX_UNSTORED_BYTES = 32 * MIB
-"""Member data, of all groups, that the limit on group state does not cover yet."""
+"""Limit on the member data, of all groups, that is only in memory. `MAX_OFFSETS_PARTITION_BYTES` limits stored data."""
 
 
 @dataclass(slots=True)
@@ -60,7 +60,11 @@ class _Entry:
 
 
 class ClassicCoordinator:
-    """A request raises `FlyqError`, or its response comes from `take`. `unique_id` returns a new UUID as text."""
+    """Handles the requests of classic groups.
+
+    A request method either raises `FlyqError` or queues a response, now or later. The caller collects the queued
+    responses and proposals with `take`. `unique_id` returns a new UUID as text.
+    """
 
     def __init__(self, broker_id: int, image: MetadataImage, moment: Moment, unique_id: Callable[[], bytes]) -> None:
         self._me = broker_id
@@ -122,7 +126,7 @@ class ClassicCoordinator:
             self._store(entry, moment)
 
     def heartbeat(self, request: ClassicHeartbeatRequest, moment: Moment) -> None:
-        """Handle Heartbeat, which has succeeded if this returns."""
+        """Handle Heartbeat. No response is queued: the heartbeat has succeeded unless this raises."""
         self._active(request, moment).group.heartbeat(request, moment.now)
 
     def leave(self, token: Token, request: LeaveGroupRequest, moment: Moment) -> None:
@@ -134,7 +138,7 @@ class ClassicCoordinator:
         self._store(entry, moment)
 
     def fence(self, group_id: bytes, member_id: bytes, moment: Moment) -> bool:
-        """Remove a member for an operator. Returns whether it was one."""
+        """Remove a member at an operator's request. Return False if the group has no such member."""
         entry = self._entries.get(group_id)
         if entry is None or member_id not in entry.group.members:
             return False
@@ -174,7 +178,7 @@ class ClassicCoordinator:
     # -- metadata and time ----------------------------------------------------------------------------------
 
     def metadata(self, image: MetadataImage, delta: GroupsDelta, moment: Moment) -> None:
-        """Follow a change of the metadata."""
+        """Update the groups after the metadata has changed."""
         self._image = image
         if image.groups is None:
             return
@@ -195,7 +199,10 @@ class ClassicCoordinator:
                 self._store(entry, moment)
 
     def refused(self, command: SetClassicGroup, error: FlyqError, moment: Moment) -> None:
-        """Return to the stored state if `command` can never be applied. After other errors it is proposed again."""
+        """Handle a rejected proposal.
+
+        If `command` can never be applied, the group reverts to its stored state. Otherwise it is proposed again.
+        """
         entry = self._entries.get(command.group)
         if entry is None or entry.checkpoint is None or entry.checkpoint.in_flight != command:
             return
@@ -243,7 +250,7 @@ class ClassicCoordinator:
         if entry.group.members:
             del self._unstored[entry.group_id]
         elif entry.group.issued_ids:
-            self._unstored[entry.group_id] = 0  # still counts as a group that exists only in memory
+            self._unstored[entry.group_id] = 0  # keep the key: `_reserve` also limits the number of unstored groups
         else:
             self._forget(entry)
 

@@ -36,7 +36,7 @@ from flyq.model.messages.kafka_group import (
 INITIAL_DELAY_SECONDS = 0.3
 """The first rebalance waits this long after each join, so that consumers that start together share it."""
 ISSUED_ID_SECONDS = 6.0
-"""How long an id from `MemberIdRequired` stays valid. Clients use it at once, and a rebalance waits for them."""
+"""How long a member id issued with `MemberIdRequired` stays valid. A rebalance waits for the client to join with it."""
 
 
 class HeldResponse(NamedTuple):
@@ -49,7 +49,7 @@ class HeldResponse(NamedTuple):
 
 @dataclass(slots=True)
 class Member:
-    """A member and its session, which does not expire while its JoinGroup or SyncGroup is `waiting`."""
+    """A member and its session, which does not expire while a JoinGroup or SyncGroup awaits its response."""
 
     stored: StoredMember
     expires: float
@@ -61,7 +61,7 @@ class Member:
 
 
 class ClassicGroup:
-    """A request either raises `FlyqError`, or its response appears in `responses`, now or later."""
+    """One classic group. A request method either raises `FlyqError`, or adds to `responses`, now or later."""
 
     def __init__(self, generation: Generation, members: Iterable[StoredMember], now: float) -> None:
         self.generation = generation
@@ -123,7 +123,7 @@ class ClassicGroup:
             self.snapshot = PersistentMap((member_id, m.stored) for member_id, m in self.members.items())
 
     def heartbeat(self, request: ClassicHeartbeatRequest, now: float) -> None:
-        """Handle Heartbeat, which has succeeded if this returns."""
+        """Handle Heartbeat. No response is queued: the heartbeat has succeeded unless this raises."""
         self._renew(request, now)
         if self.generation.phase == "joining":
             raise RebalanceInProgress
@@ -157,7 +157,7 @@ class ClassicGroup:
             self._respond(member, error, now)
 
     def tick(self, now: float) -> float:
-        """Apply timeouts, and return when the next one can be due unless a request arrives."""
+        """Apply timeouts, and return the time of the next one. A later request can make a timeout due earlier."""
         self.issued_ids = {member_id: until for member_id, until in self.issued_ids.items() if until > now}
         for member in [m for m in self.members.values() if now >= self._deadline(m)]:
             self._remove(member, UnknownMember(), now)
@@ -213,7 +213,7 @@ class ClassicGroup:
             member.extend_session(now)
 
     def _deadline(self, member: Member) -> float:
-        """A static member that misses a join phase stays in the group until its session expires."""
+        """Return when the member is removed. A static member that misses a join phase stays for its whole session."""
         if member.waiting is not None:
             return NEVER
         awaited = member.stored.instance is None if self.generation.phase == "joining" else not member.synced
@@ -223,7 +223,7 @@ class ClassicGroup:
         old, phase = member.stored, self.generation.phase
         member.stored = replace(new, instance=old.instance, assignment=old.assignment)
         self._record_change(new.member, old, member.stored)
-        # The leader of a stable group rejoins to reassign, for example after partitions were added.
+        # The leader of a stable group rejoins to force a rebalance, for example after partitions were added.
         is_retry = phase == "syncing" or (phase == "stable" and new.member != self.generation.leader)
         if is_retry and new.protocols == old.protocols:
             member.extend_session(now)
@@ -240,7 +240,8 @@ class ClassicGroup:
         if before.phase != "stable" or self._select_protocol() != before.protocol:
             self._wait_for_generation(token, member, now)
             return
-        # A stable group ignores new assignments, so a client that cannot skip computing them is not told that it leads.
+        # A stable group ignores new assignments. A client that cannot skip computing them gets the old leader's id, so
+        # that it acts as a follower.
         response = self._join_response(new.member) if can_skip else JoinGroupResponse(new.member, before)
         response.skip_assignment = bool(response.members)
         self.responses.append(HeldResponse(token, new.member, response))
@@ -298,7 +299,7 @@ class ClassicGroup:
             raise InconsistentGroupProtocol("none of the member's protocols is supported by all members")
 
     def _select_protocol(self) -> bytes:
-        """Each member votes for its first choice among the common protocols. The current one wins a tie."""
+        """Let each member vote for its first choice among the common protocols. The current protocol wins a tie."""
         common = self._common_protocols(next(iter(self._preferences)))
         votes: Counter[bytes] = Counter()
         for names, count in self._preferences.items():

@@ -70,7 +70,7 @@ def _newest(epochs: dict[int, int]) -> dict[int, int]:
 
 
 def alter_cluster_configs(image: MetadataImage, index: int, command: AlterClusterConfigs) -> Decision:
-    """Compare-and-set the topic defaults. If min.insync.replicas changes, recompute the ELRs that it affects (M5)."""
+    """Compare-and-set the topic defaults. If min.insync.replicas changes, recompute the affected ELRs (M0, M5)."""
     configs = altered_configs(image.configs, command, "the cluster", image.feature_level)
     if configs == image.configs:
         return (), Reply({"configs": configs})

@@ -23,7 +23,7 @@ def change_isr(
     unclean: int | None = None,
     fenced: Collection[int] | None = None,
 ) -> PartitionState:
-    """Call `apply_isr_change` with the image's impaired brokers and, unless `fenced` is given, its fenced brokers."""
+    """Call `apply_isr_change` (M0) with the image's impaired brokers and, by default, its fenced brokers."""
     fenced = image.fenced if fenced is None else fenced
     return apply_isr_change(
         partition, new_isr, min_insync=min_insync, fenced=fenced, impaired=image.impaired, unclean=unclean

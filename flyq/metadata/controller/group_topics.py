@@ -39,7 +39,7 @@ def partitions_added(image: MetadataImage, index: int, topic: TopicState, total:
         return ()
 
     def change(draft: PartitionDraft, group: GroupDraft) -> None:
-        # The command has no time. The new offsets expire together with the topic's others.
+        # The command has no timestamp. Use that of the group's last commit in the topic, so all expire together.
         entries = filter(None, map(group.entry, group.keys_of_topic(topic.topic_id)))
         time_ms = max((entry.time_ms for entry in entries), default=topic.created_ms)
         _start_at_zero(draft, group, topic.topic_id, range(len(topic.partitions), total), time_ms)

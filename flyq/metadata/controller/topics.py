@@ -81,7 +81,7 @@ def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Deci
 
 
 def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicConfigs) -> Decision:
-    """Compare-and-set the configuration. If min.insync.replicas changes, recompute the ELRs that it affects (M5)."""
+    """Compare-and-set the configuration. If min.insync.replicas changes, recompute the affected ELRs (M0, M5)."""
     topic = _living(image, command.topic_id)
     configs = altered_configs(topic.configs, command, f"topic {topic.name!r}", image.feature_level)
     if configs == topic.configs:

@@ -8,7 +8,7 @@ from flyq.metadata.image.image import MetadataImage, PartitionState
 
 
 def why_leaderless(image: MetadataImage, state: PartitionState) -> str:
-    """Name the unavailable replicas that could be elected. If there are none, suggest an unclean recovery (M5)."""
+    """Name the unavailable replicas that could be elected (M0). If there are none, suggest unclean recovery (M5)."""
     complete = [broker for broker in state.replicas if broker in state.isr or broker in state.elr]
     nothing = "it has no leader and cannot be read or written: "
     if complete:
