@@ -38,7 +38,7 @@ VALID_MS = 60_000
 
 
 class ResetRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`verifier` holds the user and the new credential. `operator` is the OS user that the command reports."""
+    """`verifier` holds the user name and new credential. `operator` is the OS user who ran the command (unverified)."""
 
     verifier: str
     operator: Annotated[str, msgspec.Meta(max_length=200)]

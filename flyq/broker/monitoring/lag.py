@@ -147,7 +147,7 @@ class GroupLag:
         return Lag(group, partition.topic, partition.id.partition, end - offset, seconds)
 
     async def _time_at(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
-        """Return the next record's timestamp, or None and the offset up to which there is no record."""
+        """Return the timestamp of the first record from `offset` on (or None), and where the search ended."""
         known, after = self._times.pop((partition.id, offset), None), offset
         if known is None:
             known, after = await self._looked_up(partition, offset)

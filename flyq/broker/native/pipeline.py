@@ -1,6 +1,6 @@
 """Adapts native, REST and forwarded requests to the broker's services, and forwards those for other brokers.
 
-These requests are marked as metered: the listener that the client reached has charged its rate quotas.
+These requests are marked as `metered`, because the listener has already charged them to the client's rate quotas.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ _NAMED = 5
 
 
 class AuditPolicy(NamedTuple):
-    """`subjects` names what a request changes, without revealing secrets. If None, only denials are recorded."""
+    """`subjects` lists the resources that a request changes, without secrets. If None, only denials are recorded."""
 
     subjects: Callable[[Any, MetadataImage], Iterable[str]] | None
 
@@ -67,7 +67,7 @@ RECOVERY = AuditPolicy(
 
 
 class Auditor:
-    """Passes events to the audit log (`write`), and changes also to the dashboard (`publish`: text, client)."""
+    """Records events in the audit log with `write`. Changes also go to the dashboard, with `publish(text, client)`."""
 
     def __init__(
         self, image: Callable[[], MetadataImage], write: Callable[[Event], None], publish: Callable[[str, str], None]
@@ -107,7 +107,7 @@ class Auditor:
     def _changed(self, peer: Peer, operation: str, subjects: Sequence[str], outcome: str) -> None:
         what = operation.replace("_", " ")
         self._write(Event(CHANGE, peer.principal, peer.remote, f"{what} {', '.join(subjects)}".rstrip(), outcome))
-        # Clients choose their own ids, so one is shown only without an authenticated principal.
+        # The client id is chosen by the client, so it is shown only for anonymous connections.
         name = peer.principal if peer.principal != ANONYMOUS else peer.client_id or peer.principal
         who = f"{name} at {peer.remote}" if peer.remote else name
         self._publish(f"{what} {_some(subjects)}".rstrip() + (f": {outcome}" if outcome else ""), who)

@@ -23,7 +23,7 @@ from flyq.security.authz.authorizer import Authorizer, covers
 from flyq.security.authz.permissions import Listing, Need, PerItem, Permission
 
 MAX_GRANTED = 100_000
-"""The size limit of the cache of granted topics, over all principals and operations. An entry takes about 60 bytes."""
+"""The size limit of the cache of authorized topics, over all principals and operations, at about 60 bytes each."""
 
 
 class Protected(Protocol):
@@ -62,7 +62,7 @@ class RequestAuthorizer:
     ) -> ServiceResult:
         """Pass the permitted part of the request to `handle`. Raises `NotAuthorized`.
 
-        `remote`: another broker executes the whole request, and filters its items.
+        If `remote` is true, another broker executes the whole request, and that broker authorizes its items.
         """
         view = self._image().security
         if not view.enabled:
@@ -105,7 +105,7 @@ class RequestAuthorizer:
         return handle(request)
 
     def _remember(self, operation: Protected, request: ServiceRequest) -> None:
-        """Cache the granted topics until the security metadata changes, because produce and fetch requests repeat."""
+        """Cache the authorized topics until the security metadata changes: produce and fetch requests repeat them."""
         peer = request.peer
         granted = self._granted.setdefault((peer.principal, peer.scopes, operation.name), set())
         before = len(granted)
@@ -117,7 +117,7 @@ class RequestAuthorizer:
         return not self._image().security.enabled or self._allows(peer, Operation.DESCRIBE, kind, name)
 
     def require(self, operation: str, request: ServiceRequest, needs: Iterable[Need]) -> None:
-        """Raise `NotAuthorized` unless `needs` are allowed. For resources that the request itself does not name."""
+        """Raise `NotAuthorized` unless the client has the permissions `needs`, on resources outside the request."""
         error = self._refusal(request.peer, needs) if self._image().security.enabled else None
         if error is not None:
             self._denied(request.peer, operation, error)
@@ -130,7 +130,7 @@ class RequestAuthorizer:
         return _in_scope(peer, operation) and self._authorizer.allows(peer.principal, operation, kind, name)
 
     def _refusal(self, peer: Peer, needs: Iterable[Need]) -> FlyqError | None:
-        """Return the error for the first of `needs` that is not allowed, or None if all are."""
+        """Return the error for the first permission in `needs` that the client lacks, or None if it has them all."""
         for operation, kind, named in needs:
             name: str | None = name_of_id(self._image(), named) if isinstance(named, int) else named
             if name is None:
@@ -160,7 +160,7 @@ class RequestAuthorizer:
             raise error
 
     def _refused_items(self, operation: Protected, request: ServiceRequest, each: PerItem) -> dict[int, FlyqError]:
-        """Return the errors of the refused items by index. Adjacent items with the same needs are checked once."""
+        """Return the refused items' errors by index. Adjacent items that need the same permissions share one check."""
         refused: dict[int, FlyqError] = {}
         before: Any = None
         error: FlyqError | None = None
@@ -247,7 +247,7 @@ def _in_scope(peer: Peer, operation: Operation) -> bool:
 
 
 def _who(peer: Peer, operation: Operation) -> str:
-    """Name the principal in an error, or its token if the scopes are too narrow, because no ACL would help then."""
+    """Name the principal for an error message, or its token if the token's scopes, not the ACLs, caused the denial."""
     return peer.principal if _in_scope(peer, operation) else f"this token of {peer.principal}"
 
 

@@ -32,8 +32,8 @@ class Stamped(NamedTuple):
 class BatchRewriter:
     """Rewrites batches within a memory limit of its own.
 
-    Rewritten batches are outside the request memory budget and can be far larger than their request. A rewrite
-    therefore waits while those that are queued for an append take `MAX_REWRITTEN_BYTES`.
+    Rewritten batches are outside the request memory budget and can be far larger than their request. A new rewrite
+    therefore waits while earlier results that are not yet appended total `MAX_REWRITTEN_BYTES` or more.
     """
 
     def __init__(self, context: LogContext) -> None:
@@ -48,8 +48,8 @@ class BatchRewriter:
     ) -> AsyncIterator[tuple[memoryview, Batches]]:
         """Provide the bytes and headers to append. They count towards the limit until the block ends.
 
-        Enter it only when it is the request's turn to append: append times then follow the order of offsets, and no
-        request holds memory while it waits for another. Raises `RecordTooLarge` and `BrokerBusy`.
+        Enter it only after the partition's earlier requests were appended, so that append times follow offset order
+        and no request holds memory while it waits for another. Raises `RecordTooLarge` and `BrokerBusy`.
         """
         async with self._jobs:
             while self._held >= MAX_REWRITTEN_BYTES:
@@ -81,7 +81,7 @@ class BatchRewriter:
 
 
 async def with_append_times(partition: ServedPartition, batches: Batches, outcome: Appended) -> Stamped:
-    """Add the append times to the outcome of rewritten `batches`. A retried batch has the time of its stored copy."""
+    """Add the append times to the outcome of rewritten `batches`. A duplicate gets the time of the original batch."""
     times, offset = [], outcome.base_offset
     for number, (_, header) in enumerate(batches):
         offset = outcome.offsets[number] if outcome.offsets else offset

@@ -177,7 +177,7 @@ class AllPartitions:
 
 
 class BrokerContext(msgspec.Struct):
-    """What every service needs. `image` returns the latest applied metadata."""
+    """The dependencies of every service. `image` returns the latest applied metadata."""
 
     broker_id: int
     image: Callable[[], MetadataImage]
@@ -195,7 +195,7 @@ class ClusterContext(BrokerContext):
     make_room: Callable[[], bool] = lambda: False
     """Releases the disk reserve when the disk is full, for commands that free space (S7). Blocks."""
     disk_full: Callable[[], Awaitable[str]] | None = None
-    """Why this broker refuses records, or an empty string (S7)."""
+    """Returns why this broker refuses records for lack of space, or an empty string (S7)."""
     raft: RaftView | None = None
     """None on a standalone broker, as are `peer_calls` and `bounded`."""
     peer_calls: Calls | None = None
@@ -219,7 +219,7 @@ class LogContext(BrokerContext):
     """The reasons why the broker is unhealthy."""
     follower_lag: Callable[[PartitionId], Lags] = lambda _: {}
     copies: Callable[[PartitionId], Mapping[int, str]] = lambda _: {}
-    """The new replicas of a reassignment that are outside the ISR (see `Partition.copies`). Empty unless led here."""
+    """Returns a reassignment's new replicas outside the ISR, if this broker is the leader (see `Partition.copies`)."""
     when_flushed: Callable[[PartitionId, int, Callable[[], None]], Callable[[], None]] | None = None
     """See `FlushWatch.add`."""
     isolation: Isolation = field(default_factory=Isolation)

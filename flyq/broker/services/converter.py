@@ -1,8 +1,8 @@
 """Converts the batches of fetch and lookup responses to a format that the client reads.
 
-Cheap conversions run on the event loop, within a budget for each iteration. The others run in threads of their own, so
-that they delay neither the loop nor the broker's other workers. A fetch that must wait for a thread drops what it has
-read and reads it again in its turn. Readers of the same batches share the results through an LRU cache.
+Cheap conversions run on the event loop, within a time budget per loop iteration. The others run in dedicated threads,
+so that they delay neither the loop nor the broker's other workers. A fetch that must wait for a thread drops its data,
+and reads it again once a thread is free. Readers of the same batches share the results through an LRU cache.
 """
 
 from __future__ import annotations
@@ -75,7 +75,8 @@ class ConversionCache:
         descending: bool = False,
     ) -> list[Part]:
         """Like `conversion.convert`, but return cached parts if they cover `start`."""
-        key = partition, header.base_offset, header.leader_epoch, header.crc  # compaction changes only the CRC
+        # The CRC is part of the key because compaction rewrites a batch without changing its offset or epoch.
+        key = partition, header.base_offset, header.leader_epoch, header.crc
         start = header.base_offset if start is None else start
         with self._lock:
             if key in self._entries:
@@ -98,7 +99,7 @@ class ConversionCache:
 class Converter:
     """Converts the results of reads and lookups.
 
-    A result ends before records that cannot be converted. If they come first, `CorruptLog` is raised.
+    A result stops before the first records that cannot be converted. If it would be empty, `CorruptLog` is raised.
     """
 
     def __init__(self, allowance: Callable[[], int]) -> None:
@@ -179,7 +180,7 @@ class Converter:
         cost = self._inline_cost + len(data) * _BYTE_COST
         for _, header in iter_headers(data):
             cost += _BATCH_COST
-            if header.codec or cost > _INLINE_BUDGET:  # a compressed body may have any size
+            if header.codec or cost > _INLINE_BUDGET:  # the uncompressed size, and so the cost, is unknown
                 return False
         if not self._inline_cost:
             asyncio.get_running_loop().call_soon(self._reset_inline_cost)
@@ -230,7 +231,7 @@ class Converter:
             self._waiting_bytes -= size
 
     async def _run(self, work: Callable[[], _T]) -> _T | budget.Share:
-        """Run `work`, unless it needs the large share of the memory budget."""
+        """Run `work` in a thread. If it needs `budget.LARGE` of memory, return that instead; the caller reruns it."""
         try:
             started = asyncio.get_running_loop().run_in_executor(self._threads, budget.attempt, work)
         except RuntimeError as error:  # after `join`, or if no thread can be started
@@ -298,7 +299,7 @@ def _take(parts: Iterable[Part], max_bytes: int) -> list[Part]:
         if taken and (part.error or max_bytes < 0):
             break
         if part.error:
-            # Released clients can skip to `next` after this error class only.
+            # It must be `CorruptLog`: released clients can skip to `next` only after that error.
             raise CorruptLog(
                 f"offsets {part.base_offset} to {part.next_offset - 1} cannot be converted to the client's record "
                 f"format: {part.error}",

@@ -8,10 +8,10 @@ from flyq.model.errors import LogTruncated, OffsetOutOfRange
 
 
 def divergence(state: PartitionState, partition: ServedPartition, offset: int, epoch: int) -> int | None:
-    """Return the offset from which records before `offset` were lost, or None if none were.
+    """Return the first lost offset, if a consumer at `offset` has read records that the log has lost, or else None.
 
-    The records before `offset` are from leader epoch `epoch` or earlier; -1 means unknown. Raises a retriable error
-    if this broker's log is not known to be the leader's.
+    The consumer's records are from leader epoch `epoch` or earlier; -1 means unknown. Raises a retriable error if
+    this broker cannot confirm that it is the leader.
     """
     if state.recovery_epoch < 0 or epoch > state.leader_epoch:
         return None
@@ -28,7 +28,7 @@ def divergence(state: PartitionState, partition: ServedPartition, offset: int, e
 
 
 def check_position(state: PartitionState, partition: ServedPartition, offset: int, epoch: int) -> None:
-    """Raise `LogTruncated`, or `OffsetOutOfRange` beyond the log end, with the `divergence` in `details`."""
+    """Raise `LogTruncated` if `divergence` finds a loss, or `OffsetOutOfRange` if `offset` is also past the log end."""
     resume = divergence(state, partition, offset, epoch)
     if resume is not None:
         raise (OffsetOutOfRange if offset > partition.log_end_offset else LogTruncated)(

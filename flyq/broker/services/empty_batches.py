@@ -1,4 +1,4 @@
-"""Extends a read that found only batches without records, as compaction leaves them, to the next record.
+"""Continues a read up to the next record if it found only empty batches, which compaction leaves behind.
 
 Some Kafka clients advance only by the records that they receive, and would fetch the same empty batches for ever.
 """

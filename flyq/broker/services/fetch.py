@@ -1,12 +1,12 @@
 """Reads whole batches below the high watermark (C1), forwards or backwards.
 
 A fetch of one partition with data in memory completes synchronously. Otherwise a `WaitingFetch` reads the partitions in
-turn, using a worker for cold reads. With too little data it sleeps, without polling, until a high watermark advances, a
+turn, using a worker for disk reads. With too little data it sleeps, without polling, until a high watermark advances, a
 partition fails or the time is up. Buffers are returned without copying, unless `Converter` changes their format.
 
-Memory is bounded: only the first batch of a response may exceed a limit; a sleeping fetch holds no data and reads it
-again; fetches that wake together read in turn, after earlier responses are sent; and while slow clients exhaust the
-response budget, responses carry no records.
+Memory is bounded in four ways. Only the first batch of a response may exceed a limit. A sleeping fetch drops its data
+and reads it again for the response. Fetches that wake together read a few at a time, so that earlier responses are sent
+first. While slow clients exhaust the response memory budget, responses carry no records.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from flyq.net.eager_future import EagerFuture
 
 _API = "fetch"
 _PRESSED = 64 * KIB
-"""A response allowance at or below this means that response memory is exhausted."""
+"""Response memory counts as exhausted when the size limit for a response is at or below this."""
 _BYTES_PER_TURN = MIB
 _COST_OF_A_LOOK = 8 * KIB
 """The bytes charged for each woken fetch, so that one event loop iteration serves about 1 MiB or 128 fetches."""
@@ -52,7 +52,7 @@ _MAX_DISCARDED = 4 * MIB
 MAX_WAIT_MS = 60_000
 """The cap on `max_wait_ms`, so an idle consumer fetches at least once a minute."""
 MAX_MIN_BYTES = MIB
-"""The cap on `min_bytes`, because the data that a sleeping fetch has counted is read again for its response."""
+"""The cap on `min_bytes`. A sleeping fetch drops its data, so up to this much is read twice."""
 _PRESSED_SECONDS = 0.2
 """How long a fetch waits for response memory before it responds without records."""
 
@@ -205,7 +205,7 @@ class _Slot:
         self.size = 0
         self.has_records = False
         self.scanned = False
-        """The read in flight is that of `read_to_records`."""
+        """The pending read is a `read_to_records` scan, so its result must not start another scan."""
         self.idle = False
         """The partition has not changed since the fetch began to sleep."""
         self.error: FlyqError | None = None
@@ -224,7 +224,7 @@ class WaitingFetch:
         self._loop = asyncio.get_running_loop()
         self._reply: EagerFuture[Reply | None] = EagerFuture(loop=self._loop)
         self._total = self._discarded = 0
-        self._first = 0  # the slots before it get nothing, so that an oversized batch is first in the response
+        self._first = 0  # earlier slots are skipped, so that this slot's oversized batch is first in the response
         self._limit = max_bytes
         self._dropped = False  # data was released before sleeping and must be read again
         self._final = False  # the next response is sent without sleeping or reading again
@@ -244,7 +244,10 @@ class WaitingFetch:
     def start(
         self, first: tuple[ServedPartition, Read | asyncio.Future[Any]] | None = None
     ) -> Reply | asyncio.Future[Reply | None]:
-        """Read, and return the reply or a future of it. `first` is the only partition and its read, if started."""
+        """Read, and return the reply or a future of it.
+
+        For a fetch of one partition, `first` may hold that partition and a read that the caller has already started.
+        """
         if first is not None:
             self._slots[0].partition, result = first
             self._reading = True
@@ -285,7 +288,7 @@ class WaitingFetch:
     # -- reading ------------------------------------------------------------------------------------------
 
     def _read_from(self, start: int) -> None:
-        """Read slots in order until the response is full. After a cold read, `_cold_done` resumes the loop."""
+        """Read slots in order until the response is full. After an asynchronous read, `_cold_done` resumes the loop."""
         self._reading = True
         for at in range(start, len(self._slots)):
             if self._total and (self._total >= self._max_bytes or self._discarded >= _MAX_DISCARDED):
@@ -399,12 +402,12 @@ class WaitingFetch:
 
     def _answer_or_sleep(self) -> None:
         ready = self._final or self._failed or self._over or (self._total and self._total >= self._min_bytes)
-        ready = ready or self._discarded > 0 or self._first > 0  # more is available than the response may have
+        ready = ready or self._discarded > 0 or self._first > 0  # data was left out, so do not wait for more
         # Full slots are not watched: they would wake the fetch immediately, with no room for more data.
         if ready or not (watched := [slot for slot in self._slots if not slot.size or self._room(slot) > 0]):
             self._answer()
             return
-        self._cancel_watches()  # here or in `_clean_up`, so that it does not delay the response
+        self._cancel_watches()  # old watches are cancelled only now or in `_clean_up`, to keep responses fast
         for slot in watched:
             assert slot.partition is not None  # otherwise `_failed` would be set
             slot.idle = True
@@ -496,5 +499,5 @@ class WaitingFetch:
 
 
 def _forget(future: asyncio.Future[Any]) -> None:
-    """Retrieve the exception of an abandoned cold read, so that asyncio does not log it."""
+    """Retrieve the exception of an abandoned read, so that asyncio does not log it."""
     future.add_done_callback(lambda done: done.cancelled() or done.exception())

@@ -8,7 +8,7 @@ from itertools import count
 from flyq.model.messages.core import ONE_BATCH, FetchPartition
 
 MAX_WAITING = 20_000
-"""Offsets that `OversizedBatches` remembers; the oldest are forgotten."""
+"""The limit on entries in `OversizedBatches`. The oldest are dropped."""
 
 
 def partition_limit(wanted: FetchPartition, size: int) -> int:
@@ -17,9 +17,10 @@ def partition_limit(wanted: FetchPartition, size: int) -> int:
 
 
 class OversizedBatches:
-    """Gives turns to batches that exceed a limit, and so can only be first in a response.
+    """A queue of partitions whose next batch exceeds a fetch limit, and so can be sent only first in a response.
 
-    Without turns, such a batch would starve behind a busy partition if the client always names them in the same order.
+    A fetch starts reading at the partition that has been queued longest. Otherwise an oversized batch would starve
+    behind a busy partition if the client always lists its partitions in the same order.
     """
 
     def __init__(self) -> None:
@@ -27,7 +28,7 @@ class OversizedBatches:
         self._tickets = count()
 
     def add(self, wanted: FetchPartition, size: int = 0) -> None:
-        """Queue a partition's offset, with its batch size if known. It keeps an earlier place."""
+        """Queue a partition's fetch offset, with its batch size if known. If already queued, it keeps its position."""
         key = _key(wanted)
         ticket, known = self._waiting.get(key) or (next(self._tickets), 0)
         self._waiting[key] = ticket, size or known
@@ -44,7 +45,7 @@ class OversizedBatches:
         return self._waiting.get(_key(wanted), (0, 0))[1] if self._waiting else 0
 
     def take_turn(self, partitions: Iterable[FetchPartition]) -> int:
-        """Dequeue the partition that has waited longest and return its index, or 0 if none waits."""
+        """Dequeue the one of `partitions` that was queued first and return its index, or 0 if none is queued."""
         if not self._waiting:
             return 0
         keys = enumerate(map(_key, partitions))

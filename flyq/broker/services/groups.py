@@ -42,7 +42,7 @@ from flyq.model.security import Operation, ResourceKind
 
 CREATE_SECONDS = 10.0
 SHORT_METADATA = 1_024
-"""The limit on offset metadata below `KAFKA_LEVEL`."""
+"""The size limit of offset metadata while the feature level is below `KAFKA_LEVEL`."""
 
 
 class GroupDirectory:
@@ -81,12 +81,15 @@ class GroupDirectory:
         return found
 
     async def kafka_groups(self, feature: str = "groups of Kafka clients") -> GroupsImage:
-        """Like `groups`, at `KAFKA_LEVEL`. Raises `NotAvailable`, naming `feature`, while a broker is too old."""
+        """Like `groups`, but first raise the feature level to `KAFKA_LEVEL`.
+
+        Raises `NotAvailable`, naming `feature`, while a broker's release is too old for that level.
+        """
         await self._kafka_level.activate(feature)
         return await self.groups()
 
     async def groups_for(self, offsets: Iterable[OffsetCommitPartition | ResetPartition]) -> GroupsImage:
-        """Like `groups`, at the feature level that these offsets need."""
+        """Like `groups`, but first raise the feature level if the metadata of these offsets needs it."""
         if _has_long_metadata(offsets):
             return await self.kafka_groups(f"offsets with more than {SHORT_METADATA} bytes of metadata")
         return await self.groups()

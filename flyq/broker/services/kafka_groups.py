@@ -28,7 +28,7 @@ from flyq.model.security import Operation, ResourceKind
 
 NEW_PATTERN_SECONDS = 5.0
 KNOWN_PATTERN_SECONDS = 0.3
-"""After this long a member gets the matches so far, so that other members' slow patterns cannot expire its session."""
+"""How long a heartbeat waits for an unchanged pattern. It is short, so that slow patterns cannot expire a session."""
 
 
 class ClassicGroupHandlers:

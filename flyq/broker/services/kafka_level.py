@@ -1,4 +1,4 @@
-"""Activates the feature level for magic 2 batches, which older brokers would store but not compact or convert."""
+"""Activates the feature level for Kafka's batch format (magic 2), which older brokers cannot compact or convert."""
 
 from __future__ import annotations
 

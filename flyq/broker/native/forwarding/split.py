@@ -109,7 +109,7 @@ def merge(
 
 
 def by_size(payload: Sequence[Buffer], sizes: Sequence[int]) -> list[list[Buffer]]:
-    """Split the payload into runs of `sizes` bytes, which must sum to its length. Buffers are sliced only if needed."""
+    """Split the payload into one buffer list per entry of `sizes`, which must sum to its length. Nothing is copied."""
     found: list[list[Buffer]] = []
     left = list(reversed(payload))
     for size in sizes:

@@ -1,6 +1,6 @@
 """Leader elections (M8), unclean recovery (M5) and cluster-wide configuration changes.
 
-Requests are validated here and decided when the metadata command is applied.
+Requests are validated here, and checked again against the current metadata when their command is applied.
 """
 
 from __future__ import annotations

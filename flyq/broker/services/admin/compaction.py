@@ -213,7 +213,7 @@ def _accept(
     *,
     dry_run: bool,
 ) -> None:
-    """Fill in `result` and queue a pass if one may run. Raises the reason if the log cannot be compacted."""
+    """Fill in `result` and queue a compaction pass if one may run. Raises if the log cannot be compacted."""
     if isinstance(look, FlyqError):
         raise look
     config = partition.config

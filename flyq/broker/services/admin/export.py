@@ -39,7 +39,10 @@ class ExportMetadataHandler:
         return Reply(b.ExportMetadataResponse(image.index, request.peer.principal, next_page), (data,))
 
     def _page(self, image: MetadataImage, page: int) -> tuple[bytes, int]:
-        """Return a page and the next page's number, or 0. A page's number is that of its first offsets partition."""
+        """Return a page and the next page's number, or 0 after the last.
+
+        Groups are paged by `__consumer_offsets` partition: a page's number is the first partition that it covers.
+        """
         metadata = b.ClusterMetadata(image.cluster_id) if page else self._without_groups(image)
         size = 0
         for partition in image.groups.partitions[page:] if image.groups else ():
@@ -102,7 +105,7 @@ def _token(token: Token) -> s.TokenChange:
 
 
 class ExportRecordsHandler:
-    """Like a fetch, but also reports what compaction may have removed."""
+    """Reads batches like a fetch, and also reports the offsets up to which compaction may remove records."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context

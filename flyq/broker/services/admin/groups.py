@@ -46,7 +46,7 @@ from flyq.model.security import ResourceKind, resource_name
 
 PAGE_GROUPS = 1_000
 SHOWN_OFFSETS = 20_000
-"""Assigned partitions and committed offsets per response. Groups after the one that exceeds this are omitted."""
+"""Assigned partitions plus committed offsets per response. Once it is exceeded, the remaining groups are omitted."""
 
 
 class ListGroupsHandler:
@@ -214,7 +214,7 @@ class AlterGroupHandler:
         self._proposer = Proposer(context)
 
     async def __call__(self, request: ServiceRequest) -> Reply:
-        """Raises `InvalidConfig`, `GroupFull`, and `UnknownGroup` while a broker is too old to create the group."""
+        """Raises `InvalidConfig`, `GroupFull`, or `UnknownGroup` if a broker's release is too old to create a group."""
         message = cast(AlterGroupRequest, request.message)
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         if ASSIGNOR in message.set_configs:

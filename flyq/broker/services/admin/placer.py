@@ -1,7 +1,7 @@
 """Keeps new partitions off fenced and impaired brokers (M7).
 
-The placement that a command implies must never change, because stored commands are replayed. The proposing broker
-therefore adds an explicit assignment to the command.
+The default placement of a command without an assignment must never change, because stored commands are replayed. To
+avoid a broker, the proposing broker therefore adds an explicit assignment to the command.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ C = TypeVar("C", CreateTopic, AddPartitions)
 
 
 class Placer:
-    """Assigns replicas, counting partitions in flight so that concurrent topics start on different brokers."""
+    """Assigns replicas. Partitions still being created count too, so concurrent topics start on different brokers."""
 
     def __init__(self, image: Callable[[], MetadataImage]) -> None:
         self._image = image
@@ -32,7 +32,7 @@ class Placer:
 
     @contextmanager
     def placed(self, command: C) -> Iterator[C]:
-        """Yield the command to propose. If it has gained `replicas`, it needs feature level 5."""
+        """Yield the command to propose. If an assignment (`replicas`) was added, the command needs feature level 5."""
         assignment = self._assignment(command) if command.replicas is UNSET else []
         placed = replace(command, replicas=assignment) if assignment else command
         self._in_flight += len(assignment)

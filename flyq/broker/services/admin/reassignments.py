@@ -34,7 +34,7 @@ class ReassignmentHandlers:
             raise InternalTopic(f"topic {OFFSETS_TOPIC!r} is on every broker and cannot be reassigned")
         targets = [PartitionTarget(p.topic_id, p.partition, p.replicas, p.expected) for p in message.partitions]
         command = ReassignPartitions(targets, message.throttle, self._context.wall_ms())
-        # Raising the level prevents a downgrade, so only a request that changes something does it.
+        # Raising the feature level prevents a downgrade, so it is raised only if the request changes something.
         result = self._proposer.try_out(command, after=SetFeatureLevel(max(image.feature_level, REASSIGNMENT_LEVEL)))
         _check_disks(image, targets)
         if any(result["changed"]) and not message.validate_only:
@@ -68,7 +68,7 @@ class ReassignmentHandlers:
 
 
 def _kafka_throttle(image: MetadataImage, state: PartitionState) -> int:
-    """Return the lowest of Kafka's rates for the new replicas, or 0 if there is none."""
+    """Return the lowest Kafka-style replication throttle that applies to the new replicas, or 0 if there is none."""
     rates = (rate for broker in state.adding for rate in replica_rates(image, state, broker) if rate is not None)
     return min((max(rate, 1) for rate in rates), default=0)
 

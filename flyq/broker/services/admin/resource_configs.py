@@ -26,7 +26,7 @@ _GROUP_DEFAULTS = {ASSIGNOR: DEFAULT_ASSIGNOR} | {key: str(default) for key, (de
 
 
 class DescribeResourceConfigsHandler:
-    """Includes changes just made through another broker, unless there is no quorum."""
+    """Catches up with the controller first, to include changes made through other brokers. Works without a quorum."""
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
@@ -57,7 +57,8 @@ class DescribeResourceConfigsHandler:
         topic = known_topic(image, resource.name)
         configs = self._effective(topic.configs)
         minimum = configs["min.insync.replicas"]
-        if minimum.origin != "topic":  # Kafka's tools do not know about the cap, and would report too few replicas
+        # FlyQ caps an inherited value at the replication factor. Kafka's tools do not, and would report under-min-ISR.
+        if minimum.origin != "topic":
             minimum.value = str(min(int(minimum.value), topic.replication_factor))
         return configs
 

@@ -24,7 +24,7 @@ from flyq.replica.partition import Partition
 
 
 class RestoreTopicHandler:
-    """Creates and completes restored topics. Both steps can be repeated."""
+    """Creates a topic for a restore, and later marks the restore as complete. Both steps are idempotent."""
 
     def __init__(self, cluster: ClusterContext, logs: LogContext) -> None:
         self._context = cluster
@@ -51,7 +51,7 @@ class RestoreTopicHandler:
         if existing is not None and existing.configs.get(RESTORED_FROM) == message.backup_id:
             return existing.topic_id
         self._proposer.try_out(SetFeatureLevel(max(RESTORE_LEVEL, image.feature_level)))
-        topic = KafkaNewTopic(**asdict(message.topic))  # a backup includes the keys that only Kafka has
+        topic = KafkaNewTopic(**asdict(message.topic))  # this type accepts the Kafka-only settings in a backup
         if message.validate_only:
             return (await self._topics.create(topic, deadline, dry_run=True)).topic_id
         await self._proposer.raise_level(RESTORE_LEVEL, deadline)

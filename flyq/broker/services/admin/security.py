@@ -1,6 +1,6 @@
 """Describes and alters users, tokens, ACLs and quotas.
 
-Changes are validated here and decided when the metadata command is applied.
+Changes are validated here. Checks that depend on the metadata run when the command is applied.
 """
 
 from __future__ import annotations
@@ -239,7 +239,7 @@ class SecurityController:
         scram, sha512 = _scram(Scram, change.scram), _scram(ScramSha512, change.scram_sha512)
         only = change.only if isinstance(change, KafkaUserChange) else None
         if (only or sha512) and self._context.image().feature_level < SCRAM_SHA_512_LEVEL:
-            await self._proposer.refresh(deadline)  # the level may just have risen, or the last broker been upgraded
+            await self._proposer.refresh(deadline)  # the local feature level and broker versions may be outdated
         image, level = self._context.image(), SECURITY_LEVEL
         if only is ScramHash.SHA_512 or (sha512 and not scram):
             level = SCRAM_SHA_512_LEVEL
@@ -293,8 +293,8 @@ class SecurityController:
     async def change_acls(self, change: s.AlterAclsRequest, asker: str, deadline: float) -> s.AlterAclsResponse:
         """Add and remove ACLs, and enable or disable access control.
 
-        Raises `InvalidName`, and `NotAuthorized` if the principal `asker` enables access control without being a
-        superuser, since it could not undo that.
+        Raises `InvalidName`. Raises `NotAuthorized` if the requesting principal, `asker`, enables access control
+        without being a superuser, because it would lock itself out.
         """
         for acl in change.add:
             check_acl_operation(acl.operation, acl.resource_kind)

@@ -35,7 +35,7 @@ MAX_TIMEOUT_MS = 600_000
 AT_ONCE = 16
 """The limit on concurrent local waits, each of which is rechecked at every partition change.
 
-Topics are opened in creation order, so later waits lose nothing by queueing.
+Partitions are opened in creation order, so a wait that is queued behind earlier ones is not delayed by them.
 """
 
 _LATER = (BrokerUnreachable, NotReady, OutcomeUnknown, RequestTimedOut, ConnectionLost, BrokerShuttingDown, BrokerBusy)

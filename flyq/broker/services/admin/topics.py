@@ -1,7 +1,7 @@
 """Creates, deletes and alters topics, with one result per topic in request order.
 
-Each change is validated against this broker's plugins, proposed, and awaited until it takes effect. Whatever depends
-only on metadata is decided when the command is applied, identically on every broker; dry runs use the same function.
+Each change is validated against this broker's plugins, proposed, and awaited until it takes effect. Checks that depend
+only on metadata run when the command is applied, identically on every broker. Dry runs use the same checks.
 """
 
 from __future__ import annotations
@@ -241,7 +241,7 @@ class TopicController:
         check_strategies(configs, count)
         commands: list[Command] = []
         if wanted.set_configs or wanted.remove_configs:
-            # Below its feature level, a key is neither set nor known.
+            # A key that needs a higher feature level cannot be set yet, and the command would reject its removal.
             removed = [key for key in wanted.remove_configs if is_storable(key, self._context.image().feature_level)]
             commands.append(AlterTopicConfigs(topic.topic_id, configs, removed))
         if not commands and not wanted.partitions:
