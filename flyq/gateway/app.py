@@ -74,7 +74,7 @@ class Gateway:
         tls: Callable[[], PortTls] | None = None,
         expiry_ms: Callable[[str], int | None] = lambda topic: None,
     ) -> None:
-        """`logins=None` disables authentication. `tls` is called for each new connection; None means plain text."""
+        """`logins=None` disables authentication. `tls` returns the current TLS settings; None disables TLS."""
         self._registry = registry
         self._clock = clock or SystemClock()
         self._facts = facts
@@ -204,14 +204,14 @@ class Gateway:
         return _health_response(facts, health.not_ready(facts))
 
     def _told(self, request: web.Request) -> health.HealthFacts:
-        """Return the health facts. The failure text can name topics, so it requires permission to see the cluster."""
+        """Return the health facts. The failure text can name topics, so it needs Describe permission on the cluster."""
         facts = self._facts()
         if not facts.failure or self._sees_cluster(request):
             return facts
         return msgspec.structs.replace(facts, failure="see the broker's log")
 
     async def _healthz(self, request: web.Request) -> web.Response:
-        """Report health. The reason texts name topics, so clients that may not see the cluster get only the codes."""
+        """Report health. Reasons can name topics, so clients without Describe on the cluster get only their codes."""
         facts = self._facts()
         return _health_response(facts, health.not_healthy(facts), in_words=self._sees_cluster(request))
 
@@ -241,7 +241,7 @@ class Gateway:
 
 
 def _forget_applications() -> None:
-    """Clear aiohttp's process-wide cache of the last 1,024 middleware chains, which would keep a stopped broker alive.
+    """Clear aiohttp's process-wide cache of middleware chains, which would keep a stopped broker in memory.
 
     Other brokers in the process rebuild their entries on the next request.
     """

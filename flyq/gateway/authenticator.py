@@ -24,7 +24,7 @@ class HttpAuthenticator:
     def note(self, request: web.Request) -> Session | None:
         """Authenticate the request, and store its session on the connection. Return None if it is anonymous.
 
-        Raises `AuthenticationFailed` for an invalid token. An invalid cookie is ignored, so that its owner can still
+        Raises `AuthenticationFailed` for an invalid token. An invalid cookie is ignored, so that the browser can still
         reach the login page.
         """
         protocol = cast(GatewayProtocol, request.protocol)

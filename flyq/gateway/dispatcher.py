@@ -1,4 +1,4 @@
-"""Send requests through the broker's pipeline on behalf of HTTP clients, to one broker or to all."""
+"""Execute native requests on behalf of HTTP clients, on one broker or on all of them."""
 
 from __future__ import annotations
 

@@ -81,7 +81,7 @@ class LoginPage:
         logins = self._logins
         if not user:
             return logins.cookie(logins.by_token(remote, password.strip()))
-        async with self._one:  # a flood uses at most one core, and concurrent guesses cannot evade the rate limit
+        async with self._one:  # one check at a time limits CPU use, and stops concurrent guesses evading the backoff
             logins.check_pause(remote, user)
             shown = await asyncio.to_thread(logins.fitting, user, password)
             if shown is None:

@@ -1,6 +1,7 @@
 """aiohttp's HTTP protocol with the client port's request timeout and `max_connections` limit.
 
-Native frames sent before the upgrade get an error frame. Other input that is not HTTP gets a JSON error.
+A client that sends native frames without first requesting the upgrade gets an error frame. A Kafka client is
+disconnected, with a warning in the log. Other input that is not HTTP gets a JSON error.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ _KAFKA_WARNING_SECONDS = 10.0
 
 
 class _State(enum.Enum):
-    """The meaning of the next bytes: undetermined, HTTP, the head of an upgrade request, or frames that follow it."""
+    """What the next bytes are: not yet known, HTTP, the head of an upgrade request, or frames sent after that head."""
 
     START = enum.auto()
     HTTP = enum.auto()
@@ -172,7 +173,7 @@ class GatewayProtocol(RequestHandler):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Close after a refused upgrade: frames may follow it, so a proxy must not reuse the connection."""
+        """Send a response. Close after a refused upgrade or an unread produce body, as the next bytes are not HTTP."""
         unread = request.content is self._produce_body and not request.content.at_eof()
         if unread or request.path == _UPGRADE_PATH:
             resp.force_close()
@@ -250,7 +251,7 @@ class GatewayProtocol(RequestHandler):
                 return
             if self._produce_body is body:
                 self._counts.bad_requests += 1
-                if body is None:  # otherwise the client would take this for the response to its write
+                if body is None:  # with a produce in flight, the client would take this error for its response
                     self._refuse(InvalidRequest(f"an HTTP request can have at most {MAX_REQUEST_BYTES} bytes"), 431)
                 self.force_close()
 
@@ -290,7 +291,7 @@ class GatewayProtocol(RequestHandler):
         self.force_close()
 
     def _refuse_kafka(self) -> None:
-        """Kafka clients reconnect several times a second, so the warning is rate limited."""
+        """Disconnect a Kafka client. The warning is rate limited, because they reconnect several times a second."""
         self._counts.bad_requests += 1
         now = self._loop.time()
         if self.transport is not None and now - self._counts.kafka_warned_at >= _KAFKA_WARNING_SECONDS:

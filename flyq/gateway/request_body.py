@@ -17,9 +17,9 @@ from flyq.model.request import Peer
 from flyq.net.registry import ConnectionRegistry
 
 MAX_BODY_BYTES = 8 * MIB
-"""After decompression. Processing a body of this size takes most of the request memory budget."""
+"""The size limit of a body after decompression. Processing that much takes most of the request memory budget."""
 MAX_WAITING = 64
-"""Requests that may wait for memory. Each holds the start of its body outside the budget."""
+"""The most requests that may wait for memory. Each holds the start of its body, which the budget does not count."""
 _SMALL_BODY = 64 * KIB
 _DISCARD_SECONDS = 2.0
 
@@ -41,7 +41,10 @@ class BodyReader:
 
     @asynccontextmanager
     async def read(self, request: web.Request, peer: Peer) -> AsyncIterator[Body]:
-        """Raises `RecordTooLarge`, `BrokerBusy`, `InvalidRequest` or `HTTPRequestTimeout`."""
+        """Reserve memory and read the body.
+
+        Raises `RecordTooLarge`, `BrokerBusy`, `InvalidRequest` or `HTTPRequestTimeout`.
+        """
         _check_size(request.content_length or 0)
         if request.version == HttpVersion11 and request.headers.get("Expect", "").lower() == "100-continue":
             with suppress(ConnectionError):
@@ -100,7 +103,7 @@ class BodyReader:
                 data += chunk
                 if registry.meter is not None:
                     registry.payer(peer).received(len(chunk), clock(), requests=0)
-                await asyncio.sleep(0)  # reads of a compressed body need not suspend
+                await asyncio.sleep(0)  # reading a compressed body may never yield to the event loop
         except TimeoutError:
             raise web.HTTPRequestTimeout(reason="the request body did not arrive in time") from None
         except (ConnectionError, web.RequestPayloadError, HttpProcessingError):

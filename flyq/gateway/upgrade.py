@@ -1,7 +1,8 @@
 """`GET /v1/binary` with `Upgrade: flyq/1`: switch a connection to the native protocol.
 
 This module writes the 101 response and hands the transport, with any bytes that followed the request, to a
-`ServerConnection`. aiohttp is unaware of this, so its handler waits for the connection to close and then notifies it.
+`ServerConnection`. aiohttp does not know about the handover, so the request handler waits until the connection closes
+and then calls `connection_lost` on aiohttp's protocol.
 """
 
 from __future__ import annotations
@@ -93,7 +94,7 @@ def peer_of(request: web.Request) -> Peer:
 
 
 def session_of(request: web.Request) -> Session | None:
-    """Return the request's session, or None if anonymous. It is kept on the connection, which is not multiplexed."""
+    """Return the request's session, or None if anonymous. It is stored on the connection, one request at a time."""
     session: Session | None = getattr(request.protocol, "session", None)
     return session
 

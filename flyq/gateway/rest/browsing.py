@@ -20,7 +20,7 @@ from flyq.records.slices import open_slices, whole
 PAGE_BYTES = 4 * MIB
 """The size limit of a page's JSON. The last record may exceed it."""
 _DECODED_BYTES = 8 * MIB
-"""One call returns after decoding this much, so that it does not keep the memory budget for long."""
+"""`take` and `take_before` return after decoding this many bytes, so that they release the memory budget soon."""
 _MAX_HEADER_BYTES = MIB
 
 
@@ -74,7 +74,7 @@ class Page(NamedTuple):
         return len(self.records) >= wanted.limit or self.size >= PAGE_BYTES
 
     def behind(self, older: list[dict[str, Any]], start: int, wanted: PageRequest) -> Page:
-        """Extend this page (newest first) with `older` (oldest first), the matching records from offset `start` on."""
+        """Append older records to a newest-first page. `older` has the matches from offset `start` on, oldest first."""
         records, size = list(self.records), self.size
         for record in reversed(older):
             if len(records) >= wanted.limit or size >= PAGE_BYTES:
@@ -85,9 +85,10 @@ class Page(NamedTuple):
 
 
 def take(data: Buffer, page: Page, wanted: PageRequest, end: int) -> Page:
-    """Extend the page with records of the first batches in `data`, from its `next` up to `end`.
+    """Extend the page with matching records from `data`, from offset `page.next` up to but excluding `end`.
 
-    Call it through `budget.run`. Raises `CorruptBatch`.
+    Stops early once the page is full or `_DECODED_BYTES` were decoded. Call it through `budget.run`, which limits the
+    memory used for decompression. Raises `CorruptBatch`.
     """
     records, following, size = list(page.records), page.next, page.size
     at = decoded = 0
@@ -108,7 +109,7 @@ def take(data: Buffer, page: Page, wanted: PageRequest, end: int) -> Page:
 
 
 def take_before(data: Buffer, page: Page, wanted: PageRequest, low: int) -> Page:
-    """Like `take`, but newest first. `data` directly precedes the page's `next`; offsets below `low` are skipped."""
+    """Like `take`, but newest first, from `page.next` down to `low`. `data` has the batches just below `page.next`."""
     decoded = 0
     for at, _ in reversed(list(iter_headers(data))):
         header = check_batch(data, at, len(data) - at)

@@ -86,7 +86,7 @@ class RestCluster:
         return await self._groups.lagging(request) if wanted else []
 
     async def _unhealthy(self, request: web.Request, leader: int | None) -> list[c.PartitionDescription]:
-        """Return the unhealthy partitions that `leader` reports, or for None all that the local metadata shows."""
+        """Return the unhealthy partitions that `leader` leads. With None, return all that this broker knows of."""
         message = c.DescribePartitionsRequest(led_only=leader is not None, unhealthy_only=True)
         found: list[c.PartitionDescription] = []
         while True:
@@ -102,7 +102,7 @@ class RestCluster:
             message.after = page.next_page
 
     async def brokers(self, request: web.Request) -> web.Response:
-        """Report each broker's metadata, with its own description of its process and Raft state, or else the error."""
+        """List the brokers, each with its own report of its process and Raft state, or the error in getting that."""
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         told, nodes = await asyncio.gather(

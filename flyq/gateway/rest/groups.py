@@ -66,7 +66,7 @@ class RestGroups:
                 break
             message = o.ListGroupsRequest(page.groups[-1].group)
             await asyncio.sleep(0)
-        # Whole minutes, because brokers measure at different moments and rows would keep changing places.
+        # Sort by whole minutes: brokers measure at different moments, so rows would otherwise keep changing places.
         listings.sort(key=lambda one: (-behind[one.group].lag_ms // 60_000, -behind[one.group].lag))
         return [_summary(listing) | _total_lag(listing, behind[listing.group]) for listing in listings]
 
@@ -82,7 +82,7 @@ class RestGroups:
         message = o.DescribeGroupsRequest([listing.group for listing in page.groups])
         found, _ = await self._ask(request, apis.DESCRIBE_GROUPS, message, o.DescribeGroupsResponse)
         rows = []
-        for listing, info in zip(page.groups, found.groups, strict=False):  # a large response ends early
+        for listing, info in zip(page.groups, found.groups, strict=False):  # a large response omits the last groups
             committed = [entry for entry in info.offsets if entry.topic_id == topic.topic_id]
             if committed or any(topic.name in member.topics for member in info.members):
                 rows.append(_summary(listing) | _topic_lag(await self._offsets(request, committed, {})))
@@ -119,7 +119,7 @@ class RestGroups:
         )
 
     async def _behind(self, request: web.Request) -> tuple[dict[bytes, GroupTrend], int]:
-        """Return each group's lag over the partitions whose leaders respond, and the trends' interval in milliseconds.
+        """Return each group's lag, summed over the leaders that respond, and the ms between the samples of a trend.
 
         If a group has committed offsets in more partitions than are counted here, its total lag is unknown.
         """

@@ -90,7 +90,7 @@ class LiveStreams:
         now = asyncio.get_running_loop().time()
         for key in [key for key, (until, _) in self._answers.items() if until <= now]:
             del self._answers[key]
-        key = (who, request.headers.get("Host", ""), path)  # brokers' addresses may depend on the one that was dialed
+        key = (who, request.headers.get("Host", ""), path)  # broker addresses in a response can depend on Host
         if key not in self._answers:
             self._answers[key] = now + SHARED_SECONDS, asyncio.ensure_future(_get(self._registry, request, path))
         return await asyncio.shield(self._answers[key][1])

@@ -118,7 +118,7 @@ def _cursor(text: str, numbers: list[int]) -> tuple[int, int]:
 
 
 async def _documents(offsets: list[int], payload: Buffer, room: int) -> tuple[list[dict[str, Any]], int]:
-    """Return the leading matches that fit, and the remaining room. Batches are in the order of `offsets`."""
+    """Return as many matches as fit in `room` bytes, and the room left. `payload` is in the order of `offsets`."""
     found: list[dict[str, Any]] = []
     while len(found) < len(offsets) and room > 0:
         taken, room = await budget.run(None, partial(_take, offsets[len(found) :], payload, room))
@@ -129,7 +129,7 @@ async def _documents(offsets: list[int], payload: Buffer, room: int) -> tuple[li
 
 
 def _take(offsets: list[int], payload: Buffer, room: int) -> tuple[list[dict[str, Any]], int]:
-    """Decode the matches of the first batches, stopping after a large one."""
+    """Decode matches until `room` is used up or `_PAGE_BYTES` of batches were decoded. Also return the room left."""
     found: list[dict[str, Any]] = []
     decoded = 0
     for at, header in iter_headers(payload):
@@ -149,7 +149,7 @@ def _take(offsets: list[int], payload: Buffer, room: int) -> tuple[list[dict[str
 
 
 def _exceeds_page(record: StoredRecord) -> bool:
-    """Estimate the size of the JSON, in which a control character takes six bytes."""
+    """Estimate whether a record's JSON alone would exceed a page. A control character takes six bytes in JSON."""
     room = _PAGE_BYTES
     headers = (field for name, value in record.headers for field in (name.encode(), value))
     for field in chain((record.key, record.value), headers):

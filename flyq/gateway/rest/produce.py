@@ -36,7 +36,7 @@ class RestProduce:
     def __init__(
         self, registry: ConnectionRegistry, wall_ms: Callable[[], int], expiry_ms: Callable[[str], int | None]
     ) -> None:
-        """`expiry_ms` returns the age at which a topic's records are deleted, if they are."""
+        """`expiry_ms` returns the age at which retention deletes a topic's records, or None if it never does."""
         self._expiry_ms = expiry_ms
         self._registry = registry
         self._wall_ms = wall_ms
@@ -102,7 +102,7 @@ class RestProduce:
 
 
 def _is_command_line_form(request: web.Request) -> bool:
-    """Whether this is the default content type of `curl -d` or wget, which is refused from anything like a browser."""
+    """Return whether curl or wget sent this with its default form content type. Browsers must not match (CSRF)."""
     return (
         request.content_type == "application/x-www-form-urlencoded"
         and not any(name in request.headers for name in _BROWSER_HEADERS)
@@ -111,7 +111,7 @@ def _is_command_line_form(request: web.Request) -> bool:
 
 
 def _failed_rows(write: PartitionWrite, error: FlyqError) -> dict[int, dict[str, Any]]:
-    """Return rows by input position. Records without a key are marked, instead of being listed in every row."""
+    """Return a failed write's response rows, by position in the request. A record without a key gets its own error."""
     keyless = error.details.pop("records", ()) if isinstance(error, KeyRequired) else ()
     outcome = "unknown" if may_be_written(error) else "not written"
     row = {"partition": write.partition, "offset": None, "outcome": outcome, **error_body(error)}
@@ -144,7 +144,7 @@ def _response(
     counts = Counter(row["outcome"] for row in rows.values())
     if counts["not written"] == len(rows):
         return json_response(error_body(cause) | body, status_of(cause))
-    # HTTP clients take 207 for success, and many repeat a request after a 5xx, which would duplicate records.
+    # Use 409: HTTP clients take 207 for success, and many retry after a 5xx, which would duplicate records.
     message = f"{counts['written']} of {len(rows)} records were written, and {counts['unknown']} more may have been"
     summary = error_body(cause)["error"] | {"message": f"{message}: {cause.message}", "retriable": False}
     return json_response({"error": summary} | body, 409)

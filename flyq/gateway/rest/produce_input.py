@@ -26,7 +26,7 @@ from flyq.records.partitioner import DEFAULT_PARTITIONER, PARTITIONERS
 
 MAX_RECORDS = 10_000
 MAX_HEADERS = 50_000
-"""The limit over all records of a request."""
+"""The most record headers in one request, over all its records."""
 MAX_HEADERS_BYTES = 256 * KIB
 """The size limit of the JSON of one record's headers."""
 
@@ -136,7 +136,10 @@ def _sequence(body: bytes | bytearray) -> Iterator[Raw]:
 
 @cache
 def _array_prefix() -> msgspec.json.Decoder[Any]:
-    """A decoder that skips excess elements. A list's `max_length` is checked only after all are allocated."""
+    """Return a decoder for the first `MAX_RECORDS + 1` items of an array, which skips the rest.
+
+    A list with `max_length` would not bound memory, because msgspec checks it only after allocating all items.
+    """
     fields = [(f"item{number}", Raw, _ABSENT) for number in range(MAX_RECORDS + 1)]
     return msgspec.json.Decoder(msgspec.defstruct("ArrayPrefix", fields, array_like=True))
 
@@ -157,7 +160,7 @@ def _record(item: Raw, now_ms: int) -> InputRecord:
     ]
     key, value = bytes_from_raw_json("key", record.key), bytes_from_raw_json("value", record.value)
     timestamp = now_ms if record.timestamp is None or record.timestamp == -1 else check_timestamp(record.timestamp)
-    # In a consumed record, the partition is that of the source topic.
+    # A record with an offset was copied from consumer output. Its partition refers to the source topic, so ignore it.
     partition = record.partition if record.offset is None else None
     return InputRecord(key, value, headers, timestamp, partition, record_size(key, value, headers))
 

@@ -33,7 +33,7 @@ MOST_BYTES = MIB
 _SECONDS = 1.5
 """After this time a partial page is returned, because a filter may match nothing in a long log."""
 _AT_ONCE = 2
-"""Requests that are served concurrently, and partitions that each of them reads concurrently."""
+"""The most requests served concurrently, and also the most partitions that one request reads concurrently."""
 _RESPONSE_BYTES = 8 * MIB
 """The size limit of the records' JSON, over all partitions. A single record may exceed it."""
 _READ_BYTES = 256 * KIB
@@ -153,7 +153,7 @@ class RestRecords:
 
 
 def _time(text: str, now_ms: int) -> int:
-    """A number is always milliseconds here, because programs pass record timestamps of any size."""
+    """Parse the time in `from=@...`. A bare number is always milliseconds, so that any record timestamp works."""
     if text.isdigit():
         return number(text, "from=@", 0, _TIME)
     try:

@@ -160,7 +160,7 @@ class Rest:
     async def _ask_leaders(
         self, request: web.Request, message: c.DescribePartitionsRequest, page: c.DescribePartitionsResponse
     ) -> None:
-        """Replace rows of `page` with their remote leaders' versions. Rows of unresponsive leaders stay unchanged."""
+        """Replace each row of `page` with the one from the partition's leader, if that is remote and responds."""
         leaders = sorted(
             {state.leader for state in page.partitions if state.leader is not None and state.high_watermark < 0}
         )
