@@ -4,7 +4,7 @@
 - keys: null (no record has a key) or an array of byte strings and nulls
 - values: an array of byte strings and nulls (null = tombstone)
 - headers: null or an array of (null or `[[name, value], ...]`)
-- offsets: null (dense) or little-endian i32 deltas from base_offset, increasing (a compacted batch)
+- offsets: null (consecutive offsets) or increasing little-endian i32 deltas from base_offset (a compacted batch)
 
 cbor2 encodes and decodes a whole column in one C call, which avoids a Python loop over the records.
 """
@@ -35,7 +35,7 @@ _NULL = 0xF6
 _I32_SIZE = 4
 _I64 = struct.Struct("<q")
 _SCAN_FROM = 256 * KIB
-"""Smaller headers columns are decoded without a prior scan: they expand to at most 60 times their size in memory."""
+"""Headers columns up to this size skip `check_header_column`: decoded, they take at most 60 times their size."""
 
 
 class Columns(msgspec.Struct):
@@ -95,7 +95,7 @@ def body_parts(
 
 
 def timestamp_deltas(body: Buffer, count: int) -> Iterator[int]:
-    """Yield the timestamp deltas of a valid plain body without decoding its other columns."""
+    """Yield the timestamp deltas of a valid uncompressed body without decoding its other columns."""
     if body[1] == _NULL:
         return repeat(0, count)
     start = _timestamps_start(body)
@@ -103,7 +103,7 @@ def timestamp_deltas(body: Buffer, count: int) -> Iterator[int]:
 
 
 def without_timestamps(body: Buffer, count: int) -> Iterator[Buffer]:
-    """Yield the pieces of a valid plain body that has a timestamps column, with null in its place."""
+    """Yield the pieces of a valid uncompressed body, with its timestamps column (not null) replaced by null."""
     yield _FIVE + bytes([_NULL])
     yield memoryview(body)[_timestamps_start(body) + _I64.size * count :]
 

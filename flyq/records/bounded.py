@@ -14,9 +14,10 @@ from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, seal
 
 
 def small_body(batch: Buffer, header: BatchHeader, limit: int = SMALL_BODY_BYTES) -> Buffer | None:
-    """Return the plain body of a checked batch, or None if it decompresses to more than `limit` bytes. Never waits.
+    """Return the uncompressed body of a batch, or None if it decompresses to more than `limit` bytes.
 
-    Raises `CorruptBatch` and `UnsupportedCodec`.
+    Never waits for the memory budget. The caller has verified the batch with `check_batch`. Raises `CorruptBatch` and
+    `UnsupportedCodec`.
     """
     stored, codec = memoryview(batch)[HEADER_SIZE : header.size], header.codec
     if codec == compression.NONE:
@@ -28,10 +29,11 @@ def small_body(batch: Buffer, header: BatchHeader, limit: int = SMALL_BODY_BYTES
 
 @contextmanager
 def open_body(batch: Buffer, header: BatchHeader) -> Iterator[Buffer]:
-    """Provide the plain body of a checked batch, waiting for the budget if necessary; see `budget.hold`.
+    """Provide the uncompressed body of a batch, waiting for the memory budget if necessary; see `budget.hold`.
 
-    The body and all views of it are invalid after the block. The budget has no room for a copy of a body above
-    `MEDIUM_BODY_BYTES`. Raises `CorruptBatch`, also above `MAX_DECOMPRESSED_BYTES`, and `UnsupportedCodec`.
+    The caller has verified the batch with `check_batch`. The body and all views of it are invalid after the `with`
+    block. Do not copy a body larger than `MEDIUM_BODY_BYTES`: the budget has no room for the copy. Raises
+    `UnsupportedCodec`, or `CorruptBatch` if the body is invalid or exceeds `MAX_DECOMPRESSED_BYTES`.
     """
     if (body := small_body(batch, header)) is not None:
         yield body
@@ -55,7 +57,7 @@ def open_body(batch: Buffer, header: BatchHeader) -> Iterator[Buffer]:
 def build_batch(
     header: BatchHeader, pieces: Iterable[Buffer], codec: int, limit: int = MAX_BATCH_BYTES, *, fast: bool = False
 ) -> bytearray | None:
-    """Build a batch from the pieces of a plain body, without joining them.
+    """Build a batch from the pieces of an uncompressed body, without joining them.
 
     Returns None as soon as the batch exceeds `limit` or the body exceeds `MAX_DECOMPRESSED_BYTES`.
     """

@@ -1,11 +1,11 @@
 """The memory budget for decompressing and decoding batches, shared by all threads of a broker.
 
-Work on a small batch takes a few MiB and never waits; the number of threads bounds it. All other work holds one of two
-shares, each of which serves one holder at a time, in order of arrival. Medium batches therefore never wait for large
-ones. The holder of `MEDIUM` may wait for `LARGE` but not the reverse, and every holder has a thread, so there is no
-deadlock.
+Work on a small batch takes a few MiB and never waits; the number of threads bounds its total memory. All other work
+must hold one of two locks, called shares: `MEDIUM` or `LARGE`. Each is granted in order of arrival. Because they are
+separate, medium batches do not queue for `LARGE`. The holder of `MEDIUM` may wait for `LARGE` but not the reverse, and
+every holder has a thread to run on, so there is no deadlock.
 
-Threads that only decode, such as the compactor's, block in `hold`. The event loop and shared thread pools use `run`.
+Dedicated threads, such as the compactor's, may block in `hold`. The event loop and shared thread pools must use `run`.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Share:
 
 
 MEDIUM = Share()
-"""Covers a body of up to `MEDIUM_BODY_BYTES`, and the decoded records of one slice."""
+"""Permits holding a decompressed body of up to `MEDIUM_BODY_BYTES` in memory, and the decoded records of one slice."""
 LARGE = Share()
 """Like `MEDIUM`, for a body of up to `MAX_DECOMPRESSED_BYTES`."""
 
@@ -70,7 +70,7 @@ class _Thread(threading.local):
 
 
 class _ShareNeeded(BaseException):
-    """Ends an attempt of `run`. Not an `Exception`, so that the work's own handlers let it pass."""
+    """Aborts `attempt`. Not an `Exception`, so that `except Exception` in the work does not catch it."""
 
     def __init__(self, share: Share) -> None:
         self.share = share
@@ -107,8 +107,8 @@ def hold(share: Share) -> Iterator[None]:
 async def run(executor: Executor | None, work: Callable[[], _T]) -> _T:
     """Run `work` in `executor`, without ever blocking one of its threads on the budget.
 
-    Work that needs a share is abandoned, waits without a thread, and runs again from the start in a thread of its own.
-    It must therefore be repeatable. It keeps the share until it returns, so it should cover one large batch at most.
+    If `work` needs a share, it is aborted. It is then run again from the start in a new thread, once the share is free.
+    It must therefore be repeatable. It keeps the share until it returns, so it should process at most one large batch.
 
     Raises:
         BrokerBusy: No thread can be started.
@@ -132,7 +132,7 @@ def release_frames(error: BaseException | None) -> None:
 
 
 def attempt(work: Callable[[], _T], held: Share | None = None) -> _T | Share:
-    """Call `work` without ever waiting. If it needs another share than `held`, abandon it and return that share."""
+    """Call `work` without waiting for the budget. If it needs a share beyond `held`, abort it and return that share."""
     _thread.held, _thread.may_block = held, False
     try:
         return work()

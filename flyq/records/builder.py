@@ -29,8 +29,8 @@ from flyq.records.header import (
 from flyq.records.message import Headers, Message, own_headers
 
 RECORD_OVERHEAD = 72
-"""Bytes per record for the CBOR heads of its key and value (at most 10) and for its column entries in memory. Without
-the latter, a buffer of tiny records that is limited by `size` could use ten times that limit."""
+"""Bytes counted per record for the CBOR heads of its key and value (at most 10) and for its list entries in memory.
+Without the list entries, a buffer of tiny records could use ten times the memory that `BatchBuilder.size` reports."""
 BODY_OVERHEAD = 32
 """An upper bound for the CBOR heads of the five columns."""
 
@@ -190,7 +190,7 @@ def timestamp_deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> a
 def are_large(values: Sequence[bytes | None]) -> TypeGuard[Sequence[bytes]]:
     """Return whether to use `body_parts`, judging by the size of the first value.
 
-    A batch of 64 values of 16 KiB took 179 us with cbor2 and 60 us in pieces; at 1 KiB the two were equal.
+    Encoding 64 values of 16 KiB took 179 us with cbor2 and 60 us with `body_parts`; at 1 KiB the two were equal.
     """
     first = values[0]
     return first is not None and len(first) >= _LARGE and None not in values

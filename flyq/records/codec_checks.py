@@ -1,4 +1,4 @@
-"""Detects values that a codec would change, and lets pydantic read the field names that it writes."""
+"""Detects values that would not survive encoding and decoding, and makes pydantic accept its own output aliases."""
 
 from __future__ import annotations
 
@@ -50,9 +50,10 @@ def _parts(value: Any) -> Mapping[Any, Any] | None:
 
 
 def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any], at_risk: Collection[str] | None) -> None:
-    """Raise `ValueError` if `data` has lost a secret, a non-finite number or one of the fields `at_risk` (None: any).
+    """Raise `ValueError` if decoding `data` changes a secret, a non-finite number or an aliased field of `value`.
 
-    Other differences are the model's own conversions. Messages name the field but not its value.
+    `at_risk` names the aliased fields; None means that any field may be one. Other differences are assumed to be the
+    model's own conversions. Error messages name the field but not its value.
     """
     non_finite = "JSON has no NaN or infinity; use None or codecs.cbor"
     try:
@@ -93,7 +94,7 @@ def _differences(value: Any, decoded: Any, path: tuple[Any, ...]) -> Iterator[tu
 
 
 def pydantic_validator(adapter: Any) -> tuple[Any, set[str] | None]:
-    """Return a validator that also accepts serialization aliases, and the fields at risk (None: unknown)."""
+    """Return a validator that also accepts serialization aliases, and the aliased fields' names (None if unknown)."""
     from pydantic import PydanticUserError
     from pydantic_core import SchemaValidator
 

@@ -18,7 +18,7 @@ from flyq.model.nearest import did_you_mean
 
 _SIZE = struct.Struct(">I")
 _STEP = 256 * KIB
-"""Input for one call of a streaming compressor, which holds the GIL."""
+"""The input size for one call of a streaming compressor. Small, because the call holds the GIL."""
 
 
 class Codec(NamedTuple):
@@ -68,7 +68,8 @@ def compress_stream(number: int, pieces: Iterable[Buffer], *, fast: bool = False
         return
     codec, name = load_codec(number, fast), codec_name(number)
     if name == "snappy":
-        # A raw block is its length as a varint, then elements that refer only backwards, so blocks can be joined.
+        # A raw snappy block is a varint length, then elements that refer only backwards. Without their lengths, blocks
+        # can therefore be concatenated.
         for block in blocks(pieces):
             yield bytes(codec.compress(block))[len(_varint(len(block))) :]
         return
@@ -84,7 +85,7 @@ def compress_stream(number: int, pieces: Iterable[Buffer], *, fast: bool = False
 
 
 def stream_prefix(number: int, size: int) -> bytes:
-    """Return what precedes the output of `compress_stream` for a body of `size` bytes."""
+    """Return the size prefix that must precede the output of `compress_stream` for a body of `size` bytes."""
     if number == NONE:
         return b""
     return _SIZE.pack(size) + (_varint(size) if codec_name(number) == "snappy" else b"")
@@ -146,13 +147,13 @@ def decompress_into(number: int, stored: Buffer, target: bytearray | memoryview)
 
 @functools.cache
 def load_codec(number: int, fast: bool = False) -> Codec:
-    """Raises `UnsupportedCodec`."""
+    """Return a codec's functions. Raises `UnsupportedCodec`."""
     from cramjam import gzip, lz4, snappy, zstd  # imported late to save 1.4 MiB in brokers that never decompress
 
     codecs = {
         "gzip": Codec(lambda data: gzip.compress(data, level=1 if fast else 6), gzip.decompress_into),
         "zstd": Codec(lambda data: zstd.compress(data, level=1 if fast else 3), zstd.decompress_into),
-        # cramjam's default lz4 level is high compression: 122 MB/s at 16 KiB, level 1 gives 583
+        # cramjam's default lz4 level is high compression: 122 MB/s on 16 KiB inputs, against 583 MB/s at level 1.
         "lz4": Codec(lambda data: lz4.compress(data, level=1), lz4.decompress_into),
         "snappy": Codec(snappy.compress_raw, snappy.decompress_raw_into),
     }

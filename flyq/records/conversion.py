@@ -1,4 +1,4 @@
-"""Converts a batch to the other format, keeping its offsets, timestamps, leader epoch, producer fields and codec."""
+"""Converts batches between the FlyQ and Kafka formats, keeping offsets, timestamps, epoch, producer and codec."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ if accelerator.ENABLED:
     from flyq.records import _transcode
 
 RUN_BYTES = 8 * MIB
-"""Bounds the output for a batch that compresses far worse in parts than it did whole."""
+"""The output at which `convert` may stop early. A batch can compress far worse when it is split into parts."""
 _LENGTH_AND_MAGIC = struct.Struct(">8xI4xb").unpack_from
 
 
 class Part(NamedTuple):
-    """A range of offsets: one batch and its approximate uncompressed size, or why the range cannot be converted."""
+    """One converted batch and its approximate uncompressed size, or the `error` for offsets that did not convert."""
 
     base_offset: int
     next_offset: int
@@ -66,11 +66,11 @@ def convert(
     *,
     descending: bool = False,
 ) -> list[Part]:
-    """Convert a checked batch to the other format, `magic`, splitting it into batches of at most `limit` bytes.
+    """Convert a CRC-verified batch to the other format, `magic`, splitting it into batches of at most `limit` bytes.
 
-    Waits for the memory budget; see `budget.hold`. Without `start`, the parts cover the batch. With it, they are
-    consecutive and cover `start`, but those of a large batch may end about `RUN_BYTES` after it, or before it if
-    `descending`.
+    Waits for the memory budget; see `budget.hold`. Without `start`, the result covers the whole batch. With it, a large
+    batch may be converted only in part: from the offset `start` forward, or backward if `descending`, until the output
+    reaches about `RUN_BYTES`. The parts are always consecutive and in offset order.
     """
     target = BatchHeader(*header[:3], magic, 0, header.attributes & ~HOLE, *header[6:])
     first, following, codec = header.base_offset, header.next_offset, header.codec

@@ -27,13 +27,13 @@ class Scan(NamedTuple):
 
     largest_timestamp_delta: int
     keyless: Sequence[int] = ()
-    """Positions of the records without a key, if they were asked for."""
+    """Positions of the records without a key. Filled only if the scan was called with `keyed`."""
     sequential: bool = True
     """Whether the offset deltas are 0, 1, 2 and so on."""
 
 
 def scan_body(body: Buffer, count: int, keyed: bool) -> Scan:
-    """Check the structure of a plain body without copying its records. Raises `CorruptBatch`."""
+    """Check the structure of an uncompressed body without copying its records. Raises `CorruptBatch`."""
     largest, keyless, sequential = -(2**63), array("i"), True
     at = pairs = number = 0
     try:
@@ -67,7 +67,7 @@ def scan_body(body: Buffer, count: int, keyed: bool) -> Scan:
 
 
 def renumber_records(body: Buffer, count: int) -> Iterator[Buffer]:
-    """Yield a plain body that `scan_body` accepted in pieces, with the offset deltas 0, 1, 2 and so on."""
+    """Yield the pieces of an uncompressed body, with offset deltas 0, 1, 2 and so on. It must pass `scan_body`."""
     view, at = memoryview(body), 0
     for number in range(count):
         length, start = _read_int(body, at)
@@ -78,7 +78,7 @@ def renumber_records(body: Buffer, count: int) -> Iterator[Buffer]:
 
 
 def decode_body(body: Buffer, count: int, last_offset_delta: int) -> Columns:
-    """Decode a plain body of `count` records. Raises `CorruptBatch`.
+    """Decode an uncompressed body of `count` records. Raises `CorruptBatch`.
 
     As in Kafka's Java client, invalid UTF-8 in a header name is replaced with U+FFFD.
     """
@@ -123,7 +123,7 @@ def decode_body(body: Buffer, count: int, last_offset_delta: int) -> Columns:
 
 
 def encode_body(columns: Columns) -> bytearray:
-    """Encode columns as a plain body."""
+    """Encode columns as an uncompressed body."""
     body = bytearray()
     for timestamp, offset, key, value, headers in zip(
         columns.timestamps or repeat(0),
@@ -141,7 +141,7 @@ def encode_body(columns: Columns) -> bytearray:
 
 
 def select_records(body: Buffer, kept: Sequence[int]) -> bytearray:
-    """Copy the records at the increasing positions `kept` out of a valid plain body, byte for byte."""
+    """Copy the records at the increasing positions `kept` out of a valid uncompressed body, byte for byte."""
     selected, wanted, at = bytearray(), set(kept), 0
     for number in range(kept[-1] + 1):
         length, start = _read_varint(body, at)
@@ -152,7 +152,7 @@ def select_records(body: Buffer, kept: Sequence[int]) -> bytearray:
 
 
 def timestamp_deltas(body: Buffer, count: int) -> Iterator[int]:
-    """Yield the timestamp deltas of a valid plain body."""
+    """Yield the timestamp deltas of a valid uncompressed body."""
     at = 0
     for _ in range(count):
         length, start = _read_varint(body, at)
@@ -161,7 +161,7 @@ def timestamp_deltas(body: Buffer, count: int) -> Iterator[int]:
 
 
 def without_timestamps(body: Buffer, count: int) -> Iterator[Buffer]:
-    """Yield the pieces of a valid plain body with every timestamp delta set to 0."""
+    """Yield the pieces of a valid uncompressed body with every timestamp delta set to 0."""
     view, piece, at = memoryview(body), bytearray(), 0
     for _ in range(count):
         length, start = _read_varint(view, at)
@@ -203,7 +203,7 @@ def _read_int(data: Buffer, at: int) -> tuple[int, int]:
 
 
 def _skip_bytes(data: Buffer, at: int) -> int:
-    """The result may be beyond the end of `data`."""
+    """Return the position after the byte string at `at`, which may be beyond the end of `data`."""
     first = data[at]
     if first == 1:  # null
         return at + 1

@@ -47,7 +47,7 @@ def compress_stream(number: int, pieces: Iterable[Buffer], *, fast: bool = False
 
 
 def decompress(number: int, stored: Buffer, limit: int = MAX_DECOMPRESSED_BYTES) -> Buffer:
-    """Return the plain body. Raises `UnsupportedCodec`, and `CorruptBatch`, also if it exceeds `limit` bytes."""
+    """Return the uncompressed body. Raises `UnsupportedCodec`, or `CorruptBatch` if it is invalid or above `limit`."""
     plain = stored if number == NONE else decompress_up_to(number, stored, limit)
     if plain is None:
         raise CorruptBatch(too_large(number, limit))
@@ -97,7 +97,7 @@ def decompress_into(number: int, stored: Buffer, target: bytearray | memoryview)
 
 
 def least_size(number: int, stored: Buffer) -> int:
-    """Return a lower bound for the plain size of a valid body, without decompressing it. Raises `CorruptBatch`."""
+    """Return a lower bound for a valid body's uncompressed size, without decompressing it. Raises `CorruptBatch`."""
     if number == _SNAPPY:
         from cramjam import DecompressionError, snappy
 
@@ -120,7 +120,7 @@ def _corrupt(number: int, error: Exception) -> CorruptBatch:
 
 
 def _snappy_blocks(stored: memoryview) -> Iterator[memoryview]:
-    """librdkafka writes one raw block; other clients use xerial framing."""
+    """Yield the raw snappy blocks of a body. librdkafka writes one raw block; other clients use xerial framing."""
     if stored[: len(_XERIAL_MAGIC)] != _XERIAL_MAGIC:
         yield stored
         return

@@ -18,8 +18,8 @@ _unpack = HEADER.unpack_from
 class Selection(NamedTuple):
     """`data[start:stop]` holds the complete batches of the offsets [start_offset, next_offset).
 
-    If that range is empty, a positive `need` asks for another read of at least that many bytes from `start`, where the
-    batch at `start_offset` begins. `need` is 0 if that batch extends beyond the offset limit.
+    If no batch was selected and `need` is positive, the caller must read at least `need` bytes from `start`, where the
+    batch at `start_offset` begins, and try again. `need` is 0 if that batch extends beyond the offset limit.
     """
 
     start: int
@@ -35,8 +35,8 @@ def select(
     """Select and verify up to `max_bytes` of batches, but at least one, starting with the one that contains `offset`.
 
     `data` was read at the file position `position`, and its first batch must have the base offset `expected`, which is
-    at most `offset`. Only batches entirely below the offset `limit` are selected. Raises `Damage` if the first is
-    invalid.
+    at most `offset`. Only batches entirely below the offset `limit` are selected. Raises `Damage` if an invalid batch
+    is found before any was selected.
     """
     have, at, start, first = len(data), 0, -1, expected
     epoch, epoch_end = UNKNOWN_EPOCH, -1

@@ -166,7 +166,10 @@ def _freeze(entries: tuple[EpochEntry, ...]) -> _State:
 
 
 def epoch_check(epochs: LeaderEpochCache) -> Callable[[Fields], str]:
-    """Return a check of each batch's epoch against `epochs` (S1), for use in offset order. It gives a reason or ""."""
+    """Return a function that checks a batch's leader epoch against `epochs` (S1) and returns an error message or "".
+
+    The function must be called for the batches in offset order.
+    """
     known, end = UNKNOWN_EPOCH, -1
 
     def check(fields: Fields) -> str:

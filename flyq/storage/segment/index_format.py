@@ -1,13 +1,14 @@
 """The index file format. All integers are little-endian.
 
 An offset entry is a u32 relative offset and a u32 position. A time entry is an i64 timestamp and a u32 relative offset;
-no earlier batch in the segment has a larger max_timestamp. Both columns strictly increase.
+no earlier batch in the segment has a larger max_timestamp. In both indexes, both fields strictly increase.
 
-A sealed file ends with a 128-byte footer with checksums of itself and the entries. An active segment's file is a
-journal of blocks, each ending in a check entry: relative offset 0xFFFFFFFF or timestamp -1, and the CRC-32C of all
-preceding bytes, seeded with the base offset. Data after the last valid check entry is ignored. An offset block's
-checksum also covers the time journal's, which keeps the two consistent although neither is synced. Stale, misaligned,
-torn and overlong indexes are therefore detected.
+A sealed file ends with a 128-byte footer, which holds a checksum of the entries and one of the footer.
+
+An active segment's file is a journal of blocks, each ending in a check entry. A check entry has the relative offset
+0xFFFFFFFF or the timestamp -1, and a running CRC-32C that is seeded with the base offset. Data after the last valid
+check entry is ignored. A block's checksum in the offset journal also covers the time journal's current checksum, which
+keeps the two consistent although neither is synced. Stale, misaligned, torn and overlong indexes are thus detected.
 """
 
 from __future__ import annotations
@@ -111,7 +112,7 @@ class Journal(NamedTuple):
         good: The length of the prefix in bytes.
         crcs: The running checksum before the first block and after each block.
         counts: The number of entries at the same points.
-        link: The last block's index into the `links` of `decode_journal`.
+        link: The index of the checksum in `decode_journal`'s `links` with which the last block was encoded.
     """
 
     entries: bytes

@@ -17,12 +17,12 @@ from flyq.storage.files.log_types import SegmentInfo
 MAX_SEGMENTS_PER_STEP = 64
 """Limits the segments deleted in one step, because appends are paused while their files are renamed."""
 EXPIRED_ROLL_MS = 5 * 60 * 1000
-"""How long a segment of records that arrived already expired stays active. A backfill would otherwise be deleted before
-a running consumer has read it. This is the interval at which Kafka checks retention."""
+"""How long a segment stays active if its records were already expired on arrival. Without this delay, a backfill would
+be deleted before a running consumer has read it. This is the interval at which Kafka checks retention."""
 SEGMENTS_PER_RETENTION = 4
-"""A segment holds at most this fraction of retention.bytes, which bounds how far a log exceeds that size."""
+"""A segment is rolled at retention.bytes divided by this number, which bounds how far a log exceeds retention.bytes."""
 WORTH_FREEING_BYTES = MIB
-"""Less than this justifies neither another segment nor a rewrite."""
+"""The least space that is worth an early segment roll or a segment rewrite to free."""
 
 
 class RetentionStrategy(Protocol):
@@ -141,7 +141,10 @@ class RetentionLimits(NamedTuple):
 
 
 def limits_within_segment(log: RetainedLog, now_ms: int, *, disk_low: bool) -> RetentionLimits | None:
-    """Return how much of the oldest segment may be deleted, if it is too large to wait until all of it has expired."""
+    """Return how much of the oldest segment may be deleted ahead of the rest of it, or None.
+
+    retention.bytes applies within a segment that is more than twice `segment_limit`, and retention.ms if `disk_low`.
+    """
     config, segments = log.config, log.segments
     oldest = deletable(segments[:1], log.high_watermark)
     if not config.deletes or config.retention_strategy != "time-and-size" or not oldest:

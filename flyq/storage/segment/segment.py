@@ -70,7 +70,7 @@ class Segment:
         self.since_ms = 0
         """Wall time of the first append, or 0 if there was none."""
         self.written_ms = 0
-        """Broker time at or after the last append, 0 = unknown."""
+        """Wall time at or after the last append, or 0 if unknown."""
         self.last_used = 0
         self.sealed = False
         self.retired = False
@@ -120,9 +120,10 @@ class Segment:
         return SegmentInfo(self.base_offset, self.next_offset, self.size, self.newest_ms(now_ms), self.sealed)
 
     def newest_ms(self, now_ms: int) -> int:
-        """The time from which the segment ages: its largest timestamp or, while that is in the future, its last append.
+        """Return the time from which the segment's age is measured, normally its largest timestamp.
 
-        The broker's clock may have been slow at the append, so a timestamp counts again once the clock has reached it.
+        While that timestamp is in the future, the time of the last append is used instead. The timestamp is used again
+        once the clock has reached it, because the broker's clock may have been slow at the append.
         """
         if self.written_ms and self.max_timestamp > now_ms + _CLOCK_SKEW_MS:
             return min(self.max_timestamp, self.written_ms)
@@ -131,8 +132,9 @@ class Segment:
     def recover_written_ms(self, now_ms: int) -> None:
         """Set `written_ms` after a restart.
 
-        The file's modification time is used only against a future timestamp, because a copy or a restore can falsify
-        it. It is not capped at `now_ms`: a broker that starts before its clock is set would later expire everything.
+        The file's modification time is used only if the largest timestamp is in the future, because copying or
+        restoring the file can change that time. It is not capped at `now_ms`: otherwise a broker that starts before its
+        clock is set would expire all records once the clock is corrected.
         """
         modified_ms = self._fs.file_times(self.path).modified_ms if self.max_timestamp > now_ms else 0
         self.written_ms = modified_ms if modified_ms > 0 else now_ms
@@ -175,13 +177,13 @@ class Segment:
         return self._append_file is not None
 
     def close_if_clean(self) -> bool:
-        """See `file_cache.ActiveFile`; called by another log's worker."""
+        """See `file_cache.ActiveFile`. Any log's worker thread may call this."""
         if self._synced_size == self.size:
             self._append_file = None  # an append in flight holds its own reference
         return self._append_file is None
 
     def sync_for_eviction(self) -> None:
-        """See `file_cache.ActiveFile`; called by another log's worker."""
+        """See `file_cache.ActiveFile`. Any log's worker thread may call this."""
         # The OS reports a write error only once, so `sync` must neither overlap this call nor miss its error.
         with self._syncing:
             size, file = self.size, self._append_file

@@ -13,7 +13,7 @@ from flyq.storage.segment.sealed_index import IndexDamaged
 from flyq.storage.segment.segment import Segment, corrupt
 
 PIECE = 64 * KIB
-"""Bytes between calls of `pace`. Small, because a MiB of tiny batches takes the interpreter several milliseconds."""
+"""Bytes between calls of `pace`. Small, because verifying a MiB of tiny batches holds the GIL for milliseconds."""
 
 
 def verify(segment: Segment, epochs: LeaderEpochCache, pace: Callable[[int], None]) -> None:
