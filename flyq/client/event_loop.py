@@ -12,7 +12,7 @@ from flyq.model.errors import UsageError
 
 _ADVICE = "create a client for each event loop and process, or use flyq.sync from threads"
 _CHECKS_PER_BURST = 32
-"""Setting `verified` costs a loop callback, which pays off only after this many checks."""
+"""The number of checks after which `verified` is set. Clearing it needs a loop callback, too costly for few checks."""
 
 
 def check_loop(owner: asyncio.AbstractEventLoop) -> None:

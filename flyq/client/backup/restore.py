@@ -100,7 +100,7 @@ class RestoreRun:
                 chunk = following if offset == chunk.next_offset else None
 
     def _chunks(self, partition: PartitionBackup, offset: int) -> Iterator[Chunk]:
-        """Yield the batches from `offset` on. Holes fill the offsets before the first file."""
+        """Yield the batches from `offset` on. Empty "hole" batches fill the offsets before the first file."""
         first = partition.files[0].base_offset if partition.files else partition.start_offset
         for base in range(offset, first, _LONGEST_HOLE):
             end = min(base + _LONGEST_HOLE, first)

@@ -34,7 +34,7 @@ SUSPECT_SECONDS = 1.0
 which the cluster elects a new one (B5)."""
 _FAST_SECONDS = 0.25
 _FAST_FOR = 15.0
-"""Seconds for which the polling delay is capped at `_FAST_SECONDS`, because a failover takes only a few seconds."""
+"""For this many seconds after a failure, the polling delay is capped at `_FAST_SECONDS`, since failovers are quick."""
 _BEHIND_SECONDS = 0.0025
 _FORGET_SECONDS = 60.0
 """Seconds after the last report until polling stops. A caller that still needs the leader reports it again."""

@@ -1,4 +1,4 @@
-"""The metadata cache. It rejects lower metadata indexes, lower leader epochs (C1) and other clusters. No I/O."""
+"""The metadata cache, which never goes back to a lower Raft index or leader epoch (C1) or mixes clusters. No I/O."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ class MetadataCache:
         return view.partitions[partition]
 
     def take_hint(self, topic: str, partition: int, details: Mapping[str, Any]) -> bool:
-        """Apply the leader, epoch and address in an error's details, if any. Returns whether the cache took them."""
+        """Cache the leader, epoch and address in an error's details, if any. Return whether the leader was updated."""
         leader, epoch = details.get("leader"), details.get("leader_epoch")
         if type(leader) is not int or type(epoch) is not int:
             return False

@@ -1,4 +1,7 @@
-"""Coalesces metadata refreshes. Callers that arrive during one share the next, so no result predates its call."""
+"""Coalesces metadata refreshes.
+
+Callers that arrive during a refresh share the next one, so that no caller gets metadata requested before its call.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ class MetadataSource(Protocol):
 
 
 class Refresher:
-    """One per `Cluster`. Failures emit `metadata_failed`; only the first in a row is logged as a warning."""
+    """Runs a `Cluster`'s refreshes. Failures emit `metadata_failed`; only the first in a row is logged as a warning."""
 
     def __init__(self, cluster: MetadataSource) -> None:
         self._cluster = cluster

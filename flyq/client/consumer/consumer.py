@@ -1,7 +1,8 @@
 """The consumer API: assignment, positions and record iteration.
 
-A `Fetcher` prefetches batches. Partitions take turns having their batches decoded, and records are returned without
-suspending for each one. The position advances when a record is returned.
+A `Fetcher` prefetches batches. Partitions are decoded in round-robin order. In each *turn*, one partition's next
+batches are decoded into a `Chunk`, whose records are returned without suspending. The position advances when a record
+is returned.
 
 Between two records the application may seek or pause, another call may continue the batch, or the topic may be
 recreated. Code that has awaited or yielded must therefore check `Chunk.is_valid` before it sets a position.
@@ -55,12 +56,12 @@ from flyq.records.type_variables import K, V
 _Records = dict[TopicPartition, list[AnyRecord]]
 
 _YIELD_INTERVAL = 0.005
-"""Seconds after which a consumer that never has to wait lets the loop run once."""
+"""Seconds after which the consumer yields to the event loop, if it has not had to wait for records meanwhile."""
 _MAX_TURN_RECORDS = 8192
 
 
 class _Undecodable(NamedTuple):
-    """The record at a partition's position could not be deserialized. A new generation makes this obsolete."""
+    """A failure to deserialize the record at a partition's position. Obsolete once `state.generation` changes."""
 
     state: PartitionState
     generation: int
@@ -102,7 +103,7 @@ class Consumer(Generic[K, V]):
         self._asking = False
         self._yield_at = 0.0
         self._turn_records = 1
-        """A partition's turn ends with the batch that reaches this number of records."""
+        """The target number of records per turn. Batches are decoded whole, so a turn may exceed it."""
         self._turn_started = 0.0
         self._closed = False
         self._loop = asyncio.get_running_loop()
@@ -463,7 +464,7 @@ class Consumer(Generic[K, V]):
                 return record, cursor
 
     def _resize_turn(self) -> None:
-        """Size turns to last about `_YIELD_INTERVAL`, so that a slow application changes partition after each batch."""
+        """Size turns to last about `_YIELD_INTERVAL`. A slow application then gets one batch per partition in turn."""
         chunk = self._chunk
         if chunk is not None and chunk.is_valid and chunk.at == len(chunk.records):
             affordable = int(chunk.at * _YIELD_INTERVAL / max(stopwatch() - self._turn_started, 1e-6))
@@ -661,7 +662,7 @@ class Consumer(Generic[K, V]):
         """Subclass hook: the application is polling, so the previous records count as processed."""
 
     def _hand_out(self, found: _Records) -> _Records:
-        """Subclass hook: select the records that may be returned to the application."""
+        """Subclass hook: return the subset of `found` that may be delivered to the application."""
         return found
 
     def _batch(self, found: _Records) -> ConsumerBatch[K, V]:
@@ -676,7 +677,7 @@ class Consumer(Generic[K, V]):
         if `found` is empty, so that the records before it are returned first.
         """
         limit = int(min(limit, sys.maxsize))  # the setting may be a float
-        if self._fetcher is not None:  # every partition gets a share of the result
+        if self._fetcher is not None:  # limit the turns, so that every partition gets a share of the result
             self._turn_records = max(1, min(limit // (len(self._fetcher.state.partitions) or 1), _MAX_TURN_RECORDS))
         before, self._found = self._found, found
         try:
@@ -715,7 +716,8 @@ class Consumer(Generic[K, V]):
     async def _next_chunk(self, deadline: float | None) -> Chunk | None:
         """Return the current chunk if it has records left, or else decode the next one.
 
-        Returns None once the deadline has passed; 0 does not wait. Raises a partition's error when its turn comes.
+        Returns None once the deadline has passed; a deadline of 0 does not wait. Raises a partition's error once that
+        partition is next and has no buffered records.
         """
         chunk = self._chunk
         if chunk is not None and chunk.is_valid:
@@ -803,7 +805,7 @@ class Consumer(Generic[K, V]):
         return Chunk(state, records, next_offset)
 
     def _current_undecodable(self) -> _Undecodable | None:
-        """Return the deserialization failure that the application has reached, if any."""
+        """Return the deserialization failure, if the failed record is at its partition's current position."""
         failed = self._undecodable
         if failed is None or failed.generation != failed.state.generation:
             return None

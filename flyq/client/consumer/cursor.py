@@ -1,8 +1,9 @@
 """Iterates over decoded records without updating positions and group offsets for each one.
 
-Code that reads or changes those first calls `PartitionState.settle`, which stops the cursor and applies its progress.
-The consumer then makes all its checks for the next record and opens another cursor. The cursor itself checks only what
-can change without the event loop: the time, and the view that the heartbeat thread publishes (O3).
+Code that reads or changes positions or group offsets first calls `PartitionState.settle`, which stops the cursor and
+applies its progress. The consumer then repeats all its checks for the next record and opens another cursor. The cursor
+itself checks only the two things that can change while the event loop is not running: the time, and the assignment
+view that the heartbeat thread publishes (O3).
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from flyq.host import accelerator
 from flyq.host.clock import boot_time
 
 _REPORT_SECONDS = 0.001
-"""The resolution of `max_poll_interval_ms`."""
+"""Seconds between the cursor's progress reports to the member, which enforces `max_poll_interval_ms`."""
 
 
 class Member(Protocol):
@@ -30,7 +31,7 @@ class Member(Protocol):
 
 
 class PythonCursor:
-    """Yields `records[at:]`, while `member`, if any, still has this `view` and the time is before `until`."""
+    """Yields `records[at:]`. With a `member`, it stops once the member's view is no longer `view`, or at `until`."""
 
     __slots__ = ("_end", "_member", "_pending", "_until", "_view")
 

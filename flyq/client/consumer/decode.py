@@ -24,13 +24,13 @@ Decoded = tuple[Sequence[ConsumerRecord], int, int]
 _MAX_INLINE = 256 * 1024
 """The most bytes that the event loop decompresses at a time. Larger batches go to a thread."""
 _MIN_COST = 1024
-"""The minimum that a batch counts towards `_MAX_INLINE`, since each has a fixed cost."""
+"""Each batch counts as at least this many bytes towards `_MAX_INLINE`, because decoding it has a fixed cost."""
 
 
 def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompressed: int) -> None:
     """Reject a corrupt batch, or one that would decompress to more than `max_decompressed` bytes.
 
-    Nothing of that size is allocated. Raises `CorruptBatch` with the batch's offsets.
+    The size is checked without decompressing the batch. Raises `CorruptBatch` with the batch's offsets.
     """
     if check_crc and (header.magic != MAGIC or computed_crc(batch, 0, header.size) != header.crc):
         check_batch(batch, 0, len(batch))  # raises the specific error
@@ -56,7 +56,7 @@ def is_heavy(batch: Buffer, header: BatchHeader) -> bool:
 
 
 def _decompressed_size(batch: Buffer, header: BatchHeader) -> int:
-    """The declared size of a compressed body. 0 if it is not compressed, or if `check` will refuse it."""
+    """Return the declared uncompressed size, or 0 if the batch is not compressed or the size cannot be read."""
     if header.codec == NONE or header.record_count == 0:
         return 0
     try:
@@ -100,7 +100,7 @@ def python_read_run(
 def compiled_read_run(
     tp: TopicPartition, data: memoryview, from_offset: int, max_records: int, settings: ConsumerSettings
 ) -> Decoded:
-    """Like `python_read_run`, which also handles any batch that the accelerator does not accept."""
+    """Decode like `python_read_run`, using the accelerator. Fall back to Python if it rejects the first batch."""
     records = _decode.RecordSequence(ConsumerRecord, tp.topic, tp.partition)
     budget = _decompression_budget(data, settings)
     size, next_offset = records.load(data, from_offset, max_records, budget, settings.check_crcs)

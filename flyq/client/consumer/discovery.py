@@ -72,7 +72,7 @@ class TopicDiscovery:
                 on_change(self._found)
 
     async def _refresh(self) -> None:
-        # A listing may come from a stale broker. Only the cache, which never goes back, can remove a topic.
+        # The topic listing may come from a stale broker, so only the cache, which rejects older data, removes topics.
         names = {*self._names, *self._found, *await self._matches()} - self.excluded
         await self._cluster.refresh(names)
         cached = self._cluster.cache.topics
@@ -101,7 +101,7 @@ class TopicDiscovery:
         return self._matcher.select(names)
 
     async def _is_readable(self, topic: TopicView) -> bool:
-        """Try a fetch, since listings include topics that may only be written. Any broker checks the ACLs."""
+        """Test the read permission with a fetch, since listings include write-only topics. Any broker checks ACLs."""
         now = asyncio.get_running_loop().time()
         if now < self._denied_until.get(topic.name, now):
             return False

@@ -34,7 +34,7 @@ _NEVER = float("inf")
 _RUN_BYTES = MIB
 """Consecutive batches are buffered together, and freed together, up to this size."""
 _FEW_PARTITIONS = 32
-"""A request for up to this many partitions always names them all."""
+"""Requests for up to this many partitions are never trimmed (see `FetchState._trim`)."""
 _CAUGHT_UP_INTERVAL = 0.1
 """Seconds between fetches of caught-up partitions while the backlog of others fills every response."""
 
@@ -58,7 +58,7 @@ class PartitionState:
         trouble: The latest retriable error, until a fetch succeeds.
         reset: The pending offset lookup, if any.
         moves: The number of seeks and resets. `moved_to` is the target of the latest.
-        generation: Incremented by each move, and whenever the prefetched data is discarded.
+        generation: Incremented by each seek or reset, and whenever the prefetched data is discarded.
         was_reset: Whether the position was reset after an out-of-range offset, a truncation or a topic's recreation.
             The group assignment clears it.
     """
@@ -105,14 +105,14 @@ class PartitionState:
         self.fetch_from = -1
         self.last_epoch = -1
         self.position_epoch = -1
-        """A leader epoch in which the position was valid. Detects a truncation until `last_epoch` is known (C3)."""
+        """A leader epoch in which the position was valid, sent to detect truncation until `last_epoch` is set (C3)."""
         self.reset: Reset | None = None
         self.paused = False
         self.generation = 0
         self.moves = 0
         self.in_flight = 0
         self.ready: deque[memoryview] = deque()
-        """Runs of consecutive batches."""
+        """The prefetched data. Each item is a *run* of consecutive batches."""
         self.decoded = 0
         """Bytes of the first run that have been decoded."""
         self.buffered = 0
@@ -188,11 +188,11 @@ class FetchPlan(NamedTuple):
     request: FetchRequest
     tickets: list[FetchEntry]
     trimmed: bool = False
-    """Whether partitions were left for the next request."""
+    """Whether `_trim` left out some of the fetchable partitions."""
 
 
 class FetchState:
-    """All partitions of a consumer. The order of `partitions` is the order in which they take turns."""
+    """All partitions of a consumer. `partitions` is kept in the order in which fetch requests list them."""
 
     def __init__(self, settings: ConsumerSettings, backoff: Backoff) -> None:
         self.partitions: dict[TopicPartition, PartitionState] = {}
@@ -223,7 +223,7 @@ class FetchState:
         self._turns = deque(self.partitions.values())
 
     def add(self, tp: TopicPartition, topic_id: int, reset: Reset | None) -> PartitionState:
-        """Assign one more partition. It replaces one of the same name, which a deleted topic may have left."""
+        """Assign one more partition, replacing any state with the same name, such as that of a deleted topic."""
         if (old := self.partitions.pop(tp, None)) is not None:
             self.move(old, -1)
             self._turns.remove(old)
@@ -250,7 +250,7 @@ class FetchState:
     def wanted(
         self, now: float, leader: Leaders, leaderless: list[PartitionState] | None = None
     ) -> dict[int, FetchPlan]:
-        """Plan at most one request for each broker. Partitions that lack only a leader are added to `leaderless`."""
+        """Plan at most one request per broker. Fetchable partitions without a leader are appended to `leaderless`."""
         excess = self.buffered - self._settings.prefetch_bytes
         if excess >= 0 and not self._can_give_way(excess):
             return {}
@@ -278,8 +278,9 @@ class FetchState:
     def _has_place(self, broker: int, states: Sequence[_Routed], leader: Leaders) -> bool:
         """Whether a request for these partitions may be sent to the broker now.
 
-        Caught-up partitions would hold the request slot while they wait for records. They therefore leave the last
-        slot to any partition with a full buffer, which needs it as soon as it has room, and join that request.
+        A request for only caught-up partitions would occupy a request slot while it waits for records. It may not take
+        the broker's last slot while another partition has a full buffer, because that partition needs a slot as soon
+        as its buffer has room. The caught-up partitions are then included in that partition's request.
         """
         free = FETCHES_PER_BROKER - self._fetches.get(broker, 0)
         if free != 1 or any(state.fetch_from < state.high_watermark for state, _ in states):
@@ -414,7 +415,7 @@ class FetchState:
             more, next_offset = scan_run(rest, next_offset, MAX_OFFSET, header.leader_epoch, False)
             size += more
         piece = data[at : at + size]
-        # A slice would keep the whole response in memory.
+        # Copy a small piece, because a slice would keep the whole response in memory.
         state.ready.append(piece if size * 8 >= frame_size * 7 else memoryview(bytes(piece)))
         state.buffered += size
         self.buffered += size

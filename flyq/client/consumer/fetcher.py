@@ -37,7 +37,7 @@ _NEVER = float("inf")
 _NO_DATA = memoryview(b"")
 _TELL_SECONDS = 1.0
 _SMALL_RESPONSE = 16 * 1024
-"""A waiting application gets up to this many bytes before the next fetch is sent, which shortens their latency."""
+"""After a response of up to this many bytes, a waiting application runs before the next fetch, for lower latency."""
 
 
 @dataclass(slots=True, eq=False)
@@ -96,7 +96,7 @@ class Fetcher:
         self._wake()
 
     def _cluster_replaced(self, error: FlyqError) -> None:
-        """Report the new reason once: the first `fetch_failed` event named only a lost connection."""
+        """Report once that the cluster was replaced; the earlier `fetch_failed` event named only a lost connection."""
         state = next(iter(self.state.partitions.values()), None)
         if state is not None and not self._replacement_reported:
             self._replacement_reported = True

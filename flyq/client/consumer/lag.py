@@ -26,7 +26,7 @@ LAG_TIMEOUT = 30.0
 
 _ANSWER_BYTES = 4 * MIB
 _ALL_BYTES = 64 * MIB
-"""The most bytes that one call fetches. Timestamps need whole batches; those not fetched by then stay unknown."""
+"""A call stops after fetching this many bytes. Timestamps require whole batches, so any others stay unknown."""
 _LARGEST_INFLATED = 32 * MIB
 _ROUNDS = 100
 

@@ -23,7 +23,7 @@ class Chunk:
 
     @property
     def is_valid(self) -> bool:
-        """Whether the chunk is of the partition's current generation. Also brings `at` up to date."""
+        """Whether the partition's generation is unchanged. Also stops any open cursor, which updates `at`."""
         self.state.settle()
         return self.generation == self.state.generation
 
@@ -84,7 +84,7 @@ class PollBuffer:
                 self.drop(tp)
 
     def starts(self) -> Iterator[tuple[PartitionState, int]]:
-        """Yield each partition with the position to restore. Those moved since are left out, so that a seek holds."""
+        """Yield each partition with the position to restore. Skip those with a later seek or reset, which must stay."""
         for start in self._starts.values():
             if start.state.moves == start.moves:
                 yield start.state, start.position

@@ -33,12 +33,12 @@ class PositionResolver:
     ) -> None:
         self.topics: tuple[str, ...] = ()
         self.pinned = False
-        """Whether partitions stay bound to their topic id. A group revokes the partitions of a deleted topic itself,
-        and treats a recreated topic as a new one."""
+        """Whether to ignore the deletion and recreation of topics. Set for group members, because the group revokes
+        the partitions of a deleted topic and treats a recreated topic as a new one."""
         self.drops_deleted = False
         """Whether the partitions of a deleted topic are unassigned, instead of raising an error."""
         self.resumes_at_log_start = False
-        """Whether an offset below the log start moves there, regardless of the policy."""
+        """Whether a position below the log start offset is reset to that offset, even if the policy is `latest`."""
         self.on_recreated: Callable[[PartitionState], None] = lambda state: None
         self.state = state
         self._cluster = cluster
@@ -79,7 +79,7 @@ class PositionResolver:
             self.recover(state)
 
     def truncated(self, state: PartitionState, error: FlyqError) -> None:
-        """Handle the loss of records before the position. Prefetched records are returned first."""
+        """Handle a log truncation below the fetch offset. Prefetched records are returned first."""
         advice = "" if self._policy is not None else f"; seek to offset {error.details['divergence']} to skip nothing"
         state.error = type(error)(f"{state.tp}: {error.message}{advice}", error.details)
         if state.position == state.fetch_from:
@@ -175,7 +175,7 @@ class PositionResolver:
 
     def _exists(self, state: PartitionState) -> bool:
         view = self._cluster.cache.topics.get(state.tp.topic)
-        if view is None:  # after any other error the position must be kept
+        if view is None:  # only `UnknownTopic` proves a deletion; after other errors the position must be kept
             return not isinstance(self._cluster.cache.errors.get(state.tp.topic), UnknownTopic)
         return view.topic_id == state.topic_id
 
@@ -207,7 +207,7 @@ class PositionResolver:
         ends = [tp for tp, a in answers.items() if isinstance(a, OffsetResult) and a.offset < 0]
         if ends:  # no record at or after the timestamp: continue at the end
             answers |= await list_offsets(self._cluster, dict.fromkeys(ends, AT_LATEST), timeout=_LOOKUP_SECONDS)
-            # A record written between the two requests would be skipped.
+            # Repeat the timestamp lookup, so that a record written between the two requests is not skipped.
             again = await list_offsets(self._cluster, {tp: at[tp] for tp in ends}, timeout=_LOOKUP_SECONDS)
             answers |= {tp: a for tp, a in again.items() if isinstance(a, FlyqError) or a.offset >= 0}
         self._follow()  # invalidates the responses for topics that were recreated meanwhile

@@ -19,7 +19,7 @@ class CommitTracker:
     """Tracks the unfinished records of one partition.
 
     `committable` is the highest offset that may be committed, or None until the first record has finished.
-    `leader_epoch` is that of the record before it.
+    `leader_epoch` is the leader epoch of the record before that offset.
     """
 
     __slots__ = ("_finished", "_order", "committable", "last", "leader_epoch")
@@ -63,7 +63,7 @@ class AssignedPartition:
     """One assignment of a partition, until it is released or lost.
 
     Attributes:
-        index: The Raft index of the stored offset, which a non-member's next commit must name (O1).
+        index: The Raft index of the stored offset. A non-member's commit passes it for a compare-and-set (O1).
         state: The fetch state, or None until the committed offset has been fetched.
         at_work: The number of records that the handlers of `run` are processing.
         top: The highest offset for which a handler has started.
