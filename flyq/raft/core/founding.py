@@ -1,6 +1,7 @@
-"""The first election of a node whose directory is as `cluster init` or `cluster grow` wrote it (RF22).
+"""Guard the first election of a new node, whose directory is as `cluster init` or `cluster grow` wrote it (RF22).
 
-Such a directory may be a copy, installed after the node that ran from the original has voted and stored entries.
+Such a directory may be a pristine copy that replaces a lost disk. The node may then have voted and stored entries
+before, without any record of it.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from flyq.raft.messages import Append, Message, SnapshotChunk, VoteRequest
 
 
 class Founding:
-    """Restricts the node while `state.new`. Its first vote ends that state, and so does a rejoin."""
+    """Restricts voting and campaigning while `state.new` is set, which lasts until the first vote or a rejoin."""
 
     def __init__(self, state: PersistentState) -> None:
         self._state = state
@@ -19,7 +20,7 @@ class Founding:
         self._majority_since: int | None = None
 
     def missed(self, message: Message) -> bool:
-        """Whether the message shows that a leader was elected without this directory's vote."""
+        """Whether this node is new and the message shows that the cluster has already elected a leader."""
         if not self._state.new:
             return False
         if isinstance(message, VoteRequest):
@@ -28,7 +29,10 @@ class Founding:
         return isinstance(message, (Append, SnapshotChunk))
 
     def may_vote(self, peer: int, request: VoteRequest) -> bool:
-        """Require a PreVote before the first vote, since the election may predate this directory's installation."""
+        """Whether the request may be granted. A new node votes only if it granted the candidate's preceding PreVote.
+
+        Otherwise the election may have begun before this directory was installed, and the node may have voted in it.
+        """
         return not self._state.new or request.pre or self._pre_voted.get(peer) == request.round - 1
 
     def on_pre_vote_granted(self, peer: int, request: VoteRequest) -> None:

@@ -135,7 +135,10 @@ class Leader:
     # -- leadership transfer ----------------------------------------------------------------------------------
 
     def start_transfer(self, target: int | None, now: int) -> None:
-        """Transfer to `target`. Without one, try the most current follower, and a second after half the time."""
+        """Transfer leadership to `target` or, without one, to the most up-to-date follower.
+
+        If no target was given, a second follower is tried after half the timeout.
+        """
         if not self.transferring:
             timeout = self._config.election_min_ms * MS
             self.transferring, self._transfer_ends = True, now + timeout

@@ -74,8 +74,9 @@ class _Journal(Journal):  # type: ignore[misc]
         return [row, None] if item.stop is None and index < log.last_index else [row]
 
     def deleteEntriesFrom(self, row: int) -> None:  # noqa: N802
-        # Defect eager-truncation: every append deletes all later entries, even acknowledged ones. `add` truncates.
-        # Defect unverified-commit: a follower commits up to the end of its log, so the retained tail is hidden.
+        # Defect eager-truncation: every append deletes all later entries, even acknowledged ones. Nothing is deleted
+        # here; `add` truncates, and only at a conflict.
+        # Defect unverified-commit: a follower commits up to the end of its log, so the later entries are hidden.
         self.end = self._log.base_index + row - 1
 
     def add(self, command: Propose | bytes, index: int, term: int, entry: Entry | None = None) -> None:
@@ -146,7 +147,7 @@ syncobj.createJournal = lambda given: given if isinstance(given, _Journal) else 
 
 
 class Library:
-    """One `SyncObj`. Its decisions take effect in `state`; `next` and `match` are its own tables."""
+    """Wraps one `SyncObj`, whose decisions take effect in `state`. `next` and `match` are its per-peer index tables."""
 
     def __init__(self, state: PersistentState) -> None:
         self._state = state
@@ -188,7 +189,7 @@ class Library:
         """Add a read-only node, which gets appends and is not counted (RF20)."""
         node = self._nodes[peer] = _Node(peer)
         self._transport._onReadonlyNodeConnected(node)
-        self._transport._onNodeDisconnected(node)  # see `build_append`
+        self._transport._onNodeDisconnected(node)  # nodes appear connected only during `build_append`
 
     def remove_observer(self, peer: int) -> None:
         """Forget a read-only node and its indexes."""
@@ -210,9 +211,10 @@ class Library:
         self._raft._SyncObj__raftLeader = None
 
     def campaign(self, asked_by: int | None = None, term: int = 0) -> tuple[int, int] | None:
-        """Fire the election timer, or deliver the TimeoutNow of `asked_by` and `term`, which the library may ignore.
+        """Start an election by firing the library's timer, or by delivering a TimeoutNow from `asked_by` for `term`.
 
-        Return the last log index and term of the vote request, if there is one to send.
+        Return the vote request's last log index and term, or None if there is no request to send. The library may
+        ignore a TimeoutNow.
         """
         if asked_by is None:
             self._raft._SyncObj__raftElectionDeadline = -_NEVER
@@ -262,7 +264,8 @@ class Library:
     def build_append(self, peer: int, batch: Sequence[Entry], now: int) -> Append:
         """Build the peer's next append and advance its next index. `batch` holds the entries from that index on."""
         journal, transport = self._journal, self._transport
-        # Defect no-flow-control: the whole backlog is sent to every connected peer. It sees one peer and one batch.
+        # Defect no-flow-control: the library sends the whole backlog to every connected peer, so it is shown only one
+        # peer and one batch at a time.
         journal.end, journal.batch = self.next[peer] + len(batch) - 1, _rows(batch)
         self._raft._SyncObj__raftCommitIndex = self._state.commit
         transport._onNodeConnected(peer)
@@ -305,13 +308,14 @@ class Library:
     def advance_commit(self) -> None:
         """Let the leader commit what a majority has stored."""
         state, matches = self._state, sorted([self.match[node] for node in self._other_voters], reverse=True)
-        # Defect leader-counted-early: the leader counts itself before its fsync. It is shown only what is durable
-        # here, or on a majority without the leader.
+        # Defect leader-counted-early: the leader counts itself before its fsync. The library is therefore shown only
+        # the entries that are durable on the leader, or on a majority that does not include the leader.
         visible = max([state.durable, *matches[len(state.config.voters) // 2 :]])
         for index in (visible, *(match for match in matches if match < visible)):
             if index <= state.commit:
                 break
-            # Defect backlog-scan: each tick visits every uncommitted entry. The count changes only at a match index.
+            # Defect backlog-scan: each tick visits every uncommitted entry. Only the match indexes are tried, because
+            # the number of nodes that have an entry changes only there.
             self._journal.end, self._raft._SyncObj__raftCommitIndex = index, index - 1
             self._raft.doTick()
         self._journal.end = None

@@ -47,7 +47,7 @@ _TERM_NOT_ADOPTED = (
 
 
 class Machine:
-    """`boot` is the state loaded from disk. `random` returns numbers in [0, 1)."""
+    """One node's Raft state machine. `boot` is the state loaded from disk. `random` returns numbers in [0, 1)."""
 
     def __init__(self, config: RaftConfig, boot: LoadedState, now: int, random: Callable[[], float]) -> None:
         self.config, self.id = config.validate(), config.node_id
@@ -59,7 +59,7 @@ class Machine:
         self._leader: Leader | None = None
         self._loss_accepted = boot.loss_accepted
         self._rejoin = None if boot.full or config.observer else self._new_rejoin(loss_accepted=boot.loss_accepted)
-        if config.observer and not boot.full:  # nothing relied on what it may have lost
+        if config.observer and not boot.full:  # an observer needs no rejoin: it never votes or counts for commits
             state.set_marker(True)
         self.log, self.peers, self.others = state.log, self._peers.by_id, tuple(self._peers.by_id)
         self._outcomes: list[Outcome] = []
@@ -151,7 +151,7 @@ class Machine:
             self._election.on_timeout(now)
 
     def _accepts(self, peer: int, message: messages.Message) -> bool:
-        """Voters and observers exchange nothing but the log (RF20)."""
+        """Whether to process the message. Voters and observers exchange only appends and snapshots (RF20)."""
         if peer not in self.peers:
             return isinstance(message, (messages.AppendReply, messages.SnapshotReply))
         return not self.config.observer or isinstance(message, (messages.Append, messages.SnapshotChunk))

@@ -76,7 +76,10 @@ class Peers:
         self.by_id[node].rejoined_life = self.by_id[node].life
 
     def send(self, node: int, message: Message, after: int = 0) -> None:
-        """Send once the term and step `after` are durable. Only the newest message of each type is held (RF1b)."""
+        """Send a message once the current term and write step number `after` are durable.
+
+        Until then, only the newest message of each type is held for the peer (RF1b).
+        """
         if self.life(node) is None:
             return
         after = max(after, self._state.term_seq)

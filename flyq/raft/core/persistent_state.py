@@ -24,7 +24,10 @@ from flyq.raft.machine_types import (
 
 
 class PersistentState:
-    """Changes take effect in memory at once. Each queues a numbered step, durable when `done_seq` reaches it."""
+    """Raft state whose changes take effect in memory at once.
+
+    Each change also queues a numbered step (a write), which is durable once `done_seq` reaches its number.
+    """
 
     def __init__(self, config: RaftConfig, boot: LoadedState) -> None:
         self.config = config
@@ -44,7 +47,7 @@ class PersistentState:
         self.installing: InstallSnapshot | None = None
         self.writer_stalled = False
         self.term_seq = self.vote_seq = 0
-        """The steps that store the current term and the current vote."""
+        """The numbers of the steps that store the current term and the current vote."""
         self.done_seq = self._seq = 0
         self._queued: list[tuple[Step, int]] = []  # each with the journal's last index after it
         self._in_flight: deque[tuple[Step, int]] = deque()
@@ -114,7 +117,10 @@ class PersistentState:
             self.log.compact(base)
 
     def set_marker(self, full: bool) -> int:
-        """Write or remove the membership marker, and return the step's number. Only removal takes effect at once."""
+        """Write or remove the marker file, which marks a full member, and return the step's number.
+
+        Removal clears `self.full` at once. Writing sets it only when the file is durable.
+        """
         self.full &= full
         self.new = False
         return self._queue(SetMarker(self._seq + 1, self.generation, full))

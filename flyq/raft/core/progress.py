@@ -12,8 +12,8 @@ from flyq.raft.journal_format import Entry
 from flyq.raft.messages import AppendReply
 
 UNANSWERED_PROBES = 4
-"""A follower with a hung disk cannot store a new term, so it cannot respond (RF1b). After so many probes without any
-response the leader streams anyway, so that the follower still learns that others have taken over its roles."""
+"""A follower with a hung disk cannot store a new term, so it cannot respond (RF1b). After this many probes without any
+response the leader streams entries anyway, so that the broker still learns that its partitions have new leaders."""
 
 
 class Progress:

@@ -18,10 +18,10 @@ class Rejoin:
     """The state of one rejoin. The node does not vote and its acknowledgements do not count until:
 
     1. every peer has reported its term, and those that are full members are a majority of the voters;
-    2. the highest of these terms is durable with a vote for itself, since it may already have voted in that term;
+    2. the node has stored the highest of these terms with a vote for itself, as it may have voted in that term before;
     3. after that, a leader has reported its last index;
     4. the durable log matches the leader's up to that index;
-    5. the membership marker, written then, is durable.
+    5. the marker file, which makes the node a full member, has then been written durably.
     """
 
     def __init__(
@@ -34,7 +34,7 @@ class Rejoin:
         self._vote_seq: int | None = None
         self._target: tuple[int, int] | None = None  # the leader's term and last index
         self.marker_seq: int | None = None
-        """The write that completes the rejoin."""
+        """The number of the step that writes the marker file and so completes the rejoin."""
 
     def deadline(self) -> int | None:
         """When `tick` is next due."""
@@ -68,7 +68,7 @@ class Rejoin:
         self._vote_seq = self._state.vote_seq
 
     def on_leader_message(self, last_index: int) -> None:
-        """Record the index to reach (step 3). The leader of a later term replaces it."""
+        """Record the index to reach (step 3). The first message from a later term's leader sets a new one."""
         stored = self._vote_seq is not None and self._vote_seq <= self._state.done_seq
         if stored and (self._target is None or self._target[0] != self._state.term):
             self._target = self._state.term, last_index
@@ -81,7 +81,7 @@ class Rejoin:
                 self.marker_seq = self._state.set_marker(True)
 
     def _force(self, now: int) -> None:
-        """Continue without the missing peers, given a majority that includes a full member.
+        """Continue without the missing peers, if the connected nodes are a majority that includes a full member.
 
         If there is no leader, this node's vote is needed to elect one, so it becomes a full member at once.
         """

@@ -101,9 +101,9 @@ class Journal:
 
         `check` receives the header and the last index. If it raises, or on `CorruptState`, nothing has been changed.
 
-        The valid part is written to a new file and sealed. After a failed fsync, reads can return cached pages that
-        another fsync of the same file would not write. Only if the disk is too full for the new file is a torn write
-        truncated in place.
+        The valid part is copied to a new file and sealed. Syncing the old file is not enough: after a failed fsync,
+        reads can return cached pages that no later fsync would write. If the disk is too full for the copy, the old
+        file is synced and any torn write is truncated in place.
         """
         data = fs.read_bytes(path, limit=MAX_JOURNAL_BYTES)
         found = scan(data, path)

@@ -34,7 +34,7 @@ from flyq.raft.store.term_file import MAX_TERM_FILE_BYTES, TermVote, decode_term
 ACCEPT_LOSS_FILE = "rejoin.accept-loss"
 """Created by an operator to force a rejoin (docs/runbook.md, no-controller). Applies to one start."""
 COPIED_FILE = "copied"
-"""The term file as `cluster grow` wrote it. While the two are equal, the node has not voted (RF22)."""
+"""A copy of the term file that `cluster grow` wrote. While the term file equals it, the node has not voted (RF22)."""
 
 
 class MemberStore(RaftStore):

@@ -49,7 +49,7 @@ def make_member(fs: FileSystem, data_dir: str, cluster_id: str, node_id: int) ->
 
 
 def require_rejoin(fs: FileSystem, directory: str) -> None:
-    """Keep a former observer from voting until it has caught up (RF18)."""
+    """Remove a former observer's marker file, so that it rejoins and does not vote until it has caught up (RF18)."""
     if fs.exists(directory):
         fs.unlink(f"{directory}/marker")
         fs.sync_dir(directory)

@@ -28,8 +28,10 @@ STANDALONE_FILE = "standalone"
 
 
 def mark_standalone(fs: FileSystem, data_dir: str) -> None:
-    """Create the empty file by which `check_mode` recognises the directory even if `raft/` is moved or replaced.
-    On a full disk this is left to a later start. Raises `OSError`."""
+    """Create the empty file that marks `data_dir` as a standalone broker's, even if `raft/` is moved or replaced.
+
+    `check_mode` looks for it. On a full disk it is created at a later start. Raises `OSError`.
+    """
     path = f"{data_dir}/{STANDALONE_FILE}"
     try:
         if not fs.exists(path):
@@ -79,7 +81,10 @@ def rejoin_advice(folder: str) -> str:
 
 
 def _written_standalone(fs: FileSystem, folder: str) -> bool:
-    """Guess whether a directory without a term file is standalone. Only a later term proves that it is a member's."""
+    """Guess whether a directory without a term file is a standalone broker's.
+
+    A journal that ends in a term above `STANDALONE_TERM` proves that it is a cluster member's.
+    """
     try:
         term = _last_term(fs, f"{folder}/journal")
     except CorruptState:
