@@ -178,7 +178,8 @@ class Broker:
             ),
             scrubbing=ScrubSettings(config.storage.scrub_interval_ms, config.storage.scrub_bytes_per_second),
             replication=Limits(
-                # Exceeds the request memory, so that clients are paused first: a rejection drops or reorders writes.
+                # Larger than the request memory budget, so that clients are paused before a partition's queue fills.
+                # A full queue rejects writes, which can lose or reorder them.
                 queued_bytes=max(Limits().queued_bytes, 2 * config.limits.connection_byte_budget),
                 catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second,
             ),
@@ -257,7 +258,7 @@ def parse_advertised(text: str, port: int, key: str = "listen.advertise") -> tup
 
 
 def _expiry_ms(image: MetadataImage, name: str) -> int | None:
-    """Return the age at which a producer's timestamp expires its record, if it can."""
+    """Return the age at which retention deletes a topic's records, or None if it does not use producer timestamps."""
     topic = image.topic(name)
     config = None if topic is None else parse_topic_config(image.effective_configs(topic))
     return None if config is None or config.uses_append_time else config.expiry_ms

@@ -1,7 +1,7 @@
 """Convert stopped brokers from one voter to three, or from three to five (RF21).
 
-Everything is checked before the first change. A directory is then marked as growing, which keeps it from starting,
-and the mark is removed last. Every step in between can be repeated.
+Everything is checked before the first change. Each data directory is then marked as growing, which keeps its broker
+from starting, and the mark is removed last. Every step in between is idempotent, so an interrupted run can be resumed.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class GrowthResult(NamedTuple):
 
 
 class _Broker(NamedTuple):
-    """An existing broker. `previous` is the voter set that it grows from, or empty if it is already converted."""
+    """An existing broker. `previous` is its voter set before the growth, or empty if it is already converted."""
 
     broker_id: int
     cluster_id: str
@@ -76,7 +76,7 @@ class _Broker(NamedTuple):
 
 
 class Growth:
-    """One run of `flyq admin cluster grow`. Without `directory`, no new broker is written."""
+    """One run of `flyq admin cluster grow`. New brokers are created in `directory`; if it is empty, none are."""
 
     def __init__(
         self,
@@ -217,7 +217,7 @@ class Growth:
                 claim_ports(taken, each.after)
         if sole is not None and not self._directory:
             raise UsageError("--dir is required: the new brokers get a copy of this broker's metadata")
-        # Copying a converted sole voter again would create voters that have forgotten their votes.
+        # Once the single voter is converted, do not copy its Raft log again: the copies would forget their votes.
         if not self._directory or (sole is None and len(self._voters) == SIZES[1]):
             return {}
         template, new = (sole or self._brokers[0]).after, {}
@@ -239,7 +239,10 @@ class Growth:
 
     @cached_property
     def _creates_authority(self) -> bool:
-        """A standalone broker has no CA. The key is written last, so a resumed run may replace a lone certificate."""
+        """Whether this run must create the CA, which a standalone broker lacks.
+
+        The CA key is written last, so a resumed run may replace a CA certificate that has no key.
+        """
         sole = self._sole_voter
         if sole is None or sole.before.config().cluster.brokers or self._fs.exists(f"{self._directory}/authority.key"):
             return False

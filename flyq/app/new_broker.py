@@ -173,7 +173,10 @@ def derive_config(
     rack: str = "",
     names: Sequence[str] = (),
 ) -> ConfigFile:
-    """The template's settings with the identity and addresses of `broker`. The default Kafka port avoids `taken`."""
+    """Return the template's settings with the identity and addresses of `broker`.
+
+    If `broker` needs a Kafka port and has none, it gets the first one, from the template's on, that is not in `taken`.
+    """
     config, member, voters = template.config(), broker.member, sorted(voters)
     if not is_loopback(member.host) and any(is_loopback(voter.host) for voter in voters):
         raise UsageError(f"a broker at {member.host} could not reach the voters, which have loopback addresses")
@@ -243,7 +246,10 @@ def write_files(fs: FileSystem, directory: str, files: Mapping[str, bytes]) -> N
 
 
 def write_broker(fs: FileSystem, broker: BrokerFiles, write_raft: Callable[[str], None] | None = None) -> None:
-    """Create the directory atomically. Unless `write_raft` fills `data/raft`, the broker fetches the metadata."""
+    """Create a broker's directory atomically.
+
+    `write_raft` fills `data/raft`. Without it, the broker fetches the metadata from the cluster when it starts.
+    """
     parent, name = os.path.split(os.path.dirname(broker.file.path))
     stage = f"{parent}/.new-broker-{name}"
     with translated(f"writing {parent}/{name}", parent):

@@ -79,7 +79,7 @@ class PeerCertificateCheck:
         self._certificates: tuple[CertificateInfo, ...] = ()
 
     def attach(self, tls: PeerTls) -> None:
-        """Keep these contexts, which were just loaded from the files, up to date."""
+        """Register the TLS contexts in use, which were just loaded from the files. `check` updates them in place."""
         self._in_use, self._certificates = tls, _certificates(self._config, self._fs)
 
     def describe(self) -> list[CertificateInfo]:
@@ -91,7 +91,7 @@ class PeerCertificateCheck:
         ]
 
     def check(self) -> None:
-        """Raise `ConfigError` if the broker would not start, or other brokers would reject it."""
+        """Reload changed files. Raises `ConfigError` if the broker could not start, or peers would reject it."""
         with self._lock:
             content = read_tls_files(self._fs, self.paths)
             if content == self._verified:

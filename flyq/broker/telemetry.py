@@ -1,4 +1,4 @@
-"""The broker's counters. Labelled cells are cached so that the hot path avoids lookups."""
+"""The broker's counters. Each labelled series (cell) is cached, so that the hot path avoids lookups."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class BrokerMetrics:
                 self._validator_refusals.drop(topic, rule)
 
     def keep_topics(self, names: Container[str]) -> None:
-        """Drop the metrics of all other topics, which were deleted, possibly through another broker."""
+        """Drop the metrics of topics that are not in `names`. They were deleted, possibly through another broker."""
         for name in [name for name in self._topics if name not in names]:
             self.forget_topic(name)
 

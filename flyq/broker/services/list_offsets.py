@@ -82,15 +82,19 @@ async def _look_up(partition: ServedPartition, at: int) -> tuple[int, int]:
         return partition.log_end_offset, -1
     if at != AT_MAX_TIMESTAMP and (found := await partition.offset_for_timestamp(at)):
         return found
-    # A new leader's high watermark can be below committed records, and a client that finds none skips to the end.
-    partition.latest_offset()  # raises until it has caught up (C2)
+    # Report no match only once a new leader's high watermark has caught up: until then committed records may lie above
+    # it, and a client that finds no match skips to the end.
+    partition.latest_offset()  # raises until the high watermark has caught up (C2)
     if at == AT_MAX_TIMESTAMP:
         return await _max_timestamp(partition)
     return await partition.offset_for_timestamp(at) or (-1, -1)
 
 
 async def _max_timestamp(partition: ServedPartition) -> tuple[int, int]:
-    """Find the record with the largest timestamp, by binary search if the segments' one is deleted or uncommitted."""
+    """Find the record with the largest timestamp.
+
+    The segments' maximum timestamp is tried first. If that record is deleted or uncommitted, a binary search follows.
+    """
     best = -1, -1
     probe = high = max(segment.max_timestamp for segment in partition.describe().segments)
     while best[1] < high:
@@ -104,7 +108,7 @@ async def _max_timestamp(partition: ServedPartition) -> tuple[int, int]:
 
 def _epoch_end(partition: ServedPartition, epoch: int) -> tuple[int, int]:
     """Return the latest epoch at or below `epoch` and its end offset, from which Kafka consumers detect truncation."""
-    partition.latest_offset()  # raises unless this leader's log is authoritative
+    partition.latest_offset()  # raises if this leader's high watermark may be stale
     if not 0 <= epoch <= partition.leader_epoch:
         return NO_EPOCH, -1
     found, end = partition.log.leader_epochs.end_of(epoch, partition.log_end_offset)

@@ -18,7 +18,7 @@ from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.secondary.search import Found, Query
 
 _PRESSED = 64 * KIB
-"""A response allowance at or below this means that response memory is exhausted."""
+"""Response memory counts as exhausted when the size limit for a response is at or below this."""
 
 
 class LookupHandler:

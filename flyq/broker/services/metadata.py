@@ -29,7 +29,10 @@ from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.topic_config import describe_config, parse_topic_config
 
 PAGE_PARTITIONS = 10_000
-"""A page ends after the topic that reaches this count, so it has at most twice as many: 2 MiB of a client's 4 MiB."""
+"""A page ends after the topic that reaches this many partitions.
+
+It can thus have up to twice as many, about 2 MiB, which is within a client's limit of 4 MiB.
+"""
 PAGE_TOPICS = 1_000
 """Topics per page, which limits a request to about 10 ms on the event loop."""
 PAGE_DESCRIPTIONS = 200

@@ -27,7 +27,7 @@ _PER_COMMAND = 500
 
 
 class OffsetRewinder:
-    """Rewinds offsets continually, because a running consumer can commit lost records' offsets after the recovery."""
+    """Checks offsets continually: even after a recovery, a running consumer can commit the offset of a lost record."""
 
     def __init__(self, context: ClusterContext, partitions: Partitions) -> None:
         self._context = context
@@ -37,7 +37,7 @@ class OffsetRewinder:
         self._led: dict[PartitionKey, PartitionState] = {}
         """The partitions that this broker leads and that have ever had an unclean recovery."""
         self._recovered_at: dict[tuple[PartitionKey, int], int] = {}
-        """The metadata index at which this broker was first seen to lead in a recovery epoch."""
+        """By partition and recovery epoch, the metadata index at which this broker first saw that it leads."""
         self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-offset-rewinder")
 
     async def stop(self) -> None:
@@ -105,7 +105,7 @@ class OffsetRewinder:
         return False
 
     async def _propose(self, state: PartitionState, rewinds: list[Rewind]) -> list[Rewind]:
-        """Return the rewinds that were applied. During an upgrade, they wait for the last broker's registration."""
+        """Propose the rewinds and return those that were applied. None are until all brokers support the command."""
         deadline = asyncio.get_running_loop().time() + _TIMEOUT_SECONDS
         await self._proposer.raise_level(DATA_LOSS_LEVEL, deadline)
         if self._context.image().feature_level < DATA_LOSS_LEVEL:

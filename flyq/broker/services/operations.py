@@ -57,7 +57,7 @@ class Routing(Enum):
     LEADER = auto()
     """The leader of each partition. The response has one result per partition in `partitions`."""
     NAMED_BROKER = auto()
-    """The broker that the caller names. Only for describe operations, because token scopes are not forwarded."""
+    """The broker that the client names. Only for describe operations, because token scopes are not forwarded."""
 
 
 class Dependencies(NamedTuple):

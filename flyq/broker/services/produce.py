@@ -48,9 +48,10 @@ _PendingT: TypeAlias = "Appended | asyncio.Future[Any]"
 class ProduceHandler:
     """Handles produce requests.
 
-    Returns the reply (None for acks=0) if all outcomes are known immediately, and otherwise a future of it. The
-    request's payload is in use until the last append has finished. With acks=0 the future completes only then; a reply
-    that is sent earlier because of a timeout signals that moment through `Reply.settled`.
+    Returns the reply (None for acks=0) if all outcomes are known immediately, and otherwise a future of it.
+
+    The request's payload is in use until the last append has finished. With acks=0, the future completes only then. A
+    timeout can send the reply earlier; its `Reply.settled` future then completes when the payload is free.
     """
 
     def __init__(self, context: LogContext, kafka_level: KafkaLevel) -> None:
@@ -178,7 +179,7 @@ class ProduceHandler:
             threads = self._isolation.threads(topic)
             await asyncio.get_running_loop().run_in_executor(threads, self._isolation.check, topic, chain.rules, data)
         elif chain is not None:
-            # A job keeps the budget until it ends, so each compressed batch gets its own.
+            # A job holds its decompression memory budget until it ends, so compressed batches get one job each.
             for own in [[batch] for batch in batches] if any(header.codec for _, header in batches) else [batches]:
                 await budget.run(self._workers, partial(chain.check, topic, data, own))
         return data, batches
@@ -234,7 +235,9 @@ class ProduceHandler:
                 if self._turns.get(partition.id) is turn:
                     del self._turns[partition.id]
             del data
-            if partition.log_end_offset > end:  # replication can stall, which must not block other partitions' rewrites
+            # Once the records are appended, release the rewriter's memory, so that stalled replication cannot block
+            # rewrites for other partitions.
+            if partition.log_end_offset > end:
                 await stack.aclose()
             appended: Appended = await outcome if isinstance(outcome, asyncio.Future) else outcome
         if config is not None and config.uses_append_time:

@@ -28,7 +28,7 @@ from flyq.model.messages.producer import NO_ID, InitProducerIdRequest, InitProdu
 from flyq.model.request import Reply, ServiceRequest
 
 _ATTEMPTS = 3
-"""The number of times that a command is proposed while its outcome is unknown."""
+"""The limit on attempts to propose a command. Only an attempt with an unknown outcome is retried."""
 
 
 class ProducerIds:
@@ -61,7 +61,7 @@ class ProducerIds:
         return reply["producer_id"], reply["epoch"]
 
     async def let_have_owners(self) -> None:
-        """Activate producer id ownership (M9) once access control is enabled and every broker supports it."""
+        """Start binding producer ids to principals (M9) if access control is enabled and every broker supports it."""
         image = self._context.image()
         if not image.security.enabled or image.feature_level >= OWNERS_LEVEL:
             return

@@ -27,7 +27,7 @@ _PROPOSALS_AT_ONCE = 64
 """Proposals in flight per `Proposer`: enough to share each fsync, but few enough to leave room for other handlers."""
 
 _MARGIN_SECONDS = 0.05
-"""Consensus times out this much before the request, because its error says whether the command was proposed."""
+"""Consensus times out this much earlier than the request, as only its error says whether the command was proposed."""
 
 
 class Proposer:
@@ -38,7 +38,7 @@ class Proposer:
         self._gate = asyncio.Semaphore(_PROPOSALS_AT_ONCE)
 
     def try_out(self, command: Command, *, after: Command | None = None) -> dict[str, Any]:
-        """Dry-run `command` on the current image, preceded by `after` if given. Return its result or raise."""
+        """Dry-run `command` on the current image and return its result, or raise. The command `after` runs first."""
         image = self._context.image()
         if after is not None:
             records, reply = handle(image, image.index + 1, after)
@@ -65,7 +65,7 @@ class Proposer:
         try:
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
                 if isinstance(command, AddPartitions | DeleteTopic) and self._context.image().groups is not None:
-                    # Raised only once groups exist, so that brokers can be downgraded until then.
+                    # Raise the feature level only once groups exist, so that brokers can be downgraded until then.
                     await self.raise_level(START_OFFSETS_LEVEL, deadline)
                 if should_keep_unused_groups(self._context.image(), command):
                     await self.raise_level(UNUSED_GROUPS_LEVEL, deadline)

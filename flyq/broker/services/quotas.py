@@ -1,4 +1,4 @@
-"""Quota policies and their enforcement. Partitions and producer ids that were not created are refunded."""
+"""Quota policies and their enforcement. Quota for partitions and producer ids is refunded if their creation fails."""
 
 from __future__ import annotations
 
@@ -48,9 +48,9 @@ class QuotaPolicy(NamedTuple):
     """The quotas of an operation. Every request counts against the rate quotas.
 
     Attributes:
-        hourly: The hourly limit that the operation draws on, and the amount for each item.
-        membership: The operation counts against the limit on groups. It is never throttled, so that a throttled
-            consumer keeps its partitions.
+        hourly: The name of the hourly limit that the operation is charged to, and a function for each item's charge.
+        membership: The operation counts against the client's limit on groups. It is never throttled, so that a
+            throttled consumer keeps its partitions.
     """
 
     hourly: tuple[str, Count] | None = None

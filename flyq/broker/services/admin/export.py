@@ -122,7 +122,7 @@ class ExportRecordsHandler:
 
     async def _read(self, partition_id: PartitionId, message: b.ExportRecordsRequest) -> Reply:
         partition = self._context.partitions.get(partition_id)
-        committed = partition.latest_offset()  # raises unless this leader's log is authoritative
+        committed = partition.latest_offset()  # raises if this leader's high watermark may be stale
         log = partition.log
         start, end, horizon = log.log_start_offset, log.log_end_offset, log.tombstone_horizon
         offset = max(message.offset, start)
