@@ -32,7 +32,10 @@ HOURLY = {"partitions": "new partitions per hour", "producer_ids": "producer ids
 
 
 class _Share(NamedTuple):
-    """Limits shared by all clients with the same subject (`who`) and `rate`. `rate` is set for a single rate limit."""
+    """Identifies an account and its limits. Clients with the same subject (`who`) and `rate` share the account.
+
+    `rate` is the name of the only limit if the account tracks a single rate, and is empty otherwise.
+    """
 
     who: str
     rate: str
@@ -138,7 +141,7 @@ class Quotas:
     # -- count limits -------------------------------------------------------------------------------------
 
     def check(self, peer: Peer, limit: str, amount: int, now: float) -> None:
-        """Raise `QuotaExceeded` if `amount` more would exceed `limit`, a key of `HOURLY`. `took` charges it."""
+        """Raise `QuotaExceeded` if `amount` more would exceed `limit`, a key of `HOURLY`. Call `took` to charge it."""
         for account in self.accounts(peer, now):
             bucket = account.counted.get(limit)
             if bucket is not None and not bucket.has(amount, now):
@@ -203,7 +206,7 @@ class Quotas:
 
 
 def _shares(quotas: Mapping[str, Quota], principal: str, client_id: str) -> list[_Share]:
-    """Find a client's limits. A default quota gives each principal, or each client id, its own share."""
+    """Find a client's limits. Under a default quota, each principal or client id still gets a separate account."""
     client = escape_client_id(client_id)
     both, client_only = join_subject(principal, client), join_subject(None, client)
     own = quotas.get(principal) or (quotas.get(EVERY_USER) if principal.startswith(USER_PREFIX) else None)

@@ -1,6 +1,7 @@
 """The audit log format: JSON lines, each with the SHA-256 of the previous line. No I/O.
 
-The chain reveals changed, removed and inserted lines. To detect truncation, store the latest hash elsewhere.
+The hash chain reveals changed, removed and inserted lines. Lines removed from the end are detected only if the latest
+hash is also stored elsewhere.
 
 Fields: `n` (sequence number), `at_ms`, `event`, `who`, `remote`, `about`, `outcome` (empty on success), `times`
 (occurrences within a minute, omitted if 1) and `prev`. Payloads and secrets are never logged.
@@ -24,8 +25,9 @@ MAX_TEXT = 1_000
 TOGETHER_MS = 60_000
 MAX_REPEATED = 5_000
 MOST_REFUSED = 100
-"""The most distinct refusals per minute, from one address or one principal there, that get their own lines. Otherwise
-an attacker could try ever new names until rotation removes the record of earlier actions."""
+"""The most distinct refusals per minute that get their own lines, counted per address for failed logins and per address
+and principal for denials. Further ones are merged. Otherwise an attacker could try new names until file rotation
+removes the record of earlier actions."""
 
 LOGIN, DENIED, CHANGE, DAMAGE, STARTED, STOPPED, LOST = (
     "login", "denied", "change", "damage", "started", "stopped", "lost"

@@ -1,10 +1,11 @@
 """Rate limits for failed logins. The caller supplies the time.
 
 Failures are counted per address and per (address, user), so guessing a password cannot lock the user out elsewhere.
-Addresses can be shared, so a user who has logged in from one is exempt from other users' failures there.
+Addresses can be shared, so the per-address limit does not apply to a user who has already logged in from that address.
 
-Each failure adds a debt of `INTERVAL`, and attempts are paused while one more would exceed `FREE` intervals. A client
-that is made to wait for `penalty` stays below that, which leaves attempts for other instances with the right password.
+Each failure adds `INTERVAL` seconds of debt, which drains in real time. Attempts are refused while another failure
+would raise the debt above `FREE * INTERVAL`. Delaying failure responses by `penalty` keeps a client that retries a
+wrong password below that limit, so other instances of the same application with the right password can still log in.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ from typing import NamedTuple
 FREE = 5
 """Failures allowed in quick succession for one user name from one address, to tolerate typing mistakes."""
 FREE_OF_ALL = 50
-"""The same for all names from one address, which many users may share. Only the first `FREE` failures of each name
-count, so a client that keeps retrying a wrong password cannot lock out the address."""
+"""Failures allowed in quick succession from one address, over all user names. Only the first `FREE` failures of each
+name count, so a client that keeps retrying a wrong password cannot lock out others at the same address."""
 INTERVAL = 10.0
 """Seconds between further attempts for one user name from one address."""
 INTERVAL_OF_ALL = 30.0
@@ -32,7 +33,7 @@ MAX_REMEMBERED = 10_000
 class _Failures(NamedTuple):
     times: int
     until: float  # the end of the pause
-    repaid: float  # the end of the debt
+    repaid: float  # when the debt will have drained to zero
 
 
 class LoginBackoff:
@@ -57,7 +58,7 @@ class LoginBackoff:
             del self._known[next(iter(self._known))]
 
     def penalty(self, remote: str, name: str, now: float) -> float:
-        """Seconds by which to delay the response to the latest failure, for a client that would retry at once."""
+        """Return the seconds by which to delay a failure response, to slow down a client that retries at once."""
         known = self._known.get((source_network(remote), name))
         return PENALTY if known is not None and known.repaid - now > 2 * INTERVAL else 0.0
 

@@ -51,7 +51,7 @@ class Logins:
         told: Called with the outcome, remote address and name of each login. The outcome is `ok` (password), `token`,
             `certificate`, `refused` or `paused`; `metrics` reports a denied request for metrics.
         starting: Returns whether the security metadata may not be loaded yet.
-        private: Hide the broker's status from all clients while it is starting and has no ACLs to check.
+        private: Hide metrics and health details from all clients while the broker is starting and has no ACLs yet.
     """
 
     def __init__(
@@ -91,7 +91,7 @@ class Logins:
         return self._asks
 
     def sees_cluster(self, session: Session | None) -> bool:
-        """Return whether the session may describe the cluster, which HTTP metrics and health details require."""
+        """Return whether the session has Describe permission on the cluster, for HTTP metrics and health details."""
         if self._private and self._starting() and not self._view().enabled:
             return False  # access control may only appear disabled because the metadata is not loaded yet
         principal, scopes = (session.principal, session.scopes) if session is not None else (ANONYMOUS, ())
@@ -125,14 +125,14 @@ class Logins:
             raise BrokerBusy(f"too many failed logins; retry in {wait:.0f} s")
 
     def failed(self, remote: str, name: str) -> float:
-        """Count a wrong password, and return `LoginBackoff.penalty`."""
+        """Count a wrong password, and return the seconds by which to delay the response (`LoginBackoff.penalty`)."""
         name = _cut(name)
         self._attempts.failed(remote, name, self._now())
         self._told("refused", remote, name)
         return self._attempts.penalty(remote, name, self._now())
 
     def by_password(self, remote: str, name: str, shown: ScramCredential | None) -> Session:
-        """Create a session for a client that has proved that it knows the password of the credential `shown`.
+        """Create a session for a client that has proved its password against the stored credential `shown`.
 
         Raises `AuthenticationFailed` if the user was deleted or the password changed during the login.
         """
@@ -235,7 +235,7 @@ class Logins:
 
 
 def _cut(name: str) -> str:
-    """Truncate an attempted user name, because thousands are stored. An overlong name remains invalid."""
+    """Truncate an attempted user name, because thousands are stored. A name that was too long stays too long."""
     return name[: MAX_USER_NAME + 1]
 
 

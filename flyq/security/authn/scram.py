@@ -201,7 +201,7 @@ class ScramServer:
     def final(self, client_final: bytes, *, repeated_nonce: bool = False) -> bytes:
         """Verify the client's proof and return the server-final message. `user` is then authenticated.
 
-        `repeated_nonce`: also accept the client's nonce twice in front, as librdkafka before 2.6.1 sends it.
+        With `repeated_nonce`, also accept a nonce whose client part is doubled, as librdkafka before 2.6.1 sends it.
         """
         present, self._present = self._present, None
         if present is None:

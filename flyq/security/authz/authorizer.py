@@ -1,4 +1,4 @@
-"""Decides whether ACLs allow a principal an operation on a resource. No I/O.
+"""Decide whether the ACLs allow a principal to perform an operation on a resource. No I/O.
 
 Invariants: an operation that no ACL allows is denied; a deny overrides every allow; with access control disabled,
 everything is allowed. A superuser is simply a principal with an ACL that allows everything.
@@ -27,7 +27,7 @@ _IMPLIED: Mapping[Operation, tuple[Operation, ...]] = MappingProxyType(
         Operation.ALTER_CONFIGS: (Operation.DESCRIBE_CONFIGS,),
     }
 )
-"""An ACL that allows the key also allows the values. Denials imply nothing: a denied write does not deny describe."""
+"""The operations that an allow ACL implies. A deny ACL implies nothing: denying WRITE does not deny DESCRIBE."""
 
 
 class Decision(NamedTuple):
@@ -75,7 +75,10 @@ def may_somewhere(view: SecurityView, principal: str, operation: Operation, kind
 
 
 def _cluster_wide(view: SecurityView, principal: str, operation: Operation) -> Acl | None:
-    """Return the cluster ACL that Kafka accepts in place of a topic ACL. `all` on the cluster does not count."""
+    """Return the cluster ACL that allows `operation`, which Kafka accepts in place of a topic ACL.
+
+    The ACL must name that exact operation; `all` on the cluster does not count.
+    """
     if not decide(view, principal, operation, ResourceKind.CLUSTER, CLUSTER).allowed:
         return None
     return next((rule for rule in view.rules(principal, ResourceKind.CLUSTER) if rule.operation is operation), None)

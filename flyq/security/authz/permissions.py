@@ -1,4 +1,4 @@
-"""The permissions that `flyq.broker.services.operations` declares: which operation on which resources.
+"""Permission checks for APIs. `flyq.broker.services.operations` declares which check each API uses.
 
 Where a response has one result per item, each item is authorized separately, so a request for two topics may succeed
 for one. Other requests are refused as a whole. Listings show only what the principal may describe.
@@ -43,8 +43,8 @@ class PerItem(NamedTuple):
 class Listing(NamedTuple):
     """Authorization of a request whose `topics` field is None to list all topics that the principal may describe.
 
-    If the request names a topic that is denied, `refused` builds the result that replaces it in the response. Without
-    `refused`, `Permission.whole` must check the named topics.
+    If the request names a denied topic, `refused` builds that topic's error result. If `refused` is None,
+    `Permission.whole` must check the named topics.
     """
 
     refused: Callable[[str, dict[str, Any]], m.Result] | None = None
@@ -56,7 +56,7 @@ class Permission(NamedTuple):
     Attributes:
         whole: Permissions that are all required; otherwise the whole request is denied.
         somewhere: An operation that must be allowed on at least one resource of the kind.
-        operators: A field of a listing's response that is emptied unless the principal may describe the cluster.
+        operators: A field of a listing's response that is emptied for principals without DESCRIBE on the cluster.
     """
 
     whole: Needs | None = None
@@ -108,7 +108,7 @@ def per_group(operation: Operation, result: type[o.GroupResult] | type[o.GroupIn
 
 
 def named_offsets(on_the_group: Operation, on_each_topic: Operation) -> Permission:
-    """For requests about a group's offsets by topic name, with one result per partition."""
+    """Require one operation on the group, and authorize each partition separately by its topic's name."""
 
     def needs(item: NamedOffset) -> Iterable[Need]:
         return ((on_each_topic, ResourceKind.TOPIC, item.topic),)
@@ -142,7 +142,7 @@ def _altered(topic: m.TopicAlteration) -> Iterable[Need]:
 def _member(message: Any) -> Iterable[Need]:
     """Require READ on the group and subscribed topics. Leaving the group needs no topic permission.
 
-    A member that cannot read its assigned partitions would keep them from the other members.
+    Without READ on a topic, a member would be assigned partitions that neither it nor any other member then consumes.
     """
     wanted = message.topics or () if message.epoch >= 0 else ()
     topics = [(Operation.READ, ResourceKind.TOPIC, name) for name in wanted]
@@ -234,4 +234,4 @@ KAFKA_ACL_OPERATIONS: Mapping[ResourceKind, frozenset[Operation]] = {
     ResourceKind.CLUSTER: frozenset((Operation.CREATE, Operation.IDEMPOTENT_WRITE)),
     ResourceKind.TRANSACTIONAL_ID: frozenset((Operation.ALL, Operation.WRITE, Operation.DESCRIBE)),
 }
-"""The additional ACLs that Kafka defines, which need feature level 5. An ACL in neither table would have no effect."""
+"""Further operations that Kafka defines for ACLs; they need feature level 5. An ACL in neither table has no effect."""

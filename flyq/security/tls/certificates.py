@@ -1,4 +1,4 @@
-"""Create and check a cluster's CA, broker and client certificates (RF15). PEM bytes and times are arguments.
+"""Create and check a cluster's CA, broker and client certificates (RF15). The caller supplies PEM data and the time.
 
 Import this module only when needed: `cryptography` takes 8 MiB, which a standalone broker can avoid.
 """
@@ -80,9 +80,10 @@ def issue_client(authority: KeyPair, user: str, now: datetime.datetime, days: in
 def renew(
     authority: KeyPair, content: bytes, now: datetime.datetime, hosts: Iterable[str] = (), days: int | None = None
 ) -> bytes:
-    """Return a PEM file's content with its first certificate valid from `now`, by default for as long as before.
+    """Return a PEM file's content with its first certificate reissued, valid from `now` for `days` days.
 
-    Key, subject and extensions stay, except that `hosts` are added. Raises `ConfigError`.
+    `days` defaults to the old certificate's lifetime. The key, subject and extensions are kept, and `hosts` are added
+    to the subject alternative names. Raises `ConfigError`.
     """
     issuer, signer = _load_authority(authority)
     block = _PEM.search(content)
@@ -143,7 +144,7 @@ def _issue(
 
 
 def is_trusted(authority: KeyPair, trusted: bytes) -> bool:
-    """Whether one of the PEM certificates in `trusted` has the authority's key, which a renewal keeps."""
+    """Return whether a PEM certificate in `trusted` has the CA's public key. The key is unchanged by a renewal."""
     try:
         key = x509.load_pem_x509_certificate(authority.certificate).public_key()
         return any(each.public_key() == key for each in x509.load_pem_x509_certificates(trusted))

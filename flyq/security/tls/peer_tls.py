@@ -64,8 +64,8 @@ def peer_identity(connection: Any) -> Identity | None:
 class TlsPipe:
     """The TLS state of one connection, without I/O. The caller passes bytes to and from the network.
 
-    The event loop's own TLS is not used. Unauthenticated connections must be counted and closed before their handshake
-    completes, and bytes that arrive as it starts must not be lost on any event loop implementation.
+    This replaces the event loop's own TLS for two reasons. Unauthenticated connections must be counted and closed
+    before their handshake completes. And bytes that arrive just as TLS starts must not be lost, on any event loop.
     """
 
     def __init__(self, context: ssl.SSLContext, *, server: bool) -> None:

@@ -129,7 +129,8 @@ def _load_authority(context: ssl.SSLContext, path: str) -> None:
 def endpoint_binding(certificate: bytes) -> ChannelBinding:
     """Return the RFC 5929 channel binding of a DER certificate, which stops a proxy from relaying a login.
 
-    The hash is that of the signature, or SHA-256 if it has none or a weak one. Python offers no binding for TLS 1.3.
+    The certificate is hashed with its signature's hash function, or with SHA-256 if that is weak or absent. This
+    binding type is used because Python does not offer `tls-exporter`, the one defined for TLS 1.3.
     """
     return ChannelBinding(
         _CHANNEL_BINDING, hashlib.new(_HASHES.get(_signed_with(certificate), "sha256"), certificate).digest()

@@ -18,7 +18,7 @@ class _Work(NamedTuple):
 
 
 class FairThreads:
-    """`threads` must be at least 2, because one owner may use all but one. Threads start on demand."""
+    """The pool. `threads` must be at least 2, because an owner may use all but one thread. Threads start on demand."""
 
     def __init__(self, threads: int, name: str) -> None:
         self._pool = ThreadPoolExecutor(threads, thread_name_prefix=name)

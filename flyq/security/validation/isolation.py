@@ -22,7 +22,7 @@ START_SECONDS = 10.0
 
 
 class ValidationSettings(msgspec.Struct, frozen=True):
-    """`folder` holds the schemas and Python files. The limits apply to one partition's batches in one request."""
+    """`folder` is the directory of schemas and Python validators. The limits apply to each call of `check`."""
 
     folder: str = ""
     timeout_ms: int = 1_000
