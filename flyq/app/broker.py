@@ -258,7 +258,10 @@ def parse_advertised(text: str, port: int, key: str = "listen.advertise") -> tup
 
 
 def _expiry_ms(image: MetadataImage, name: str) -> int | None:
-    """Return the age at which retention deletes a topic's records, or None if it does not use producer timestamps."""
+    """Return the age at which retention deletes a topic's records, measured by the producer's timestamp.
+
+    Return None if the topic is unknown, uses log append time, or has no time-based retention.
+    """
     topic = image.topic(name)
     config = None if topic is None else parse_topic_config(image.effective_configs(topic))
     return None if config is None or config.uses_append_time else config.expiry_ms

@@ -147,7 +147,7 @@ class ProduceHandler:
                 raise explained(self._context, PartitionId(wanted.topic_id, wanted.partition), error)
 
     def _count_refusal(self, partition: ServedPartition, error: RejectedByValidator) -> None:
-        """Count a rejection. Third-party validators can report any name, so unconfigured names count as "other"."""
+        """Count a rejection by validator name. Third-party code can report any name, so unknown ones are "other"."""
         rule = error.details.get("validator")
         known = rule in partition.config.validators.split(",")
         self._metrics.refused_by(partition.topic, str(rule) if known else "other")
