@@ -1,4 +1,4 @@
 """Record batches: header, columnar body, builder, compression and validation.
 
-A "plain" body is an uncompressed one. A "checked" batch is one whose bounds, magic and CRC have been verified.
+In names, "plain" means uncompressed. A "CRC-verified" batch has passed `header.check_batch`: bounds, magic and CRC.
 """

@@ -1,4 +1,4 @@
-"""Locates the records of a plain body without decoding them, so that parts of a large body can be used on their own."""
+"""Locates the records of an uncompressed body without decoding them, so that a large body can be processed in parts."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ RawHeaders: TypeAlias = Iterator[tuple[memoryview, memoryview | None]]
 
 
 class RawRecord(NamedTuple):
-    """A record as views of its body. `timestamp` and `offset` are deltas, and `headers` starts a new iteration."""
+    """A record as views into the batch body. `timestamp` and `offset` are deltas. `headers()` returns an iterator."""
 
     timestamp: int
     offset: int
@@ -51,7 +51,7 @@ class KafkaLayout:
             raise CorruptBatch(f"{len(body) - at} bytes follow the last record")
 
     def position(self, number: int) -> int:
-        """Return the size of the records before a record."""
+        """Return the size in bytes of the records before record `number`."""
         return self._starts[number]
 
     def select(self, runs: Iterable[range]) -> Iterator[Buffer]:
@@ -110,7 +110,7 @@ class NativeLayout:
         return self._offsets is not None
 
     def position(self, number: int) -> int:
-        """Return a measure that grows by the size of each record's key, value and headers."""
+        """Return a running byte count at record `number`. Only differences between two such counts are meaningful."""
         return sum([starts[number] for starts in self._columns if starts is not None])
 
     def select(self, runs: Iterable[range]) -> Iterator[Buffer]:
@@ -219,7 +219,7 @@ def native_pieces(record: RawRecord) -> Iterator[Buffer]:
 
 
 def is_utf8(data: Buffer) -> bool:
-    """Check text of any size without copying all of it."""
+    """Return whether `data` is valid UTF-8, without copying all of it at once."""
     try:
         if len(data) <= 64 * KIB:
             str(data, "utf-8")

@@ -20,7 +20,7 @@ if accelerator.ENABLED:
 
 
 def plain_body(batch: Buffer, header: BatchHeader) -> Buffer:
-    """Return the decompressed body of a checked batch. Raises `CorruptBatch` and `UnsupportedCodec`."""
+    """Return the uncompressed body of a CRC-verified batch. Raises `CorruptBatch` and `UnsupportedCodec`."""
     stored = memoryview(batch)[HEADER_SIZE : header.size]
     if header.magic == MAGIC:
         return decompress(header.codec, stored)
@@ -28,7 +28,7 @@ def plain_body(batch: Buffer, header: BatchHeader) -> Buffer:
 
 
 def decode_columns(batch: Buffer, header: BatchHeader) -> Columns:
-    """Decode the columns of a checked batch.
+    """Decode the columns of a CRC-verified batch.
 
     Raises `UnsupportedCodec`, or `CorruptBatch` if the body is malformed, decompresses beyond the limit or disagrees
     with the header. The error includes the batch's offsets.
@@ -57,7 +57,7 @@ def undecodable(header: BatchHeader, error: FlyqError) -> FlyqError:
 
 
 def decode_plain(body: Buffer, header: BatchHeader) -> Columns:
-    """Decode a plain body of the header's format. Raises `CorruptBatch`."""
+    """Decode an uncompressed body of the header's format. Raises `CorruptBatch`."""
     if header.magic == MAGIC:
         return decode_body(body, header.record_count)
     return _decode_kafka_body(body, header.record_count, header.last_offset_delta)
@@ -92,7 +92,7 @@ def record_timestamps(header: BatchHeader, columns: Columns) -> Iterable[int]:
 
 
 def decode_records(batch: Buffer, header: BatchHeader) -> list[StoredRecord]:
-    """The records of a checked batch (none for a hole). Raises as `decode_columns`."""
+    """Decode the records of a CRC-verified batch; a hole has none. Raises as `decode_columns`."""
     if header.record_count == 0:
         return []
     return stored_records(header, decode_columns(batch, header))
@@ -107,7 +107,7 @@ def stored_records(header: BatchHeader, columns: Columns) -> list[StoredRecord]:
 
 
 def read_records(data: Buffer) -> Iterator[StoredRecord]:
-    """All records of the batches in `data`, each batch checked first. Raises `CorruptBatch`."""
+    """Yield the records of all batches in `data`, verifying each batch first. Raises `CorruptBatch`."""
     at = 0
     while at < len(data):
         header = check_batch(data, at, len(data) - at)

@@ -1,7 +1,7 @@
 """Validates the records of produced batches, whose headers `validation` has checked.
 
 A malformed batch is refused. As in Kafka, a wrong maximum timestamp and wrong offset deltas are corrected instead,
-because some clients send them. Duplicates are recognized by their sequence numbers, which a correction keeps.
+because some clients send them. A correction keeps the sequence numbers, so a retried batch is still deduplicated.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if accelerator.ENABLED:
 Batches: TypeAlias = list[tuple[int, BatchHeader]]
 
 INLINE_BYTES = 256 * KIB
-"""Plain bytes that one request may decompress, or scan in Python, on the event loop: a few milliseconds at most."""
+"""Uncompressed bytes that one request may decompress or scan in Python on the event loop: a few milliseconds' work."""
 MAX_NAMED_RECORDS = 10_000
 """Most record positions listed in one error. By default, librdkafka's batches have at most this many records."""
 
@@ -42,7 +42,7 @@ _LINKED_BLOCKS = "Kafka's Java client cannot read lz4 frames with linked blocks"
 
 
 class InlineCheck:
-    """Accepts the batches of one request on the event loop, as long as that is cheaper than using a worker."""
+    """Validates the batches of one request on the event loop, as long as that is cheaper than using a worker."""
 
     __slots__ = ("_left",)
 
@@ -50,13 +50,13 @@ class InlineCheck:
         self._left = INLINE_BYTES
 
     def accepts(self, data: memoryview, batches: Batches, keyed: bool) -> bool:
-        """Return whether all records are valid, after correcting maximum timestamps in `data` and `batches`.
+        """Return True if all records are valid, after correcting maximum timestamps in `data` and `batches`.
 
-        If not, `RecordCheck` decides.
+        False means that they are invalid or too expensive to check here. The caller must then use `RecordCheck`.
         """
         for number, (at, header) in enumerate(batches):
             end = at + header.batch_length + PREFIX_SIZE
-            if accelerator.ENABLED and not header.attributes:  # takes about as long as the checksum did
+            if accelerator.ENABLED and not header.attributes:  # uncompressed: the scan is about as cheap as the CRC
                 delta = _transcode.scan(data[at + HEADER_SIZE : end], header.magic, header.record_count, keyed)
             else:
                 delta = self._scan(data[at:end], header, keyed)
@@ -92,7 +92,7 @@ class RecordCheck:
         data: The batches, whose maximum timestamps may be corrected in place.
         batches: The result of `check_produced`.
         keyed: Whether every record needs a key (S8).
-        now_ms: The maximum timestamp of a batch without timestamps, which retention would otherwise delete at once.
+        now_ms: Used as the maximum timestamp of a batch without timestamps, or retention would delete it at once.
         max_batch_bytes: The size limit of a rewritten batch.
     """
 
@@ -110,7 +110,7 @@ class RecordCheck:
         return checked
 
     def step(self) -> tuple[memoryview, Batches] | None:
-        """Check the next batches. Stopping after a large one lets other requests have the worker and the budget.
+        """Check the next batches, about `SMALL_BODY_BYTES` at a time, so that other requests get the worker in between.
 
         Returns:
             The bytes and headers to append, or None if batches remain.
@@ -186,12 +186,12 @@ def lacks_max_timestamp(header: BatchHeader) -> bool:
 
 
 def python_scan(body: Buffer, magic: int, count: int, keyed: bool) -> Scan:
-    """Check the structure of a produced, plain body. Raises `CorruptBatch`."""
+    """Check the structure of a produced batch's uncompressed body. Raises `CorruptBatch`."""
     if magic != MAGIC:
         return kafka_body.scan_body(body, count, keyed)
     header = BatchHeader(0, 0, 0, MAGIC, 0, 0, count - 1, 0, 0, -1, -1, -1, count)
     largest, keyless, first = -(2**63), array("i"), 0
-    # The event loop must not wait for the budget.
+    # A small body may be scanned on the event loop, which must not wait for the memory budget.
     with nullcontext(Slices(header, body)) if len(body) <= INLINE_BYTES else slice_body(header, body) as slices:
         for _, columns, _ in slices:
             largest = max(largest, max(columns.timestamps or (0,)))

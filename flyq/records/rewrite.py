@@ -22,7 +22,7 @@ def thin_batch(batch: Buffer, header: BatchHeader, columns: Columns, kept: Seque
     """Rewrite a batch with only the records at the positions `kept`, which must be increasing and not empty.
 
     Raises `RecordTooLarge` if the result exceeds `MAX_BATCH_BYTES`, which can happen only if the producer compressed
-    the original better.
+    the original better than the broker can.
     """
     base, deltas = header.base_timestamp, columns.timestamps
     times = [base] if deltas is None else [base + deltas[i] for i in kept]
@@ -59,7 +59,7 @@ def emptied_batch(header: BatchHeader) -> bytearray:
 
 
 def with_body(header: BatchHeader, body: Buffer, codec: int, *, fast: bool = False) -> bytearray:
-    """Build a batch from a header and a plain body of the header's format."""
+    """Build a batch from a header and an uncompressed body of the header's format."""
     compress = compression.compress if header.magic == MAGIC else kafka_compression.compress
     batch = bytearray(HEADER_SIZE) + compress(codec, body, fast=fast)
     seal(batch, header, codec)

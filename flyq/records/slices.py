@@ -1,7 +1,8 @@
 """Decodes a batch within the broker's memory budget.
 
-Decoded records can take a hundred times the memory of their encoding, so a large batch is decoded a slice at a time. A
-record that is larger than a slice is not copied: its long fields are `Prefix` objects, and its headers are lazy.
+Decoded records can take a hundred times the memory of their encoding, so a large batch is decoded in slices: runs of
+consecutive records. A record that is larger than `SLICE_BYTES` is not copied whole: a long key or value becomes a
+`Prefix`, and its headers become `LazyHeaders`.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ if accelerator.ENABLED:
 SLICE_BYTES = 256 * KIB
 SLICE_RECORDS = 32_768
 PREFIX_BYTES = MIB + 4
-"""Longer than the part of a field that an index, a lookup value or a page of records can use."""
+"""More bytes of a key or value than a secondary index, a lookup or a page of records in a response ever needs."""
 _UNBUDGETED_BYTES = 32 * KIB
 _MAX_WHOLE_PAIRS = 65_536
 _PAIR = 0x82
@@ -53,7 +54,7 @@ class Prefix(bytes):
 
 
 def whole(field: bytes) -> bytes | memoryview:
-    """Return all of a key or value, which is valid only while its batch is open."""
+    """Return the complete key or value of a possible `Prefix`. The result is valid only inside `open_slices`."""
     return field.view if isinstance(field, Prefix) else field
 
 
@@ -162,9 +163,10 @@ class Slices:
 
 @contextmanager
 def open_slices(batch: Buffer, header: BatchHeader) -> Iterator[Slices]:
-    """Decode a checked batch that has records, waiting for the budget if necessary; see `budget.hold`.
+    """Decode a non-empty, CRC-verified batch, waiting for the memory budget if necessary; see `budget.hold`.
 
-    Memory that is kept beyond the block is not in the budget. Raises as `decode_columns`, and only on entry.
+    Anything that the caller keeps after the `with` block is not covered by the budget. Raises as `decode_columns`, and
+    only on entering the block.
     """
     with ExitStack() as stack:
         try:
@@ -186,7 +188,7 @@ def slice_body(header: BatchHeader, body: Buffer) -> Iterator[Slices]:
 
 
 def first_timestamp(data: Buffer, offset: int) -> tuple[int | None, int]:
-    """Find the first record at or after `offset` in whole batches, within the budget.
+    """Find the first record at or after `offset` in the batches in `data`. May wait for the memory budget.
 
     Returns its timestamp and the following offset, or None and the offset after the batches. Raises `CorruptBatch`.
     """
@@ -237,7 +239,8 @@ def _decode_whole(header: BatchHeader, body: Buffer) -> Columns | None:
 
 
 def _decode_if_few_headers(body: bytes | bytearray, count: int) -> Columns | None:
-    return decode_body(body, count) if body.count(_PAIR) <= _MAX_WHOLE_PAIRS else None  # each header has this byte
+    # Every header starts with the byte `_PAIR`, so counting that byte gives an upper bound for the number of headers.
+    return decode_body(body, count) if body.count(_PAIR) <= _MAX_WHOLE_PAIRS else None
 
 
 def _field(view: memoryview | None) -> bytes | None:

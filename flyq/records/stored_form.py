@@ -62,7 +62,7 @@ def rewrite(batch: Buffer, header: BatchHeader, config: TopicConfig, now_ms: int
     if config.uses_append_time:
         attributes = header.attributes | TIMESTAMP_LOG_APPEND
         stamped = header._replace(attributes=attributes, base_timestamp=now_ms, max_timestamp=now_ms)
-    # Clearing the deltas is no reason to refuse a batch that its producer compressed better.
+    # If the codec stays the same, do not reject a batch only because the broker compresses worse than its producer did.
     limit = MAX_BATCH_BYTES if codec == header.codec else min(config.max_message_bytes, MAX_BATCH_BYTES)
     with open_body(batch, header) as body:
         clears = config.uses_append_time and any(_deltas(body, header))
@@ -72,7 +72,7 @@ def rewrite(batch: Buffer, header: BatchHeader, config: TopicConfig, now_ms: int
             return copy
         result = build_batch(stamped, _without_deltas(body, header) if clears else [body], codec, limit)
         if result is None and header.magic == MAGIC and header.codec == NONE != codec:
-            # Native and HTTP producers fill batches to the limit, and compression can enlarge them.
+            # Native and HTTP producers fill batches to the limit, and compression can enlarge one. Store it as it came.
             result = build_batch(stamped, _without_deltas(body, header) if clears else [body], NONE, limit)
     if result is None:
         raise RecordTooLarge(

@@ -41,7 +41,7 @@ def _max_timestamp(header: BatchHeader, slices: Slices, kept: Sequence[int]) -> 
 
 
 class _Runs:
-    """Increasing numbers as ranges, computed on each iteration because there may be half a million."""
+    """Groups increasing numbers into ranges. Recomputed on each iteration, as half a million are too many to store."""
 
     def __init__(self, numbers: Sequence[int]) -> None:
         self._numbers = numbers

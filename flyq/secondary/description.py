@@ -25,7 +25,8 @@ class FieldDescription(msgspec.Struct, frozen=True):
         indexed_to: The offset below which all records are indexed.
         gaps: The unindexed ranges below the high watermark.
         stale_segments: The number of sealed segments that overlap a gap.
-        stale_seconds: The time since the index last covered the whole log, or 0 if there are no gaps.
+        stale_seconds: The age of the latest high watermark that the index is known to have reached (or of the index
+            object, if it has reached none), or 0 if there are no gaps.
         built_ms: The wall-clock time at which the last file was built, or 0.
         build_ms: The duration of that build.
     """
@@ -57,7 +58,7 @@ class FieldDescription(msgspec.Struct, frozen=True):
 
 
 def describe(known: FieldIndex, log: Log, now: float) -> FieldDescription:
-    """Return the statistics at `now` (monotonic seconds). No I/O; no lock, as the tuple of parts is immutable."""
+    """Return the statistics at `now` (monotonic seconds). Does no I/O, and needs no lock: `pieces` is immutable."""
     end = log.high_watermark
     pieces = known.current(log)
     files = [piece.footer for piece in pieces if isinstance(piece, IndexFile)]

@@ -24,12 +24,15 @@ class FieldIndex:
         self.field = field
         self.pieces: tuple[AnyPiece, ...] = tuple(files)
         self.reasons: list[tuple[int, int, str]] = []
-        """The range of each discarded part and the reason, kept until the range is indexed again."""
+        """(base offset, next offset, reason) of up to 16 recently discarded parts. An entry is removed when a new index
+        file covers its base offset."""
         self.last_build_ms = max((file.footer.build_ms for file in files), default=0)
         self.last_built_at_ms = max((file.footer.built_ms for file in files), default=0)
         self.caught_up_at = now
-        """The latest time (s) whose high watermark the index has reached. Initially the creation time."""
+        """The latest monotonic time (s) such that the index now reaches the high watermark observed at that time.
+        Initially the creation time."""
         self._seen = now, 0
+        """A time and the high watermark at that time. When the index reaches it, `caught_up_at` moves to that time."""
 
     def current(self, log: Log) -> tuple[AnyPiece, ...]:
         """Return the parts that still match the log."""
@@ -94,6 +97,9 @@ class FieldIndex:
 
 
 def holds(log: Log, piece: AnyPiece) -> bool:
-    """Return whether a part still matches the log. Its last offset and leader epoch identify all of its records."""
+    """Return whether a part still matches the log.
+
+    Comparing the leader epoch of its last offset is enough: an offset and epoch identify all records up to that offset.
+    """
     last = piece.next_offset - 1
     return log.log_start_offset <= last < log.log_end_offset and log.leader_epochs.epoch_at(last) == piece.epoch

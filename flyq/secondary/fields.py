@@ -1,4 +1,4 @@
-"""Extracts index terms from records. Indexing and match verification share this code so that they agree.
+"""Extracts terms (the values to index) from records. Indexing and lookups share this code so that they agree.
 
 - key: its bytes; header:NAME: every value of that header.
 - json, cbor: the scalar at the path, or each scalar of an array. Strings are UTF-8, bytes are unchanged, and numbers
@@ -30,14 +30,15 @@ MAX_DOCUMENT = 256 * KIB
 """Larger JSON or CBOR values are not decoded, because that would hold the GIL for milliseconds."""
 MAX_DEPTH = 64
 MAX_JSON_DEPTH = 400
-"""Well below the decoder's own limit, which depends on the caller's stack depth, and high enough that short documents
-cannot reach it and need no depth check."""
+"""The deepest JSON nesting that is indexed. It is well below the decoder's own limit, which varies with the caller's
+stack depth. It is high enough that a short document cannot exceed it, and so needs no depth check."""
 MAX_TERMS_PER_RECORD = 1_000
 """Keeps one record's array from filling the index."""
 MAX_BATCH_TERM_BYTES = 16 * MIB
 """The memory limit for one field's distinct terms in one batch."""
 UNINDEXED = b"\xff" * MAX_TERM
-"""The only term of a batch above that limit, which also counts as one failure. Every lookup reads such batches."""
+"""A placeholder term that replaces all terms of a batch above `MAX_BATCH_TERM_BYTES`, and counts as one failure. Every
+lookup reads the batches that have this term."""
 _TERM_OVERHEAD = 100
 _HEADERS_AT_ONCE = 8
 _LONGEST_INT = 4_000
@@ -85,7 +86,7 @@ class Extractor:
             yield self.extract(Columns(None, None, [None], [group], None))
 
     def _of_slices(self, slices: Slices) -> list[Extracted]:
-        """Collect the distinct terms of a large batch, without their records."""
+        """Collect the distinct terms of a large batch. The positions of their records are not reported."""
         found: list[set[bytes] | None] = [set() for _ in self.fields]
         sizes, failures = [0] * len(found), [0] * len(found)
         for step in chain.from_iterable(map(self.of_slice, slices)):

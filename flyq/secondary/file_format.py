@@ -9,8 +9,9 @@
     field        the field's text, UTF-8
     footer       92 bytes, see `Footer`; includes a CRC-32C of table through field, and one of the footer itself
 
-All integers are big-endian. A term with many offsets has several entries. The marks usually rule out a term, or
-locate it in its block, without reading the block. The columnar layout lets a whole block be built in a few calls.
+All integers are big-endian. A term with many offsets has several entries. The marks (short hashes of the terms) usually
+rule out a term, or locate it in its block, without reading the block. Blocks are columnar, so that one can be built in
+a few C calls.
 """
 
 from __future__ import annotations

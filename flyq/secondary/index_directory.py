@@ -43,7 +43,7 @@ def open_directory(
         path = f"{folder}/{name}"
         field = tags.get(name.partition("-")[0]) if name.endswith(SUFFIX) else None
         if field is None:
-            with contextlib.suppress(IsADirectoryError):  # not ours
+            with contextlib.suppress(IsADirectoryError):  # FlyQ creates no subdirectories here, so leave it
                 fs.unlink(path)
             continue
         try:

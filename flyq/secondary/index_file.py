@@ -14,7 +14,7 @@ from flyq.secondary.part import IndexDamaged, between
 from flyq.storage.files.file_cache import FileCache, Token
 
 MOST_BLOCKS = 128
-"""The most blocks that a lookup reads from one file. Beyond that, matches are so common that it scans the log."""
+"""The most blocks that a lookup reads from one file. If the term spans more, the lookup scans the log instead."""
 
 
 class _Mapped:
@@ -149,7 +149,7 @@ class IndexFile:
 
 
 def _equal(mapped: _Mapped, block: int, term: bytes) -> Iterator[int]:
-    """Yield the offsets of a term in a block. The block is read only if one of its marks matches."""
+    """Yield the offsets of a term in a block. The block is read only if it has an entry with the term's CRC-16."""
     read = None
     for entry in mapped.marked(block, encode_marks([term])):
         read = read or mapped.block(block)

@@ -50,7 +50,7 @@ class MemoryPart:
         return len(self._places)
 
     def add(self, terms: Sequence[bytes], place: int) -> None:
-        """Add the terms of the batch at offset `place`, which must not decrease. Long terms are truncated.
+        """Add the terms of the batch at offset `place`. Call it in offset order. Long terms are truncated.
 
         New terms are added with bulk operations, because a Python loop over them would dominate the indexing cost.
         """
@@ -99,8 +99,8 @@ class MemoryPart:
     def lots(self, pace: Callable[[int], None]) -> Iterator[Postings]:
         """Yield the postings in term order, in chunks.
 
-        One large sort would hold the GIL, so the terms are sorted in runs of a few thousand, with `pace` called between
-        them. Each chunk then merges the terms that the runs have between two boundary terms.
+        One large sort would hold the GIL for too long, so the terms are sorted in runs of a few thousand, with `pace`
+        called between them. Sampled terms then serve as boundaries: each chunk merges the runs' terms between two.
         """
         terms, runs, bounds = iter(self._places), [], []
         while run := sorted(islice(terms, SORTED_AT_ONCE)):

@@ -1,7 +1,7 @@
 """Selects adjacent index files and merges them in bounded memory.
 
-Merging speeds up lookups but costs writes. A run is merged when it is long enough and its largest file holds at most
-half of its bytes, so each byte is rewritten about log2(size) times.
+Merging speeds up lookups but costs writes. A run of adjacent files is merged when it has enough files and the largest
+holds at most half of the run's bytes, so each byte is rewritten about log2(size) times.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """The interface of an index part, in memory or in a file.
 
-A part covers [base, next_offset). For a term it returns candidate offsets that include every matching batch; reading
-them removes false positives. A part built from records that were later replaced is detected by the leader epoch of its
-last offset: an offset and epoch identify a record and all records before it.
+A part indexes the offsets [base, next_offset). For a term (an indexed value) it returns candidate offsets that include
+every matching batch; the caller reads those batches to remove false positives. If the indexed records are later
+replaced, the leader epoch of the part's last offset no longer matches the log, because an offset and epoch identify a
+record and all records before it.
 
 In this package, a *piece* is a part, *places* are candidate offsets, and a *lot* is a chunk of terms and their offsets.
 """

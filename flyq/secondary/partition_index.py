@@ -33,8 +33,8 @@ from flyq.storage.log.log import Log
 READ_BYTES = 256 * 1024
 """The approximate number of bytes that one indexing step reads."""
 WORTH_A_FILE = MIB
-"""An in-memory part of this size is written to a file at the end of a sealed segment. A smaller one continues into the
-next segment, if that is also sealed and below the high watermark."""
+"""An in-memory part of at least this size is written to a file at the end of a sealed segment. A smaller one continues
+into the next segment, if that is also sealed and below the high watermark."""
 
 Pace = Callable[[int], None]
 
@@ -117,7 +117,7 @@ class PartitionIndex:
         return sum(part.size for _, part in self._parts())
 
     def describe(self, fields: Iterable[IndexField]) -> list[FieldDescription]:
-        """Return the statistics of `fields`. One that is not configured yet is a single gap. No I/O, no lock."""
+        """Return the statistics of `fields`. A field not configured yet is reported as one gap. No I/O, no lock."""
         now = self._clock.monotonic()
         return [describe(self._fields.get(field.text) or FieldIndex(field, (), now), self.log, now) for field in fields]
 

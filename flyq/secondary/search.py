@@ -26,15 +26,15 @@ from flyq.secondary.part import MAX_TERM, IndexDamaged
 from flyq.secondary.partition_index import PartitionIndex
 
 EDGE = -1
-"""As `Query.start`: begin at the log start offset, or at the high watermark if `newest_first`."""
+"""A value for `Query.start`: begin at the log start offset, or at the high watermark if `newest_first`."""
 _CHUNK = MIB // 4
 
 
 class Query(msgspec.Struct, frozen=True):
     """The parameters of a lookup.
 
-    `start` is the inclusive lower bound, or the exclusive upper bound if `newest_first`. `max_bytes` limits the batches
-    in the response, although one is always allowed, and `max_scan_bytes` limits the bytes read.
+    `start` is the inclusive lower offset bound, or the exclusive upper bound if `newest_first`. `max_bytes` limits the
+    size of the response's batches, although one batch is always allowed. `max_scan_bytes` limits the bytes read.
     """
 
     field: IndexField
@@ -231,7 +231,7 @@ class _Search:
         except IndexDamaged as error:
             self._index.damaged(self._query.field.text, piece, str(error))
             raise _RestartSearch from None
-        except OSError:  # for example, out of descriptors; an index error must not fail the lookup
+        except OSError:  # for example, out of file descriptors; an index error must not fail the lookup
             return None
         return None if places is None else (covered, list(places))
 
