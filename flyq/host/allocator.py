@@ -1,8 +1,8 @@
 """Controls whether large buffers are reused or returned to the system.
 
-glibc unmaps freed blocks above the threshold (initially 128 KiB), so each new one causes page faults. The threshold
-follows the largest freed block, up to 32 MiB, and freeing an untouched block raises it at no cost. Afterwards the
-process may retain up to twice that size after a peak.
+glibc returns freed blocks above its mmap threshold (initially 128 KiB) to the system, so each new large buffer causes
+page faults. glibc raises the threshold to the size of the largest block freed so far, up to 32 MiB. Allocating and
+freeing one untouched block therefore raises it at no cost. The process may then retain up to twice that size when idle.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def use_one_heap() -> None:
 
 
 def release_freed_memory() -> None:
-    """Return to the system what glibc retains for reuse. Does nothing with another C library."""
+    """Return the freed memory that glibc keeps for reuse to the system. Does nothing with another C library."""
     if libc := _glibc():
         libc.malloc_trim(ctypes.c_size_t(0))
 

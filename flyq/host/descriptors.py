@@ -19,7 +19,7 @@ class DescriptorBudget(NamedTuple):
     connections: int
     handshakes: int
     accept_batch: int
-    """Connections accepted per event loop iteration. Refusing one takes about four iterations."""
+    """Connections accepted per event loop iteration. A refused one holds its descriptor for about four iterations."""
 
 
 def descriptor_budget(open_segment_files: int = MAX_OPEN_SEGMENT_FILES) -> DescriptorBudget:

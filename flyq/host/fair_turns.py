@@ -1,7 +1,8 @@
 """Makes a thread that reads heavily yield the GIL to other threads.
 
-A page-cache read releases the GIL too briefly for another thread to wake, but restarts that thread's switch timer,
-which can starve the event loop. A short sleep every few milliseconds costs the reader about 2%.
+A read from the page cache releases the GIL too briefly for a waiting thread to take it, yet it restarts the timer after
+which that thread would demand the GIL. A busy reader can thus starve the event loop. Sleeping briefly every few
+milliseconds prevents that, and costs the reader about 2%.
 """
 
 from __future__ import annotations

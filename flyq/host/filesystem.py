@@ -6,7 +6,7 @@ loop. Other calls may block, and run in worker threads or at startup.
 The durability contract, which the simulated file system enforces:
 - appends and truncations survive a power failure only after `File.sync`;
 - creations, renames and removals survive only after `sync_dir` of the directory;
-- after a power failure, a file replaced by rename is the old or the new one, intact as far as it was synced.
+- after a power failure, a file replaced by rename is either the old or the new one, with all its synced data intact.
 
 Errors are `OSError` with the usual errno. Callers translate them; a failed `sync` is never retried (S3).
 """
@@ -63,7 +63,7 @@ class File(Protocol):
     def append(self, buffers: Sequence[Buffer]) -> int:
         """Append the buffers with one system call, and return the number of bytes written.
 
-        The write can be short. A log then truncates the partial data instead of writing the rest.
+        The write can be short. The log code then truncates the partial data instead of writing the rest.
         """
         ...
 
@@ -165,10 +165,10 @@ class FileSystem(Protocol):
         ...
 
     def write_back(self, path: str) -> None:
-        """Write out the file system of `path` in one pass, if the platform can, to speed up many `File.sync` calls.
+        """Flush the whole file system that contains `path`, if the platform can, so that later syncs are faster.
 
-        Success proves nothing: syncfs misses write errors on overlayfs, before Linux 5.8, and when another process
-        has already seen them.
+        This does not guarantee durability: syncfs misses write errors on overlayfs, before Linux 5.8, and when another
+        process has already seen them.
         """
         ...
 

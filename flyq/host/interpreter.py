@@ -10,12 +10,12 @@ _PACKAGE_PARENT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspat
 
 
 def module_command(module: str) -> list[str]:
-    """With -P, files in the working directory cannot shadow the module's imports."""
+    """Return the command that runs `module`. With -P, files in the working directory cannot shadow its imports."""
     return [sys.executable, "-P", *["-s"] * sys.flags.no_user_site, "-m", module]
 
 
 def module_environment() -> dict[str, str]:
-    """Return this process's environment without `FLYQ_*` variables, and without any that the interpreter ignores."""
+    """Return the child's environment: no `FLYQ_*` variables (secrets), and no `PYTHON*` ones if Python ignores them."""
     dropped = (_SECRET_PREFIX, "PYTHON") if sys.flags.ignore_environment else (_SECRET_PREFIX,)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
     # An empty entry, as `PYTHONPATH=$PYTHONPATH:x` can leave, stands for the working directory.

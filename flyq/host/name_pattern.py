@@ -28,11 +28,11 @@ class NamePattern:
 
     @property
     def is_isolated(self) -> bool:
-        """Whether new topic names need the helper process, which `select` waits for."""
+        """Whether `select` must match every new name in the helper process, and therefore blocks."""
         return not self._is_simple and self._re2 is None
 
     def select(self, names: Iterable[str]) -> list[str]:
-        """Return the names that match in full. Blocks, but only for names that the previous call did not have."""
+        """Return the names that match in full. May block on names that were not passed to the previous call."""
         known = self._results
         results = {name: known[name] if name in known else self._match_here(name) for name in names}
         isolated = self._match_isolated([name for name, result in results.items() if result is None])

@@ -19,7 +19,7 @@ from flyq.model.limits import MIB
 from flyq.model.regex import OPEN_REPETITION, compile_re2, python_spelling
 
 NAME_SECONDS = 0.1
-"""A name for which `re` needs longer counts as not matching."""
+"""The CPU time limit for matching one name with `re`. A name that takes longer counts as not matching."""
 MAX_NAMES = 2_000
 """The most names in one request."""
 _COMPILE_SECONDS = 2.0
@@ -44,7 +44,7 @@ class PatternProcess:
         self._helper: Helper | None = None
 
     def match(self, pattern: str, flags: int | None, names: Sequence[str]) -> Progress:
-        """Match at least one of the names in full, if there are any.
+        """Match names in full, in order, for a short time slice. At least one is processed; see `Progress.done`.
 
         `flags` are those of a Python pattern, or None for Kafka's syntax. Raises `OSError` and `EOFError`.
         """

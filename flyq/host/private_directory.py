@@ -62,7 +62,7 @@ class PrivateDirectory:
         return OsFile(self.path_of(name), os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_EXCL, 0o600)
 
     def replace(self, name: str, data: bytes) -> None:
-        """Write a file atomically and durably, after making the names of all earlier files durable."""
+        """Write a file atomically and durably. The directory is synced first, so earlier files' names are durable."""
         temporary = f"{name}.tmp"
         self.remove(temporary)
         with contextlib.closing(self.open_new(temporary)) as file:
@@ -80,7 +80,7 @@ class PrivateDirectory:
 
 
 def append_all(file: OsFile, data: Buffer) -> None:
-    """Append all of `data`. Continuing after a short write raises the error that caused it."""
+    """Append all of `data`. After a short write, writing the rest raises the underlying error, such as ENOSPC."""
     start, rest = file.size(), memoryview(data)
     while rest:
         rest = rest[file.append([rest]) :]

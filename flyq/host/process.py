@@ -23,7 +23,7 @@ def open_files() -> tuple[int, int]:
 
 
 def raise_open_files_limit() -> None:
-    """Raise the soft limit, often 1,024, to 65,536 or the hard one. It stays if it is higher or the system refuses."""
+    """Raise the soft limit on open files to 65,536, or to the hard limit if that is lower. Failures are ignored."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _ENOUGH_FILES if hard == resource.RLIM_INFINITY else min(hard, _ENOUGH_FILES)
     if 0 <= soft < wanted:

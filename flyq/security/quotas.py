@@ -1,8 +1,9 @@
 """Track per-user and per-address quotas on this broker. The caller supplies the time.
 
 Exceeding a byte or request rate delays later requests. Exceeding a count (partitions, producer ids, groups,
-connections) is an error. A user's quota overrides `User:*`, and the most specific network applies. Each rate comes
-from the most specific subject that sets it, in Kafka's order. A request also counts against its address.
+connections) is an error. A user's own quota overrides `User:*`. Each rate limit comes from the most specific subject
+(user, client id or both) that sets it, in Kafka's order of precedence. A request also counts against the quota of its
+source address, which is that of the most specific network containing the address.
 """
 
 from __future__ import annotations

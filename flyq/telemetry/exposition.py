@@ -1,4 +1,4 @@
-"""Render the Prometheus text format (0.0.4) in chunks. `docs/reference/metrics.md` compares prometheus-client."""
+"""Render the Prometheus text format (0.0.4) in chunks, so that the caller can yield to the event loop between them."""
 
 from __future__ import annotations
 

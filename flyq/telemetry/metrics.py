@@ -104,7 +104,7 @@ class Histogram:
 
 
 Source: TypeAlias = Callable[[], Iterable[Snapshot | None]]
-"""Yields snapshots, or None to let other tasks run. State read before a yield may be stale after it."""
+"""Yields snapshots, or None to offer the event loop a turn. Other tasks may change the state at any yield."""
 
 
 class Metrics:
