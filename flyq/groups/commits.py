@@ -70,7 +70,7 @@ class CommitQueue:
 
     @property
     def next_due(self) -> float | None:
-        """When `take` will have a command, or None if nothing is queued. `add`, `done` and `failed` can advance it."""
+        """When queued commits are due, or None if there are none. `add`, `done` and `failed` can move it earlier."""
         if self._since is None or self._entries >= MOST_ENTRIES or self._bytes >= MOST_BYTES:
             return self._since
         return self._since + (BUSY_SECONDS if self._in_flight else LINGER_SECONDS)

@@ -22,7 +22,7 @@ def parse_address(text: str) -> tuple[str, int | None]:
     Raises:
         UsageError: The text is not an address.
     """
-    if "@" in text:  # not quoted, because it may contain a password
+    if "@" in text:  # the error does not quote the text, which may contain a password
         raise UsageError("an address cannot contain '@'; write host:port, and set the user and password separately")
     invalid = f"{text[:100]!r} is not an address"
     scheme, separator, host = text.strip().rpartition("://")

@@ -12,7 +12,7 @@ from functools import lru_cache
 from flyq.model.errors import InvalidConfig
 
 ALL_BROKERS = -1
-"""Stands for a broker id in the defaults for all brokers."""
+"""The broker id under which the defaults for all brokers are stored."""
 UNLIMITED = 2**63 - 1
 LEADER_RATE = "leader.replication.throttled.rate"
 FOLLOWER_RATE = "follower.replication.throttled.rate"

@@ -1,6 +1,7 @@
 """Topic and group configuration as users write it, converted to canonical values before a command is proposed.
 
-New spellings and new refusals belong here. The parsers of `topic_config` run in the replicated state machine.
+Add new spellings and stricter checks here. The parsers of `topic_config` must not change, because they run in the
+replicated state machine.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _SPELLINGS = {
 
 
 def normalize_config(configs: Mapping[str, str]) -> dict[str, str]:
-    """Convert user input to canonical values, which brokers of every version read alike.
+    """Convert user input to canonical values, which brokers of every version interpret in the same way.
 
     Raises:
         InvalidConfig: A key is unknown, or a value is invalid or ambiguous.
@@ -55,7 +56,7 @@ def normalize_group_config(configs: Mapping[str, str]) -> dict[str, str]:
 
 
 def rewrite_value(key: str, text: str) -> str:
-    """Rewrite a value in the syntax of `topic_config`, which validates it. Raises `ConfigError`."""
+    """Rewrite a value in the syntax that `topic_config` parses. Validation is left to it. Raises `ConfigError`."""
     if key not in TOPIC_CONFIG_KEYS or len(text) > MAX_CONFIG_VALUE:
         return text
     text = text.strip()
@@ -88,12 +89,12 @@ def _duration_ms(key: str, text: str) -> int:
 
 
 def _rewrite_validator(rule: str) -> str:
-    """The argument of `record-size` is stored as text, so it must be in the stored syntax too."""
+    """Rewrite the size in a `record-size:SIZE` validator to the syntax that `parse_stored_size` accepts."""
     name, _, size = rule.strip().partition(":")
     if name == "record-size":
         try:
             parse_stored_size(size)
         except ConfigError:
-            with contextlib.suppress(ConfigError):  # the broker's validator check reports it
+            with contextlib.suppress(ConfigError):  # the broker reports an invalid size when it checks the validator
                 return f"{name}:{parse_size(size)}"
     return rule

@@ -5,7 +5,7 @@ SECURITY_LEVEL = 2
 OWNERS_LEVEL = 3
 """Producer ids that belong to a user."""
 START_OFFSETS_LEVEL = 4
-"""Start offsets of consumer groups."""
+"""Start offsets: where a consumer group starts in a partition before its first commit."""
 EVICTION_LEVEL = 4
 """Eviction of idle producers. Every broker must support this level, but it need not be active."""
 KAFKA_LEVEL = 5
@@ -21,7 +21,7 @@ UNUSED_GROUPS_LEVEL = 6
 DATA_LOSS_LEVEL = 6
 """Acknowledging a data loss, and rewinding committed offsets after one."""
 CLIENT_QUOTAS_LEVEL = 6
-"""Quotas for client ids and for `default`."""
+"""Quotas for client ids, and for the subject `default`."""
 SCRAM_SHA_512_LEVEL = 6
 """SCRAM-SHA-512 credentials."""
 UNDERSCORE_TOPICS_LEVEL = 6

@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import NamedTuple
 
 START_MEMBER = b"flyq-start"
-"""The reserved member id under which a group's start offsets are stored."""
+"""The reserved member id of start offsets, which say where a group starts in a partition before its first commit."""
 KAFKA_MEMBER = b"flyq-kafka"
 """The reserved member id under which the commits of Kafka clients are stored."""
 KAFKA_EARLIEST_MEMBER = b"flyq-kafka-earliest"
-"""Marks a Kafka client's commit of offset -2 (earliest), which is stored as offset 0."""
+"""The reserved member id of a Kafka client's commit of offset -2 (earliest), which is stored as offset 0."""
 KAFKA_MEMBERS = (KAFKA_MEMBER, KAFKA_EARLIEST_MEMBER)
 KAFKA_EARLIEST_OFFSET = -2
 REWOUND_MEMBER = b"flyq-rewound"
-"""Marks a committed offset that was moved back because the records before it were lost."""
+"""The reserved member id of a committed offset that was moved back because the records before it were lost."""
 
 
 class TopicPartition(NamedTuple):

@@ -18,7 +18,7 @@ LONG_MAX = str(2**63 - 1)
 
 
 class KafkaKey(NamedTuple):
-    """Accepts its default and whatever matches `pattern`. `rule` explains a refusal."""
+    """A Kafka-only key. It accepts `default` and values that match `pattern`; `rule` is the error text for others."""
 
     default: str
     rule: str
@@ -61,7 +61,7 @@ RECORD_SETTINGS = {
 
 
 def needed_level(configs: Mapping[str, str], *, of_topic: bool = True) -> int:
-    """Return the feature level at which canonical `configs` can be stored, for a topic or else for the cluster."""
+    """Return the feature level needed to store canonical `configs`. `of_topic` is false for cluster-wide defaults."""
     level = 1
     for key, value in configs.items():
         if key in RECORD_SETTINGS and not (of_topic and value == RECORD_SETTINGS[key]):

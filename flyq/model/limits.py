@@ -24,8 +24,8 @@ MAX_PIPELINED_REQUESTS = 256
 MAX_CONNECTIONS = 10_000
 """Each connection takes a file descriptor and about 10 KiB."""
 CONNECTION_BYTE_BUDGET = 40 * MIB
-"""All partial and in-flight requests; above it, reading pauses and large frames queue. With the next limit, it keeps
-the memory that clients can occupy under 64 MiB."""
+"""Memory for all partly received and in-flight requests. Above it, reading pauses and large frames queue. Together with
+`UNSENT_BYTE_BUDGET`, it keeps the memory that clients can occupy under 64 MiB."""
 UNSENT_BYTE_BUDGET = 12 * MIB
 """All unsent responses. Near the limit, fetch responses shrink, down to one batch."""
 WRITE_BUFFER_HIGH = 256 * KIB
@@ -43,16 +43,17 @@ HANDSHAKE_TIMEOUT_MS = 10_000
 GOODBYE_TIMEOUT_MS = 3_000
 """How long a stopping broker waits for a client to read its last response and close TLS."""
 LINGER_TIMEOUT_MS = 1_000
-"""How long a closing connection of a producer is still read, so that its last writes and responses arrive."""
+"""How long the broker keeps reading from a closing producer connection, so that no final write or response is lost."""
 FRAME_TIMEOUT_MS = 60_000
 """Deadline for completing a frame after its first bytes arrive."""
 MEMORY_TIMEOUT_MS = 25_000
-"""Longest wait for request memory; shorter than the 30 s after which a client resends. Writes with acks=0 wait on."""
+"""Longest wait for request memory, below the 30 s after which a client resends. It does not apply to acks=0 writes."""
 STALL_TIMEOUT_MS = 10_000
-"""Longest pause within a frame. Responses may stay unread six times as long. Both hold shared memory."""
+"""Longest pause while sending a frame. A client may leave responses unread for six times as long. Both are limited
+because they occupy memory that all connections share."""
 CROWDED_STALL_MS = 1_000
-"""Stall timeout for a large frame once others have waited a full timeout for memory. A queued sender has had that long
-to fill its socket buffer."""
+"""Replaces `STALL_TIMEOUT_MS` for a large frame once other connections have waited that long for memory. A sender that
+was queued has had time to fill its socket buffer, so it should not pause."""
 
 # -- records ----------------------------------------------------------------------------------------------
 MAX_BATCH_BYTES = 32 * MIB - KIB
@@ -62,11 +63,11 @@ MAX_RECORDS_PER_BATCH = 1_000_000
 MAX_DECOMPRESSED_BYTES = 256 * MIB
 """The decompressed size of one batch body. It is enforced before the memory is allocated."""
 MEDIUM_BODY_BYTES = 8 * MIB
-"""A broker holds one decompressed body up to this size at a time, and one larger body."""
+"""A broker holds at most one decompressed batch body between `SMALL_BODY_BYTES` and this size, and one larger body."""
 SMALL_BODY_BYTES = 2 * MIB
 """Any thread may decompress this much without waiting. It covers the batches of clients with default settings."""
 MAX_REWRITTEN_BYTES = 32 * MIB
-"""Batches that a broker has recompressed or timestamped, but not yet appended. Further ones wait."""
+"""Bytes of batches that a broker has recompressed or timestamped, but not yet appended. Further batches wait."""
 MAX_HEADER_PAIRS_PER_BATCH = 1_000_000
 """Checked before decoding, because a 3-byte header takes about 200 bytes in memory."""
 MAX_HEADERS_PER_RECORD = 1_000
@@ -76,7 +77,7 @@ MAX_HEADERS_PER_RECORD = 1_000
 MAX_SEGMENT_BYTES = GIB
 """Positions in an index are 4 bytes; a GiB keeps recovery of the active segment near a second."""
 MIN_SEGMENT_BYTES = 4 * KIB
-"""With smaller segments, every batch would get its own."""
+"""With smaller segments, every batch would get its own segment."""
 MAX_OPEN_SEGMENT_FILES = 512
 """Sealed segments whose file stays open, over all logs of a broker; the rest are opened when read."""
 MAX_FETCH_BYTES = 16 * MIB
@@ -96,11 +97,11 @@ LEAST_COMPACTION_KEY_BYTES = 32 * MIB
 MAX_PRODUCERS_PER_PARTITION = 10_000
 """Producer ids that a partition's leader remembers at once: about 400 bytes each (P2)."""
 MAX_EVICTED_PAGES = 20_000
-"""Pages of 512 consecutive ids in which a partition records evicted producers: ten million ids a day. With the
-producers' state they fit in one message between brokers."""
+"""Bitmap pages, of 512 consecutive ids each, in which a partition records evicted producers. This covers ten million
+ids a day, and still fits in one message between brokers together with the producer state."""
 PRODUCER_NUMBER_BITS = 38
-"""Low bits of a producer id that are allocated consecutively; the 24 bits above identify the owner. Ten thousand new
-producers a second use them up in a year."""
+"""Low bits of a producer id that are allocated consecutively; the 24 bits above identify the user that owns the id.
+Ten thousand new producers a second would use them up in about a year."""
 PRODUCER_EXPIRY_MS = 24 * 60 * 60 * 1000
 """Idle time after which a partition drops a producer's state (P4)."""
 MAX_IDEMPOTENT_DELIVERY_MS = PRODUCER_EXPIRY_MS // 10
@@ -130,7 +131,7 @@ MAX_CONFIG_VALUE = 1_000
 MAX_USER_NAME = 128
 """User names appear in every ACL, log line and forwarded request."""
 MAX_ACL_PATTERN = 1_020
-"""A group id in which every byte is written as four characters."""
+"""Long enough for a group id in which every byte is escaped as four characters."""
 MAX_USERS = 10_000
 """Every broker holds all users, tokens, ACLs and quotas in its metadata."""
 MAX_TOKENS = 10_000
@@ -149,17 +150,17 @@ MAX_INSTANCE_ID = 255
 MAX_GROUPS_PER_REQUEST = 1_000
 """Groups that one request names."""
 MAX_GROUP_MEMBERS = 1_000
-"""A group's assignment is computed in a single step."""
+"""Bounds the time to compute a group's assignment, which is done without yielding."""
 MAX_SUBSCRIBED_TOPICS = 256
 """Topics of one member."""
 MAX_KAFKA_SUBSCRIBED_TOPICS = 1_500
-"""Topics of one KIP-848 member. Its subscription, their names and its assignment share one command."""
+"""Topics of one KIP-848 member. Its subscription, the matching topic names and its assignment must fit one command."""
 MAX_TOPIC_PATTERN = 16 * KIB
 """A subscription's regular expression."""
 MAX_CLASSIC_PROTOCOLS = 32
 """Assignors that one classic member offers."""
 MAX_CLASSIC_MEMBER_BYTES = 448 * KIB
-"""A classic member's metadata, and again its assignment. Together they fit one command."""
+"""Applies separately to a classic member's metadata and to its assignment. Together they fit in one command."""
 MAX_ASSIGNED_PARTITIONS = 20_000
 """Partitions of one member: a heartbeat that names them all fits a request."""
 MAX_OFFSET_METADATA = 4_096
@@ -169,9 +170,9 @@ MAX_COMMIT_ENTRIES = 5_000
 MAX_OFFSETS_PARTITIONS = 64
 """Partitions of `__consumer_offsets`; 16 by default, fixed at creation (O5)."""
 MAX_OFFSETS_PARTITION_BYTES = 16 * MIB
-"""Estimated memory for the state of one offsets partition. Tombstones for all of it fit in one batch."""
+"""Estimated memory for the groups of one offsets partition. Tombstones for all their offsets fit in one batch."""
 MAX_OFFSETS_EPOCHS = 1_000
-"""Leader epochs per offsets partition; the oldest are merged into the next."""
+"""Leader epochs remembered per offsets partition. Beyond it, the oldest epoch is merged into its successor."""
 MAX_OFFSETS_TOMBSTONES = 50_000
 """Tombstones per offsets partition in the metadata; beyond it, the oldest expire early."""
 
@@ -207,9 +208,9 @@ MAX_UNAUTHENTICATED_PEERS = 32
 MAX_RAFT_HELLO = 1_024
 """Bytes of a hello frame: all that is read before the peer has been accepted."""
 MAX_RAFT_UNSENT = 16 * MIB
-"""Bytes that wait to be sent to one peer, twice the window; more is dropped, as a network would."""
+"""Bytes queued for one peer: twice `RAFT_WINDOW_BYTES`. Further messages are dropped, as on a congested network."""
 RAFT_BATCH_BYTES = 2 * MIB
-"""Commands of one append message; the largest command is half of it (RF13)."""
+"""Command bytes in one append message. This is twice the size of the largest command (RF13)."""
 RAFT_BATCH_ENTRIES = 4096
 """Entries of one append message: bounds the work of one decode."""
 RAFT_WINDOW_BYTES = 8 * MIB
@@ -231,7 +232,7 @@ MAX_PEER_HEAD = 5 * MIB
 MAX_PEER_PAYLOAD = MAX_PAYLOAD + 4 * MIB
 """Payload of one message: a complete client request, or the largest batch with a producer state snapshot (F6)."""
 MAX_PEER_UNSENT = 64 * MIB
-"""Bytes that wait to be sent to one broker; more frames are dropped, as a network would, and calls are refused."""
+"""Bytes queued for one broker. Further frames are dropped, as on a congested network, and calls are refused."""
 MAX_PEER_CALLS = 4_096
 """In-flight calls to or from one broker."""
 MAX_PEER_CALL_BYTES = 64 * MIB

@@ -11,7 +11,10 @@ from flyq.model.security import ANONYMOUS, EVERY_USER, USER_PREFIX, check_princi
 ADDRESS = "address:"
 CLIENT = "client:"
 DEFAULT = "default"
-"""Each principal separately. Unlike `User:*`, it includes `anonymous` and supplies the rates that a user lacks."""
+"""The subject whose limits apply to each principal separately, for each rate that has no more specific quota.
+
+Unlike `User:*`, it also applies to `anonymous`, and to a user whose own quota sets only other rates.
+"""
 EVERY_CLIENT = "*"
 MAX_SUBJECT = 512
 _MAX_CLIENT_ID = 255
@@ -19,7 +22,7 @@ _ESCAPE = re.compile(rb"\\x([0-9a-f]{2})")
 
 
 def join_subject(principal: str | None, client: str | None) -> str:
-    """`client` is `EVERY_CLIENT` or the result of `escape_client_id`."""
+    """Build a subject from a principal, a client id or both. `client` is `EVERY_CLIENT` or an escaped client id."""
     if client is None:
         return principal or ""
     return f"{CLIENT}{client}" if principal is None else f"{principal}/{CLIENT}{client}"

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 
 OPEN_REPETITION = re.compile(r"\{,\d*\}")
-"""`a{,3}` repeats in Python. For RE2 it is literal text, which no topic name can contain."""
+"""`a{,3}` is a repetition in Python. For RE2 it is literal text, which no topic name can contain."""
 
 # The constructs of RE2 that Python spells differently.
 _RE2 = re.compile(r"\\Q(.*?)(?:\\E|\Z)|\\.|\[:[a-z]+:\]|\(\?<(?=\w)", re.DOTALL)

@@ -57,7 +57,7 @@ class ServiceRequest(msgspec.Struct, frozen=True, gc=False):
         message: The arguments. Their type selects the operation.
         payload: Record batches. The service may modify them in place.
         stages: Set if the request is sampled for latency metrics.
-        metered: The listener charges rate quotas itself, by bytes on the wire. Otherwise the services charge them.
+        metered: Set if the listener charges the rate quotas itself, by bytes on the wire. Otherwise the services do.
     """
 
     peer: Peer
@@ -72,7 +72,8 @@ class Reply(msgspec.Struct, frozen=True):
 
     Attributes:
         payload: Buffers that are sent in order, without being joined.
-        settled: The request's payload is in use, and counts as request memory, until this is done (I18).
+        settled: Set if the request's payload is still in use after this reply, as when an append has timed out. The
+            payload counts as request memory until this future is done (I18).
     """
 
     message: Message
@@ -81,7 +82,7 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 ServiceResult: TypeAlias = Reply | Awaitable[Reply | None] | None
-"""None means no response (acks=0); it is awaited while the request's payload is in use."""
+"""A reply, or None for no response (acks=0). An awaitable for None completes when the request's payload is released."""
 ServiceHandler: TypeAlias = Callable[[ServiceRequest], ServiceResult]
 
 

@@ -107,7 +107,7 @@ class User(msgspec.Struct, frozen=True):
     scram_sha512: ScramCredential | None = None
     """Only for logins with SCRAM-SHA-512. All other password checks use `scram`."""
     separate_passwords: bool = False
-    """The user has both credentials, and they were set one at a time."""
+    """The user has both credentials, and they were set by separate commands, so their passwords may differ."""
 
     def credential(self, algorithm: ScramHash) -> ScramCredential | None:
         return self.scram if algorithm is ScramHash.SHA_256 else self.scram_sha512

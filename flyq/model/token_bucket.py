@@ -1,4 +1,4 @@
-"""A token bucket whose balance can be negative. Times are arguments."""
+"""A token bucket whose balance can be negative. The caller passes in the current time."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class TokenBucket:
 
 
 class Throttle:
-    """An optional bandwidth limit in bytes per second. One transfer may overdraw it, so it may exceed `burst`."""
+    """An optional bandwidth limit in bytes per second. A transfer may exceed `burst`; the next one then waits."""
 
     def __init__(self, rate: int | None, burst: int = 4 * 1024 * 1024) -> None:
         self._bucket = None if rate is None else TokenBucket(rate, burst, 0.0)

@@ -38,7 +38,7 @@ NO_TIMESTAMP_LIMIT = 2**63 - 1
 
 RESTORED_FROM = "restore.backup.id"
 RESTORE_INCOMPLETE = "restore.incomplete"
-"""Markers that a restore stores with a topic's configuration (M11). Users cannot set them."""
+"""Keys that a restore adds to a topic's configuration to record its progress (M11). Users cannot set them."""
 
 
 class TopicConfig(msgspec.Struct, frozen=True):
@@ -277,7 +277,7 @@ def field_name(key: str) -> str:
 
 
 def canonical_config(configs: Mapping[str, str]) -> dict[str, str]:
-    """Validate the values of a command. Raises `InvalidConfig` naming the key and the nearest known one."""
+    """Validate the settings in a metadata command, and return their canonical form. Raises `InvalidConfig`."""
     result: dict[str, str] = {}
     for key, text in configs.items():
         known = TOPIC_CONFIG_KEYS.get(key)

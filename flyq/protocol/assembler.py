@@ -4,8 +4,8 @@ The caller reads into `get_buffer()` and then calls `received(n)`. Small frames 
 of a loop, so idle connections hold no memory. Large frames are read directly into their own buffers.
 
 A frame's size is checked, and reserved from `budget`, before allocation. If the budget is full, `wanted` is set, and
-the caller pauses reading until it can call `granted`. While the budget is crowded, a read takes at most `_SIP`
-unreserved bytes, so that many partial frames hold little memory.
+the caller pauses reading until the budget has granted that many bytes, and then calls `granted`. While memory is short
+(`budget.is_crowded`), a read takes at most `_SIP` unreserved bytes, so that many partial frames hold little memory.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ __all__ = ["RECEIVE_BUFFER", "ByteBudget", "Frame", "FrameAssembler"]
 _DIRECT = 16 * KIB
 """A frame that lacks at least this many bytes is read directly into its own buffer. For less, copying is cheaper."""
 _SIP = KIB
-"""The read size while the budget is crowded. It covers most requests without batches, or the start of a batch."""
+"""The read size while memory is short. It covers most requests without batches, or the start of a batch."""
 
 
 class Frame(msgspec.Struct, frozen=True, gc=False):

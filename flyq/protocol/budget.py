@@ -3,8 +3,9 @@
 Large and small frames wait in separate FIFO queues. A fifth of the budget is reserved for small frames, and they use
 only that fifth while a large frame waits, so neither kind starves.
 
-A waiting connection holds the start of its frame. These parked bytes count in `used` but not against grants, or they
-could fill the budget and deadlock it. Small reads while `is_crowded` keep them bounded.
+A waiting connection already holds the first bytes of its frame. These `_parked` bytes count in `used`, but are ignored
+when deciding whether a frame fits; otherwise waiting connections could fill the budget and deadlock. Parked bytes stay
+bounded because connections read only a little at a time while `is_crowded` is true.
 """
 
 from __future__ import annotations
@@ -30,8 +31,9 @@ class _Waiter(NamedTuple):
 class ByteBudget:
     """Limits the memory that all connections together hold for partly received and in-flight requests.
 
-    Invariant: `try_take` and the queues grant less than `limit` plus one receive buffer in total, except that a single
-    larger request is admitted on its own. `try_take_little` may exceed the limit by an eighth.
+    `try_take` and the queues keep the total within `limit`, with two exceptions that guarantee progress. A large frame
+    of any size is granted if no other large frame holds memory and small frames are within their fifth. Small frames
+    can always use that fifth. `try_take_little` may exceed the limit by an eighth.
     """
 
     def __init__(self, limit: int = CONNECTION_BYTE_BUDGET) -> None:
@@ -54,7 +56,7 @@ class ByteBudget:
         self._limit = limit
         self._most = limit + limit // 8
         self._small_share = limit // 5
-        self._large_from = max(limit // 32, 2 * RECEIVE_BUFFER)  # larger than any unreserved `take`
+        self._large_from = max(limit // 32, 2 * RECEIVE_BUFFER)  # so that one socket read never counts as a large frame
 
     @property
     def waiting(self) -> int:
@@ -89,14 +91,14 @@ class ByteBudget:
         return True
 
     def try_take_little(self, size: int) -> bool:
-        """Like `try_take` for an almost complete frame, which may skip the queues and go an eighth over the limit."""
+        """Like `try_take`, for an almost complete frame. It may skip the queues and exceed the limit by an eighth."""
         if self.used - self._parked + size > self._most:
             return self.try_take(size)
         self.take(size)
         return True
 
     def give(self, size: int) -> None:
-        """Return bytes and serve the queues. They must be returned in the same portions as they were taken."""
+        """Return bytes, and grant waiting frames that now fit. Return each amount exactly as it was taken."""
         self.used -= size
         if size > self._large_from:
             self._large -= size

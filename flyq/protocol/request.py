@@ -54,6 +54,6 @@ Handler: TypeAlias = Callable[[Request], Reply | Awaitable[Reply | None] | None]
 """Called on the event loop, in each connection's order of arrival.
 
 Work that must keep this order, such as an append, has to happen before the handler returns. None means no response
-(acks=0): it is returned directly if the request is finished, and through an awaitable while its payload is in use.
-A raised `FlyqError` becomes an error frame.
+(acks=0). If the request's payload is still in use, the handler instead returns an awaitable that yields None once the
+payload is released. A raised `FlyqError` becomes an error frame.
 """

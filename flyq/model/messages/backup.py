@@ -41,7 +41,10 @@ class ExportedTopic(Message):
 
 
 class ExportedOffset(PartitionRef):
-    """`initial` marks a start offset. The leader epoch is omitted because it has no meaning in another cluster."""
+    """A committed offset. The leader epoch is omitted because it has no meaning in another cluster.
+
+    `initial` marks the group's start offset in the partition, as opposed to a consumer's commit.
+    """
 
     offset: Id
     metadata: OffsetText = b""
@@ -89,7 +92,10 @@ class ExportMetadataResponse(Message):
 
 
 class ExportRecordsRequest(PartitionRef):
-    """Read stored batches from `offset` or the log start, whichever is higher. `last_epoch` is checked as by C3."""
+    """Read stored batches from `offset` or the log start, whichever is higher.
+
+    `last_epoch` is the leader epoch of the last record read, for truncation detection as in a fetch (C3).
+    """
 
     offset: Id = 0
     max_bytes: Size = 1 << 20
@@ -98,7 +104,11 @@ class ExportRecordsRequest(PartitionRef):
 
 
 class ExportRecordsResponse(PartitionResult):
-    """The payload holds the batches. Compaction may have removed records in favor of any below `compactable_to`."""
+    """The payload holds the batches.
+
+    Compaction may have removed a record because a newer one with the same key exists below `compactable_to`. A backup
+    must therefore copy at least up to that offset.
+    """
 
     log_start_offset: int = 0
     log_end_offset: int = 0
@@ -108,7 +118,10 @@ class ExportRecordsResponse(PartitionResult):
 
 
 class RestoreTopicRequest(Message):
-    """Create a topic that only `restore_records` can use or, with its id in `complete`, open it to clients."""
+    """Create a topic for a restore. Until the restore is complete, only `restore_records` can use the topic.
+
+    If `complete` is set to the topic's id, the request instead ends the restore and opens the topic to clients.
+    """
 
     topic: NewTopic
     backup_id: BackupId
@@ -124,7 +137,7 @@ class RestoreTopicResponse(Message):
 
 
 class RestoreRecordsRequest(PartitionRef):
-    """Append the payload if it starts at the log end, and advance the log start once the log has reached it."""
+    """Append the payload if it starts at the log end. Move the log start to `log_start_offset` once that is reached."""
 
     log_start_offset: Id = 0
     leader_epoch: Epoch = NO_EPOCH

@@ -27,8 +27,8 @@ class LatencyInfo(Message):
 class CertificateInfo(Message):
     """A certificate that the broker uses.
 
-    `use` is `peer` or `authority`, both as loaded at startup, or `client` for the one now presented to clients.
-    `problem` says why the files now on disk cannot be used.
+    `use` is `peer`, `authority` or `client`. The first two are described as loaded at startup, and the client
+    certificate as it is now presented. `problem` says why the files now on disk cannot be used, if so.
     """
 
     use: str
@@ -45,7 +45,7 @@ class ReasonInfo(Message):
 
 
 class ExpiredInfo(Message):
-    """A topic's records, since the broker started, whose whole batch was older than `retention.ms` on arrival."""
+    """Counts a topic's records that arrived in a batch already older than `retention.ms`, since the broker started."""
 
     topic: str
     records: int

@@ -277,7 +277,7 @@ class DescribeRaftRequest(Message):
 
 
 class VoterInfo(Message):
-    """A voter or observer. `matched` is the index of its last entry as the leader knows it, or -1 if unknown here."""
+    """A voter or observer. `matched` is the index of its last entry, or -1 if the responding broker does not know."""
 
     node_id: int
     matched: int = -1
@@ -289,7 +289,7 @@ class DescribeRaftResponse(Message):
     Attributes:
         role: Such as `leader`, `candidate` or `follower`.
         applied: The index of the last applied command.
-        full: False while the broker rejoins the cluster and does not vote.
+        full: Whether the broker is a full member. False while it rejoins the cluster and does not vote.
         base: The index at which the log starts. Earlier entries are only in the snapshot.
         durable: The index of the last entry on disk.
         last: The index of the last entry in the log.

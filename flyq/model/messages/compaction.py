@@ -62,7 +62,7 @@ class CompactionPass(Message):
 
 
 class CompactionInfo(PartitionResult):
-    """The compaction state of one replica. Sizes are bytes of whole segments, and counters start with the broker.
+    """The compaction state of one replica. Sizes are bytes of whole segments. Counters reset when the broker starts.
 
     Attributes:
         state: `running`, `queued`, `failed` (see `failure`; it is retried later), `due`, `too-little-dirty`, `clean`,
@@ -111,7 +111,7 @@ class DescribeCompactionResponse(Message):
 
 
 class RunCompactionRequest(Message):
-    """Compacts everything cleanable in these replicas, regardless of their strategy. The response does not wait."""
+    """Compacts all cleanable segments of these replicas, even if their strategy would wait. Responds at once."""
 
     partitions: Refs
     validate_only: bool = False

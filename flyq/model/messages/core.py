@@ -287,7 +287,7 @@ class ProduceResult(PartitionResult):
         base_offset: The offset of the first record.
         next_offset: The offset after the last record.
         offsets: Each batch's base offset, if the batches are not contiguous because some were already in the log (P3).
-        append_times: Each batch's timestamp, or -1 if unknown, with `message.timestamp.type=LogAppendTime`.
+        append_times: With `message.timestamp.type=LogAppendTime`, each batch's timestamp, or -1 if it is unknown.
     """
 
     base_offset: int = -1
@@ -324,7 +324,7 @@ class FetchPartition(PartitionRef):
 
 
 class KafkaFetchPartition(FetchPartition):
-    """From the Kafka listener, which serves `__consumer_offsets` with Kafka's keys and values. Never on the wire."""
+    """Marks a fetch from the Kafka listener, which gets `__consumer_offsets` in Kafka's record format. Never sent."""
 
 
 class FetchRequest(Message):
@@ -372,8 +372,11 @@ AT_EPOCH_END = -5
 
 
 class OffsetQuery(PartitionRef):
-    """AT_LATEST is the high watermark (what a consumer may read up to), AT_LOG_END the leader's log end,
-    AT_MAX_TIMESTAMP the first record with the largest timestamp, and AT_EPOCH_END the end of `record_epoch`."""
+    """Looks up one offset. `at` is a timestamp or one of the `AT_` constants.
+
+    `AT_LATEST` is the high watermark, `AT_LOG_END` the leader's log end, `AT_MAX_TIMESTAMP` the first record with the
+    largest timestamp, and `AT_EPOCH_END` the end of the leader epoch `record_epoch`.
+    """
 
     at: Annotated[int, Meta(ge=-5, le=2**63 - 1)] = AT_LATEST
     leader_epoch: Epoch = NO_EPOCH

@@ -21,13 +21,16 @@ JOIN, LEAVE, LEAVE_STATIC = 0, -1, -2
 """Special member epochs in a heartbeat: join, leave, and leave temporarily as a static member."""
 
 ASSIGNING, AWAITING_RELEASE, ASSIGNED = 1, 2, 3
-"""Values of `progress`: more partitions may follow shortly; other members still own the rest; the member has all."""
+"""Values of `progress`. `ASSIGNING`: more partitions may follow shortly. `AWAITING_RELEASE`: other members still own
+the missing partitions. `ASSIGNED`: the member has all its partitions."""
 
 GroupId = Annotated[bytes, Meta(min_length=1, max_length=MAX_GROUP_ID)]
 STATIC_PREFIX = b"flyq-static-"
-"""The id prefix of a static member that honours `STATIC_LEASE_SECONDS`. Ids are stored, so any coordinator can tell."""
+"""The member id prefix of a static member that honours `STATIC_LEASE_SECONDS`. Member ids are stored in the metadata,
+so a new coordinator also recognizes such members."""
 STATIC_LEASE_SECONDS = 6.0
-"""How long after sending an acknowledged heartbeat such a member may deliver records (O4). Part of the protocol."""
+"""Such a member delivers records only for this long after it sent its last acknowledged heartbeat (O4). Clients and
+brokers must agree on this value."""
 
 MemberId = Annotated[bytes, Meta(min_length=1, max_length=MAX_MEMBER_ID)]
 Partitions = Annotated[list[tuple[Id, Number]], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]

@@ -12,7 +12,7 @@ from flyq.model.messages.core import Id, Message, Number, PartitionRef, Partitio
 
 MAX_GAPS = 100
 MAX_GAPS_OF_ALL = 2_000
-"""The gaps listed per index (`MAX_GAPS`) and per response. `gap_count` still counts all of them."""
+"""The most gaps listed per index (`MAX_GAPS`) and per response. `gap_count` still counts all of them."""
 MAX_INDEXES = 5_000
 """The approximate limit of indexes per response, at about 400 bytes each."""
 OFFSETS_AND_TIMES = "offset,time"
@@ -25,7 +25,7 @@ Refs = Annotated[list[PartitionRef], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)
 
 
 class IndexGap(Message):
-    """Offsets [from_offset, to_offset), `size` bytes of log, without the index that the configuration asks for."""
+    """Offsets [from_offset, to_offset) that are not indexed as configured. They take `size` bytes of the log."""
 
     from_offset: int
     to_offset: int

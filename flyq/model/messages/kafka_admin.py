@@ -12,13 +12,13 @@ from flyq.model.security import ResourceKind, ScramHash
 
 
 class KafkaNewTopic(NewTopic):
-    """May set Kafka-only keys, and assign the replicas of each partition."""
+    """A `NewTopic` that may also set Kafka-only configuration keys, and assign the replicas of each partition."""
 
     replicas: list[list[int]] = field(default_factory=list)
 
 
 class KafkaAlteration(TopicAlteration):
-    """May change Kafka-only keys, and assign the replicas of each new partition."""
+    """A `TopicAlteration` that may also change Kafka-only keys, and assign the replicas of each new partition."""
 
     replicas: list[list[int]] = field(default_factory=list)
 
@@ -31,7 +31,7 @@ class ConfigResource(Message):
 
 
 class DescribeResourceConfigsRequest(Message):
-    """`defaults`: describe what a new topic or group of this name would inherit."""
+    """Describes configurations. With `defaults`, it describes what a new topic or group of that name would inherit."""
 
     resources: list[ConfigResource]
     defaults: bool = False
@@ -44,30 +44,30 @@ class ResourceConfigs(Result):
 
 
 class DescribeResourceConfigsResponse(Message):
-    """In request order."""
+    """One result per resource, in request order."""
 
     resources: list[ResourceConfigs]
 
 
 class AlterGroupConfigsRequest(AlterGroupRequest):
-    """Needs `alter_configs` instead of `alter`."""
+    """Like its base class, but requires the `alter_configs` permission instead of `alter`, as in Kafka."""
 
     validate_only: bool = False
 
 
 class KafkaElectLeadersRequest(ElectLeadersRequest):
-    """Needs `alter` instead of `cluster_action`."""
+    """Like its base class, but requires the `alter` permission instead of `cluster_action`, as in Kafka."""
 
 
 class KafkaUserChange(UserChange):
-    """Changes the credential of one mechanism and keeps the other."""
+    """Changes the credential of the SCRAM mechanism `only`. The other is kept if it was set separately."""
 
     only: ScramHash = ScramHash.SHA_256
 
 
 class DescribeClientQuotasRequest(DescribeQuotasRequest):
-    """Needs `describe_configs` instead of `describe`."""
+    """Like its base class, but requires the `describe_configs` permission instead of `describe`, as in Kafka."""
 
 
 class AlterClientQuotaRequest(AlterQuotaRequest):
-    """Needs `alter_configs` instead of `alter`."""
+    """Like its base class, but requires the `alter_configs` permission instead of `alter`, as in Kafka."""

@@ -19,7 +19,7 @@ class BrokerResource(ConfigResource):
 
 
 class AlterBrokerConfigsRequest(Message):
-    """`broker_id` may be `ALL_BROKERS`."""
+    """Changes the replication throttles of one broker or, if `broker_id` is `ALL_BROKERS`, the defaults."""
 
     broker_id: int
     set_configs: Configs = field(default_factory=dict)
@@ -28,23 +28,23 @@ class AlterBrokerConfigsRequest(Message):
 
 
 class ListConfigResourcesRequest(Message):
-    """In `kinds`, `CLUSTER` requests the brokers."""
+    """Lists the resources of these kinds that can be configured. The kind `CLUSTER` lists the brokers."""
 
     kinds: list[ResourceKind]
 
 
 class ListConfigResourcesResponse(Message):
-    """All topics, the groups that have settings, and the ids of live brokers, as far as they were requested."""
+    """Names for each requested kind: all topics, the groups that have settings, or the ids of live brokers."""
 
     names: dict[ResourceKind, list[str]]
 
 
 class DescribeQuorumRequest(Message):
-    """Any broker serves it, by asking the Raft leader."""
+    """Describes the Raft quorum. Any broker serves it, by asking the Raft leader."""
 
 
 class QuorumMember(Message):
-    """`matched` is the member's last durable entry. Ages are in milliseconds. -1 means unknown in this term."""
+    """A voter or observer. `matched` is the index of its last durable entry. -1 means unknown in this term."""
 
     node_id: int
     matched: int = -1
@@ -53,7 +53,7 @@ class QuorumMember(Message):
 
 
 class DescribeQuorumResponse(Message):
-    """As the Raft leader sees it. Only connected observers are listed. Ages count back from `time_ms`."""
+    """The quorum as the Raft leader sees it. Only connected observers are listed. Ages count back from `time_ms`."""
 
     leader: int
     term: int
@@ -64,7 +64,7 @@ class DescribeQuorumResponse(Message):
 
 
 class NamedPartition(Message):
-    """By topic name, so that a denial does not reveal whether the topic exists."""
+    """A partition by topic name instead of id, so that an authorization error does not reveal if the topic exists."""
 
     topic: str
     partition: int
@@ -83,7 +83,7 @@ class ReplicaProducers(Result):
 
 
 class DescribeProducersResponse(Message):
-    """In request order."""
+    """One result per partition, in request order."""
 
     partitions: list[ReplicaProducers]
 
@@ -95,6 +95,6 @@ class CheckReplicasRequest(Message):
 
 
 class CheckReplicasResponse(Message):
-    """In request order."""
+    """One result per partition, in request order."""
 
     partitions: list[Result]

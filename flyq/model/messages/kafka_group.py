@@ -37,7 +37,7 @@ class JoinGroupRequest(Message):
 
     Attributes:
         member: Empty for a new member.
-        require_member_id: A new dynamic member first gets its id in `MemberIdRequired`.
+        require_member_id: A new dynamic member gets `MemberIdRequired` with its id, and must join again with that id.
         can_skip_assignment: The client understands `skip_assignment`.
     """
 
@@ -105,7 +105,10 @@ class LeaveGroupResponse(Message):
 
 
 class ConsumerHeartbeatRequest(Message):
-    """A KIP-848 heartbeat. Epochs are short epochs, also in the response. None means unchanged."""
+    """A KIP-848 heartbeat. A field that is None is unchanged.
+
+    Member epochs, here and in the response, are in the 32-bit form that `short_epoch` returns.
+    """
 
     group: GroupId
     member: MemberId
@@ -142,7 +145,7 @@ class KafkaCommitRequest(Message):
 
 
 class KafkaOffsetsRequest(Message):
-    """Reads committed offsets (O2). None means those of all topics that the principal may describe."""
+    """Reads committed offsets (O2). If `partitions` is None, it reads all topics that the principal may describe."""
 
     group: GroupId
     partitions: NamedOffsets | None = None

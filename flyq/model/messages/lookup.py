@@ -10,13 +10,16 @@ from flyq.model.limits import MAX_LOOKUP_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALU
 from flyq.model.messages.core import NO_EPOCH, Epoch, Formats, Message, Name, PartitionRef, PartitionResult
 
 FROM_EDGE = -1
-"""As `start`: begin at the log start offset or, with `newest_first`, at the high watermark."""
+"""A value of `start`: begin at the log start offset or, with `newest_first`, at the high watermark."""
 ALL_FOUND = -1
-"""As `next`: the search is complete."""
+"""A value of `next`: the search is complete."""
 
 
 class LookupPartition(PartitionRef):
-    """`start` is the first offset to search or, with `newest_first`, the exclusive end. To continue, pass `next`."""
+    """`start` is the first offset to search or, with `newest_first`, the exclusive end of the search.
+
+    To continue a search, set it to the previous result's `next`.
+    """
 
     start: Annotated[int, Meta(ge=FROM_EDGE, le=2**63 - 1)] = FROM_EDGE
     leader_epoch: Epoch = NO_EPOCH
@@ -42,7 +45,7 @@ class LookupResult(PartitionResult):
     """The matching records.
 
     Attributes:
-        size: Bytes of the payload, which holds each batch with a match once, in the order of `offsets`.
+        size: Bytes of the payload. It holds the batches that contain matches, each once, in the order of `offsets`.
         offsets: The offsets of the matches, in the requested order.
         next: The `start` with which to continue, or `ALL_FOUND`.
         indexed_to: All offsets below this are indexed.

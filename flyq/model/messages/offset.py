@@ -100,7 +100,8 @@ class CommittedPartition(PartitionResult):
         offset: -1 if nothing is committed.
         initial: The offset is the group's start offset, not a consumer's commit.
         rewound: The offset was moved back after a data loss (O10).
-        position_epoch: The value to send in the first fetch from this offset (C3).
+        position_epoch: A leader epoch in which this offset was valid. Send it in the first fetch, for truncation
+            detection (C3).
     """
 
     offset: int = NO_OFFSET
@@ -158,7 +159,10 @@ class DescribeGroupsRequest(Message):
 
 
 class MemberInfo(Message):
-    """`assigned` are (topic id, partition). Only Kafka clients have `subscription`, `metadata` and `assignment`."""
+    """A group member. `assigned` lists (topic id, partition).
+
+    Only Kafka clients have `subscription`, `metadata` and `assignment`.
+    """
 
     member: bytes
     epoch: int = 0

@@ -14,7 +14,10 @@ Brokers = Annotated[list[Number], Meta(max_length=MAX_BROKERS)]
 
 
 class ReplicaTarget(PartitionRef):
-    """`replicas` is the target, or None to cancel. `expected`, if set, must be the partition's original replicas."""
+    """`replicas` is the target, or None to cancel a reassignment.
+
+    `expected`, if set, must be the partition's replicas from before any running reassignment.
+    """
 
     replicas: Brokers | None = None
     expected: Brokers | None = None
@@ -36,7 +39,10 @@ class AlterReassignmentsResponse(Message):
 
 
 class ListReassignmentsRequest(Message):
-    """`all_partitions` includes partitions that are not being reassigned. `after` is the last `next_page`."""
+    """Lists reassignments in pages. `after` is the previous response's `next_page`.
+
+    With `all_partitions`, partitions that are not being reassigned are listed too.
+    """
 
     topics: Names | None = None
     after: Position | None = None

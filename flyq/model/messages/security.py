@@ -73,7 +73,7 @@ class ScramSha512(Message):
 
 
 class UserChange(Message):
-    """Replaces both credentials; None removes one."""
+    """Creates, alters or deletes a user. Altering replaces both credentials, and removes one that is None."""
 
     change: Change
     name: Name
@@ -195,8 +195,8 @@ Acls = Annotated[list[AclInfo], Meta(max_length=MAX_ACLS_PER_COMMAND)]
 class AlterAclsRequest(Message):
     """Removes and adds ACLs atomically.
 
-    `enabled` switches enforcement on or off; None leaves it unchanged. A caller that switches it on must have all
-    permissions afterwards.
+    `enabled` switches enforcement on or off; None leaves it unchanged. Switching it on is refused unless the resulting
+    ACLs give the caller all permissions.
     """
 
     add: Acls = field(default_factory=list)
