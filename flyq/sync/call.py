@@ -68,7 +68,8 @@ class Call(Generic[T]):
     def wait(self, tell: Callable[[Callable[[], None]], None]) -> T:
         """Block until the call completes, and return its result or raise its exception.
 
-        `tell` schedules a function in the loop. Also raises `TimeoutError`, and `KeyboardInterrupt` without delay.
+        `tell` schedules a function in the loop. Raises `TimeoutError` when `flyq.sync.timeout` expires. A
+        `KeyboardInterrupt` propagates immediately.
         """
         limit = seconds_left()
         try:

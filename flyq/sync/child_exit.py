@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 
 _PRIORITY = -1000
-"""Finalizers run from high to low priority; the application's may still send records."""
+"""Finalizers run from high to low priority. This one runs late, because the application's may still send records."""
 
 
 def at_child_exit(handler: Callable[[], None]) -> None:
@@ -44,7 +44,10 @@ def _finalize(handler: Callable[[], None]) -> None:
 
 
 def _start_waiter(handler: Callable[[], None]) -> None:
-    """Wait in a new thread, because others, such as pool workers, end only after the main thread does."""
+    """Call `handler` in a new thread once the other non-daemon threads have ended.
+
+    The main thread cannot wait for them, because some, such as pool workers, end only after it does.
+    """
     if any(thread.name == "flyq-exit" for thread in threading.enumerate()):
         return  # two waiters would wait for each other
 

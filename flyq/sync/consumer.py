@@ -44,7 +44,7 @@ class Consumer(Generic[K, V]):
     """
 
     def __init__(self, client: object, background: Background, inner: AsyncConsumer[K, V]) -> None:
-        self._client = client  # an unreferenced client closes itself
+        self._client = client  # keeps the client alive: it closes when it is garbage collected
         self._background = background
         self._inner = inner
         self._started = False

@@ -157,7 +157,7 @@ class Delivery:
     def _put_and_wait(self) -> None:
         """Enqueue the record and wait until it is buffered or has failed. Withdraw it if interrupted."""
         taken = threading.Event()
-        self._tell = []  # makes the loop take the record under `Inbox.taking`
+        self._tell = []  # if this is not None, the loop holds `Inbox.taking` while it takes the record
         self._inbox.put(self)
         limit = seconds_left()
         try:
@@ -259,9 +259,9 @@ def _own(error: FlyqError) -> FlyqError:
 
 
 _AT_ONCE = 30_000 if accelerator.ENABLED else 5_000
-"""Records taken in one loop iteration: more than a thread can send while it holds the GIL."""
+"""The limit on records taken in one loop iteration. It exceeds what a thread can send while it holds the GIL."""
 _LOAD_INTERVAL = 0.001
-"""Seconds between observations of a busy producer. A loop iteration may end before a sending thread gets the GIL."""
+"""Seconds between load checks of a busy producer. One loop iteration may be too short for a sender to get the GIL."""
 
 Entry: TypeAlias = "Delivery | asyncio.Future[None]"
 
@@ -327,7 +327,7 @@ class Inbox:
         self.background.tell(self._take)
 
     async def drain(self) -> None:
-        """Wait until everything that was put before is in the producer or has failed."""
+        """Wait until all records queued so far have been passed to the producer or have failed."""
         turn: asyncio.Future[None] = self.background.loop.create_future()
         with self.lock:
             self._entries.append(turn)

@@ -31,7 +31,8 @@ from flyq.sync.wrappers import same_doc
 
 _wall_ms = SystemClock().wall_ms
 _INBOX_BYTES = MIB
-"""Above this, `send` pauses once per millisecond. Otherwise the loop waits 5 ms for the GIL after each system call."""
+"""With more bytes in the inbox, `send` sleeps briefly once per millisecond to release the GIL. Otherwise the loop
+thread would wait 5 ms for the GIL after each system call."""
 _PAUSE_SECONDS = 0.00005
 
 
@@ -53,7 +54,7 @@ class Producer(Generic[K, V]):
     """
 
     def __init__(self, client: ProducerOwner, make: Callable[[AsyncClient], AsyncProducer]) -> None:
-        self._client = client  # an unreferenced client closes itself
+        self._client = client  # keeps the client alive: it closes when it is garbage collected
         self._make = make
         self._inner, self._inbox = client._open_producer(make)
         self._background = self._inbox.background
@@ -62,7 +63,7 @@ class Producer(Generic[K, V]):
         """Connect again in a forked child. Raises `ClientForked` if the parent has sent records with this producer."""
         with self._client._starting:
             if not self._background.forked:
-                return  # another thread was first
+                return  # another thread has already reconnected
             if self._inbox.used:
                 self._background.check()
             if self._inbox.closed:

@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
-    """Wrap a coroutine method. The class has the asyncio object in `_inner`, and `_run` to wait for a call."""
+    """Make a blocking method from a coroutine method. The class must have `_inner` (the asyncio object) and `_run`."""
     return _wrap(method)
 
 

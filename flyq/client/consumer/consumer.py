@@ -766,7 +766,8 @@ class Consumer(Generic[K, V]):
         """Decode a partition's next batches. Return None if they have no records or the position has moved."""
         data, generation = state.ready[0][state.decoded :], state.generation
         header = parse_header(data)
-        max_records = 1 if state.position == state.moved_to else self._turn_records  # every partition starts soon
+        # After a seek or assignment, decode only one batch, so that the other partitions need not wait long.
+        max_records = 1 if state.position == state.moved_to else self._turn_records
         arguments = (state.tp, data, state.position, max_records, self.settings)
         self._turn_started = stopwatch()
         try:

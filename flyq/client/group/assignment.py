@@ -135,7 +135,7 @@ class AssignedPartition:
         self._done = offset
 
     def revoke(self) -> None:
-        """Return no more records."""
+        """Stop delivering records of this partition."""
         self.settle()
         self.revoked = True
 
@@ -150,10 +150,10 @@ class AssignedPartition:
             self.done = OffsetAndMetadata(offset)
 
     def began(self) -> None:
-        """Update `done` from the starting position, an offset reset, or offsets that compaction has left empty.
+        """Update `done` from the starting position or an offset reset, and past offsets that compaction has emptied.
 
-        This uses `moved_to`, since `position` includes records that a poll has collected but not returned. Without
-        this update, the next owner would resolve the start or the reset again, possibly to a different offset.
+        Without this update, the next owner would resolve the start or the reset again, possibly to a different offset.
+        It uses `moved_to`, since `position` also counts records that a poll has collected but not returned.
         """
         if self.state is not None:
             self._sent_elsewhere(self.state)
@@ -235,7 +235,7 @@ class AssignmentState:
         self.topics_read.add(tp.topic)
 
     def recreated(self, state: PartitionState) -> None:
-        """Start over in a manually assigned partition whose topic has a new id."""
+        """Discard the progress of a manually assigned partition, because its topic was recreated with a new ID."""
         if (old := self.of(state)) is not None:
             self.remove([old], lost=False)
             new = AssignedPartition((state.topic_id, state.tp.partition), 0)

@@ -35,8 +35,8 @@ Results = dict[PartitionKey, OffsetCommitResult | FlyqError]
 class Committer:
     """Commits the offsets of one consumer.
 
-    `stamp` returns the commit's identity and the partitions that are still owned. Unless `is_member`, each commit is a
-    compare-and-set on the stored entry's index (O1).
+    `stamp` returns the commit's identity and the partitions that are still owned. If `is_member` is false, each commit
+    is a compare-and-set on the Raft index of the stored offset (O1).
     """
 
     def __init__(
@@ -125,8 +125,9 @@ class Committer:
     async def _past_own(self, stamp: CommitIdentity, wanted: Wanted, deadline: float) -> Results:
         """Retry commits that may conflict with an earlier commit of this consumer, whose response was lost.
 
-        With `seq` 1, a commit over the consumer's own entry succeeds without a change and returns its index (O1), which
-        the real commit then names. Another consumer's entry causes a conflict again.
+        First the commit is repeated with `seq` 1, as a probe. If this consumer wrote the stored offset, the probe
+        changes nothing and returns that offset's index (O1), which the real commit then uses for its compare-and-set.
+        If another consumer wrote it, the probe conflicts too.
         """
         results = await self._ask(stamp._replace(seq=1), wanted, deadline)
         own: dict[AssignedPartition, OffsetAndMetadata] = {}

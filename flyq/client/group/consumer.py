@@ -42,7 +42,7 @@ from flyq.model.ids import TopicPartition
 from flyq.records.type_variables import K, V
 
 _LOOK_AGAIN = 0.05
-"""The most seconds before a partition that cannot deliver records is checked again."""
+"""The longest wait, in seconds, before a partition that may not deliver records is checked again."""
 
 _Records = dict[TopicPartition, list[AnyRecord]]
 
@@ -91,7 +91,7 @@ class GroupConsumer(Consumer[K, V]):
         await self.aclose()
 
     async def start(self) -> None:
-        """Fix the group's starting point, then join the group or take the given partitions.
+        """Store the group's start offsets if needed, then join the group or assign the given partitions.
 
         Partitions that another member must release first arrive later. If the coordinator is unavailable, joining
         continues in the background.
@@ -205,7 +205,7 @@ class GroupConsumer(Consumer[K, V]):
         self._moved(partition)
 
     async def _look_up(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
-        """Seeking all partitions includes those of the first assignment that have not arrived yet."""
+        """Seek to a looked-up offset. Without `partitions`, this includes first-assignment partitions yet to arrive."""
         self._open_fetcher()
         rebalance = self._session.rebalance
         if not partitions and rebalance is not None and (expected := rebalance.expected()):
@@ -222,7 +222,7 @@ class GroupConsumer(Consumer[K, V]):
             owned = assignments.by_tp.get(tp)
             if owned is not None and owned.state is not None and owned.state.moved_to >= 0:
                 if self._runner is not None and owned.state.position > owned.state.moved_to:
-                    # `run` read on while other positions were looked up, and now discards those records.
+                    # `run` kept reading while other positions were looked up. It discards those records, so seek back.
                     super().seek(tp, owned.state.moved_to)
                 owned.moved(owned.state.moved_to)
                 assignments.in_hand.pop(owned, None)
@@ -259,7 +259,7 @@ class GroupConsumer(Consumer[K, V]):
         refuse_lost(await self._without_deleted(lost))
 
     async def _without_deleted(self, partitions: list[TopicPartition]) -> list[TopicPartition]:
-        """Leave out a member's former partitions whose topic was deleted: no record of them will be redelivered."""
+        """Drop partitions of topics that this member read and that were deleted: their records cannot come again."""
         names = {tp.topic for tp in partitions} & self._session.assignments.topics_read
         if not names or self._session.membership is None:
             return partitions
@@ -320,7 +320,10 @@ class GroupConsumer(Consumer[K, V]):
             self._read_again()
 
     def _keep_bytes(self, keep: bool) -> None:
-        """`run` needs bytes for key order and dead letters. Records held in the other form are read again."""
+        """Turn deserialization in polls off or on, and refetch any records that were decoded the other way.
+
+        `run` needs the raw bytes to order records by key and to write dead letters.
+        """
         self._keeps_bytes, self._undecodable = keep, None
         if self._deserializer and self._fetcher and self._chunk and self._is_partly_consumed(self._chunk.state):
             self._fetcher.state.read_again(self._chunk.state)
@@ -348,7 +351,7 @@ class GroupConsumer(Consumer[K, V]):
                     found.drop(state.tp)
         polled = self._still_assigned(found.records)
         for owned, records in list(polled.items()):
-            # After a truncation (C3), these replace the queued records. Those before them must be read again.
+            # After a truncation (C3), these records replace queued ones. Earlier unfinished records must be read again.
             tracker = owned.tracker
             oldest = None if tracker is None or tracker.last < records[0].offset else tracker.oldest
             if oldest is not None and oldest < records[0].offset and owned.state is not None:
@@ -396,7 +399,7 @@ class GroupConsumer(Consumer[K, V]):
 
     async def _gather(self, found: PollBuffer, limit: int, deadline: float | None, *, only_first: bool) -> None:
         await super()._gather(found, limit, deadline, only_first=only_first)
-        if self._fetcher is not None:  # a deleted topic's offsets must not be committed for its successor
+        if self._fetcher is not None:  # a deleted topic's offsets must not be committed for the recreated topic
             found.drop_stale(self._fetcher.state.partitions)
 
     def _hand_out(self, found: _Records) -> _Records:
@@ -419,7 +422,7 @@ class GroupConsumer(Consumer[K, V]):
     def _still_assigned(self, found: _Records) -> dict[AssignedPartition, list[AnyRecord]]:
         """Return the records that may still be delivered (O3), since the poll may have waited after collecting them.
 
-        The others are fetched again if their partitions stay assigned.
+        The other records are fetched again if their partitions stay assigned.
         """
         kept: dict[AssignedPartition, list[AnyRecord]] = {}
         for tp, records in found.items():

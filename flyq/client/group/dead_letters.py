@@ -67,7 +67,7 @@ f"{sent.topic}-{sent.partition} offset {sent.offset}: {error!r}")
     async def _write(
         self, topic: str, record: ConsumerRecord, added: list[tuple[str, bytes]]
     ) -> tuple[RecordMetadata, int]:
-        """Write the whole record with as many of the added headers as fit, and return how many that is."""
+        """Write the record with as many of the `added` headers as fit. Return its metadata and the number that fit."""
         if self._producer is None:
             self._producer = Producer(self._cluster, ProducerSettings())
         send = partial(self._producer.send_and_wait, topic, record.value, key=record.key)

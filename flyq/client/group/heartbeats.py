@@ -32,7 +32,7 @@ SILENCE_SECONDS = 1.5
 ANSWER_SECONDS = 10.0
 FIND_AGAIN_SECONDS = 0.3
 LOOK_SECONDS = 1.0
-"""The longest sleep. The boot clock advances while the machine is suspended, but the event loop's clock does not."""
+"""The longest sleep. Deadlines use the boot clock, which, unlike the loop's clock, advances during a system suspend."""
 CLOSE_SECONDS = 2.0
 
 

@@ -42,7 +42,7 @@ RETRY_SECONDS = 1.0
 BACKOFF_SECONDS = 0.3
 """The delay after a retriable error."""
 MOST_OPEN = 16
-"""The most unanswered heartbeats whose send times are kept."""
+"""The maximum number of unanswered heartbeats whose send times are kept."""
 _PENDING_HEARTBEAT_MS = 300
 
 PartitionKey: TypeAlias = tuple[int, int]
@@ -159,7 +159,7 @@ class GroupMember:
         return self.state in (State.MEMBER, State.LEAVING) and now < self._session_until
 
     def holds_lease(self, now: float) -> bool:
-        """Whether no other member can have its partitions yet. For a dynamic member, this equals `holds_session`."""
+        """Whether the session and the static lease are both valid. For a dynamic member, this is `holds_session`."""
         return self.holds_session(now) and now < self._lease_until
 
     @property
@@ -303,7 +303,7 @@ class GroupMember:
         if now >= self._session_until:
             self._lose("the heartbeat response arrived after the session timed out", now)
             return
-        if now >= self._lease_until:  # another process may have taken over the assignment in this response
+        if now >= self._lease_until:  # the lease has expired: another process may now own this response's assignment
             self._beat_soon(now)
             return
         self.state = State.MEMBER
@@ -314,7 +314,7 @@ class GroupMember:
             self.epoch = response.epoch
             news = told - self.owned
             self.owned |= news
-            self._beat_soon(now)  # the coordinator waits for the owned partitions at this epoch
+            self._beat_soon(now)  # the coordinator waits for a heartbeat that lists the owned partitions at this epoch
             if news:
                 self._out.append(Adopted(tuple(sorted(news)), self.epoch))
         unwanted = self.owned - told - self.releasing
@@ -370,7 +370,7 @@ class GroupMember:
 
 
 def _guess_progress(response: GroupHeartbeatResponse) -> int:
-    """Older brokers report no progress, but they shorten the heartbeat interval while a change is pending."""
+    """Infer the assignment progress for older brokers, which shorten the heartbeat interval while it is pending."""
     if response.heartbeat_ms == _PENDING_HEARTBEAT_MS:
         return AWAITING_RELEASE
     return ASSIGNED if response.assigned or response.heartbeat_ms > _PENDING_HEARTBEAT_MS else AWAITING_RELEASE

@@ -66,7 +66,7 @@ Event: TypeAlias = Progress | PartitionsAssigned | PartitionsRevoked | Partition
 
 
 class CommitIdentity(NamedTuple):
-    """The sender of a commit (O1). `held` contains the partitions that the commit may include."""
+    """The member ID, epoch and sequence number of a commit (O1). `held` lists the partitions that it may include."""
 
     member: bytes
     epoch: int
@@ -211,7 +211,7 @@ class Membership:
             self._act([HeartbeatFailed(error, fatal=True)] if fatal else self._troubles(error))
 
     def _troubles(self, error: FlyqError) -> list[Event]:
-        """Return an event for the error, unless the previous one since the last success had the same type."""
+        """Return an event for the error, or none if the last reported error since a success had the same type."""
         if self._trouble is type(error):
             return []
         self._trouble = type(error)

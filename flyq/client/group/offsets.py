@@ -3,8 +3,9 @@
 Fetches use a read barrier (O2), and commits are idempotent (O1). Brokers do not check offsets against the log, so the
 client does.
 
-A start offset records what `auto_offset_reset="latest"` meant when the group subscribed, so that a crash before the
-first commit skips nothing. The first writer wins, and the first commit replaces it.
+A *start offset* records the end of a partition at the time when the group subscribed with
+`auto_offset_reset="latest"`, so that a crash before the first commit skips nothing. Only the first start offset written
+is kept, and the first commit replaces it.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ RETRY_SECONDS = 1.0
 """The initial timeout after which a commit is resent with the same epoch and seq (O1). It doubles up to three times."""
 
 _OFFSETS = 2**62
-"""No log comes near this offset, so anything from here on is a caller's mistake."""
+"""The exclusive upper bound of committed offsets. No log comes near it, so a higher offset is a caller's mistake."""
 
 
 async def fetch_committed(
@@ -178,10 +179,11 @@ async def store_log_ends(
 ) -> dict[PartitionKey, Reset]:
     """Store the current end as the start offset of each partition that has no offset in the group.
 
-    An unavailable partition must not keep the others from being consumed, so failures are left to the consumer that
-    is assigned the partition. Return a lookup by the current time for each partition whose end is unknown.
+    Errors are ignored, because an unavailable partition must not keep the others from being consumed. The consumer
+    that is assigned the partition tries again. For each partition whose end is unknown, the result has a `Reset` to the
+    current time, which serves as a fallback start.
     """
-    timeout = cluster.settings.request_timeout_ms / 4000  # a quarter for each of three steps, and one for joining
+    timeout = cluster.settings.request_timeout_ms / 4000  # a quarter for each of the three requests, and one to join
     keys = {tp: (topic_id, tp.partition) for tp, topic_id in topic_ids.items()}
     unknown = set(keys.values())
     with suppress(FlyqError):

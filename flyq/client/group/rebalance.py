@@ -60,7 +60,7 @@ class Rebalance:
         """The subscribed topics, as they were when this consumer subscribed."""
         self.stores_start = False
         self.start_times: Mapping[PartitionKey, Reset] = {}
-        """The subscription time of partitions whose end could not be looked up then."""
+        """The subscription time, as a fallback start for partitions whose end offset was unavailable at that time."""
         self.listening = asyncio.Event()
         """Set once the listener may be called."""
         self.commits_itself = group.enable_auto_commit
@@ -92,7 +92,7 @@ class Rebalance:
 
     @property
     def is_started(self) -> bool:
-        """Whether `start` can return: the free partitions are in place, or the coordinator is unavailable."""
+        """Whether `start` can return: all partitions assigned so far are set up, or a heartbeat has failed."""
         return self._troubled or (self._progress != ASSIGNING and not self._unplaced() and not self._unstored)
 
     def expected(self) -> dict[TopicPartition, PartitionKey]:
@@ -266,7 +266,10 @@ class Rebalance:
             self.settle()
 
     def _read(self, owned: AssignedPartition, tp: TopicPartition, entry: CommittedPartition) -> None:
-        """Begin fetching. A partition newer than the subscription starts at its beginning, also on older brokers."""
+        """Begin fetching. Without a stored offset, a partition created after the subscription starts at its beginning.
+
+        This is decided here because older brokers store no start offset for such a partition.
+        """
         state = self._fetcher.state
         first = self.topics.get(tp.topic)
         is_new = first is not None and (first.topic_id != owned.key[0] or tp.partition >= len(first.partitions))
@@ -317,7 +320,7 @@ class Rebalance:
         self.settle()
 
     async def commit_due(self, some: Iterable[AssignedPartition] | None = None) -> None:
-        """Auto-commit the processed offsets of `some` or all partitions. Rejections become events, not exceptions."""
+        """Auto-commit the processed offsets of `some` (default: all) partitions. Rejections are reported as events."""
         if not self.commits_itself:
             return
         chosen = None if some is None else set(some)

@@ -1,8 +1,9 @@
 """Implements `consumer.run`: concurrent handlers, ordered by key or partition, with gap-free commits.
 
 One task polls while there is capacity. Polled records enter a backlog, and a *pass* calls their handlers one after the
-other in a single task. When a handler suspends or raises, its record keeps that task and is registered with the
-scheduler. Records that must wait for their key go to the scheduler too, and each gets its own task.
+other in a single task. If a handler suspends or raises, the pass ends: its task continues with that record only, which
+is registered with the scheduler. Records that must wait for an earlier record with the same key go to the scheduler
+too, and each gets its own task.
 
 An unfinished record blocks only its partition's commits. `max_poll_interval_ms` applies to the oldest running handler,
 so a hung handler loses the assignment but a series of slow ones does not.
@@ -39,7 +40,7 @@ from flyq.model.errors import ClientClosed, HandlerFailed, UndecodableRecord, Us
 _LOOK_AGAIN = 0.05
 _COMMIT_SECONDS = 3.0
 _PASS_SECONDS = 0.002
-"""A pass starts no handler after this time, so that the event loop runs."""
+"""A pass starts no more handlers after this many seconds, so that the event loop can run."""
 _PLAIN_HANDLER = (
     "run() was given a plain function, which blocks the event loop and handles one record at a time despite "
     "concurrency=%d; use a coroutine function, or pass executor= or concurrency=1"
@@ -67,7 +68,7 @@ class _Item:
 
     @property
     def is_stale(self) -> bool:
-        """Whether its partition was lost, or its position moved, after it was read."""
+        """Whether the partition was lost, or its position was moved, after the record was read."""
         return self.owned.gone or self.tracker is not self.owned.tracker
 
 
@@ -136,7 +137,7 @@ class Runner:
         self._error: BaseException | None = None
         self._ending = False
         self._abandoned: set[tuple[CommitTracker, Hashable]] = set()
-        """Order keys with a record that will not finish in this run: their later records must not start."""
+        """Ordering keys that have a record which will not finish in this run. Their later records must not start."""
         self._warn_if_plain = settings.concurrency > 1
         self._again: asyncio.TimerHandle | None = None
 
@@ -331,7 +332,8 @@ class Runner:
             current.registered = _Item(owned, tracker, current.running)
             self._scheduler.occupy(self._order_key(current.running))
             self._since[current.registered] = current.since
-        if not current.finished_any or not _is_current(self._context):  # each record needs its own task anyway
+        # Leave the backlog to the scheduler if handlers suspend at once or set context variables: each needs a task.
+        if not current.finished_any or not _is_current(self._context):
             self._queue_backlog()
 
     def _after_pass(self) -> None:
@@ -383,7 +385,7 @@ class Runner:
         if held and self._again is None:
             self._again = self._loop.call_later(_LOOK_AGAIN, self._begin_held)
         if held:
-            self._queue_backlog()  # other partitions must not wait for these
+            self._queue_backlog()  # other partitions must not wait for the held records
         elif self._backlog and self._scheduler.has_room and not self._pass_scheduled:
             self._pass_scheduled = True
             self._spawn(self._run_pass())
@@ -393,7 +395,7 @@ class Runner:
         self._begin()
 
     async def _handle(self, order_key: Hashable, item: _Item, replay: Handler | None = None) -> None:
-        """Handle a record, including retries. `replay` gives the outcome of a first attempt that a pass has made."""
+        """Handle a record, including retries. If a pass has made the first attempt, `replay` repeats its outcome."""
         done = False
         try:
             await self._attempts(item, replay)
@@ -423,7 +425,7 @@ class Runner:
             await self._pause(_LOOK_AGAIN)  # the session has expired, and the loss is not reported yet
         if item.is_stale or self._ending:
             raise _Stopped
-        self._end_pass()  # keeps `_since` in order
+        self._end_pass()  # keeps `_since` ordered by start time
         self._since[item] = self._session.now()
         self._tell_membership()
 
@@ -497,7 +499,7 @@ async def _replay(failures: list[BaseException], record: ConsumerRecord) -> None
 
 
 def _is_current(context: Context) -> bool:
-    """Whether the context variables still have these values."""
+    """Whether the context variables still have the values in `context`."""
     try:
         return copy_context() == context
     except Exception:  # a replaced value could not be compared

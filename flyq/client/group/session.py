@@ -29,8 +29,8 @@ from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
 _ID_BYTES = 16
 _TOO_MANY_TOPICS = f"a group member can subscribe to at most {MAX_SUBSCRIBED_TOPICS} topics"
 _LISTENER_DELAY = 0.3
-"""Seconds from the end of `start` to the first listener call, unless records are requested earlier. Listeners use the
-variable that `with ... as` binds, possibly from another thread."""
+"""Seconds from the end of `start` to the first listener call, unless records are requested earlier. The delay lets
+`with ... as consumer` bind its variable before a listener, possibly in another thread, uses it."""
 _COMMIT_SHARE = 0.7
 """The share of the close timeout for the listener and the final commit. The rest is for leaving the group."""
 
@@ -120,7 +120,7 @@ class GroupSession:
                 await self._cluster.refresh(cached)
 
     async def _prepare(self, topics: list[str]) -> dict[str, TopicView]:
-        """Look up newly subscribed topics and fix the group's starting point in all their partitions."""
+        """Look up newly subscribed topics, and store the group's start offsets for their partitions if needed."""
         if len(set(topics)) > MAX_SUBSCRIBED_TOPICS:
             raise UsageError(f"{_TOO_MANY_TOPICS}, not {len(set(topics))}")
         await self.refresh(topics)
@@ -159,14 +159,14 @@ class GroupSession:
         self._start_heartbeats()
 
     def discovered(self, topics: Mapping[str, TopicView]) -> None:
-        """Subscribe to these topics. Those that are added start at their first record, unless they have an offset."""
+        """Subscribe to these topics. Added topics are read from the beginning, unless the group has an offset."""
         assert self.rebalance is not None and self.membership is not None
         before = self.rebalance.topics
         names = sorted(topics, key=lambda name: name not in before)
         if ignored := names[MAX_SUBSCRIBED_TOPICS:]:
             message = f"{_TOO_MANY_TOPICS}; {len(ignored)} matching topics, such as {ignored[0]}, are not read"
             self._cluster.events.emit("group_trouble", message, error="UsageError")
-        # Every partition of a topic that was subscribed without partitions counts as new.
+        # An added topic is recorded without partitions, so that `Rebalance` treats all of its partitions as new.
         views = {
             name: before.get(name) or replace(topics[name], partitions=()) for name in names[:MAX_SUBSCRIBED_TOPICS]
         }
@@ -176,7 +176,7 @@ class GroupSession:
             self._start_heartbeats()
 
     def _start_heartbeats(self) -> None:
-        """Join once there is a topic: coordinators do not accept an empty subscription."""
+        """Start heartbeats, and thereby join, once a topic is subscribed. Coordinators reject an empty subscription."""
         assert self.rebalance is not None and self.membership is not None
         if self.rebalance.topics and not self._sends_heartbeats and not self._closing:
             self._sends_heartbeats = True
@@ -224,7 +224,10 @@ class GroupSession:
         return self.membership is None or self.membership.may_hand_out(owned.key, owned.serial)
 
     def may_finish(self, owned: AssignedPartition) -> bool:
-        """Whether the partition is still owned, even if revoked, so that records before started ones may be handled."""
+        """Whether the partition is still owned, even if it is being revoked.
+
+        While it is, records that precede already started ones may be handled, so that the commit can cover them all.
+        """
         if not owned.ready or owned.gone:
             return False
         return self.membership is None or self.membership.may_finish(owned.key, owned.serial)
@@ -279,7 +282,7 @@ class GroupSession:
             if isinstance(error, OffsetConflict):
                 self.conflict = error
                 for owned in list(self.assignments.in_hand):
-                    owned.settle()  # an open cursor would not raise it
+                    owned.settle()  # stop any open cursor, which would not check for the conflict
                 self._fetcher.changed()
             if error is not None:
                 self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)

@@ -49,7 +49,7 @@ _NEVER = float("inf")
 _MAX_BATCH_SIZE = 11 * MAX_HEADER_PAIRS_PER_BATCH
 """A header counts at least 11 bytes, so a batch of this size is within the limits on headers and records."""
 _PICKY = (RecordTooLarge, InvalidBatch, CorruptBatch, RejectedByValidator, DuplicateSequence)
-"""Errors that one batch can cause for all of its partition's batches in a request, which are then retried singly."""
+"""Errors for which one bad batch fails all of its partition's batches in a request. These are then retried singly."""
 _BROKEN = (OutOfOrderSequence, UnknownProducer, FencedProducer)
 """Errors meaning that the broker rejects this producer's sequence numbers. Nothing was written."""
 
@@ -57,8 +57,8 @@ _BROKEN = (OutOfOrderSequence, UnknownProducer, FencedProducer)
 class Accumulator:
     """Buffers records in batches and tracks each batch until it completes.
 
-    `wake_at` is when the owner must next call `ready` and `expire`. The accumulator only moves it earlier; the owner
-    resets it to `next_wakeup()` after each pass.
+    `wake_at` is when the owner (the `Sender`) must next call `ready` and `expire`. The accumulator only moves it
+    earlier; the owner resets it to `next_wakeup()` after each pass.
     """
 
     __slots__ = (
@@ -93,7 +93,7 @@ class Accumulator:
         self._delivery_timeout = delivery_timeout
         self._backoff = backoff
         self.codec = codec
-        self.compress_later: Callable[[Batch], None] | None = None  # takes full batches
+        self.compress_later: Callable[[Batch], None] | None = None  # queues a full batch for compression
         self._loop = asyncio._get_running_loop()
         self._active: dict[PartitionQueue, None] = {}  # queues with batches waiting or in flight
         self.recreated: dict[TopicQueues, None] = {}  # topics that wait for `reroute`
@@ -291,7 +291,7 @@ class Accumulator:
         Returns an empty list if the first batch does not fit. The batches are in flight until `succeeded` or `failed`.
         """
         taken: list[Batch] = []
-        plain_room = MAX_BATCH_BYTES  # a broker that stores them uncompressed accepts no more
+        plain_room = MAX_BATCH_BYTES  # the limit on uncompressed bytes, since a broker may store the batches that way
         most = MAX_NUMBERED if self.sequencer is not None else len(queue.batches)
         while queue.batches and len(taken) < most and not (taken and (taken[0].alone or queue.batches[0].alone)):
             batch = queue.batches[0]
@@ -360,7 +360,7 @@ class Accumulator:
         batches = [batch for batch in queue.in_flight if not batch.done]
         dropped = [batch for batch in queue.in_flight if batch.done]  # expired while in flight
         for batch in dropped:
-            batch.unknown -= not unknown  # `expire` had to assume an unknown outcome
+            batch.unknown -= not unknown  # `expire` counted this attempt as unknown; undo that if the outcome is known
         queue.in_flight = []
         lost: list[Batch] = []
         broken = None
@@ -465,7 +465,7 @@ class Accumulator:
                 dropped.append(batch)
             late += [*dropped, *self._mend(queue, dropped)]
             if not queue.batches and not queue.in_flight and queue.retry_at < _NEVER:
-                queue.attempts = 0  # the next record gets an attempt of its own, not the rest of this backoff
+                queue.attempts = 0  # the next record must not inherit the backoff of the expired ones
                 queue.retry_at = 0.0
             self._settle(queue)
         self._expire_at = min((batch.deadline for batch in self.unfinished()), default=_NEVER)
@@ -569,7 +569,7 @@ def _after_unknown(error: FlyqError) -> FlyqError:
 
 
 def rebatch(batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[Batch]:
-    """Replace a batch. Its deliveries get their outcomes from the new batches.
+    """Move a batch's records into new batches, from which its deliveries then get their outcomes.
 
     Args:
         batch: A batch that is known not to be in the log.

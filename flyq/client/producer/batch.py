@@ -34,7 +34,7 @@ class Batch:
     that the batch is sent without others of its partition, to find out which of them caused a rejection. `identity`
     (producer ID and epoch) and `sequence` make it idempotent (P1); `sequence` is -1 until assigned.
 
-    Only `values` has an entry for each record. `keys` ends with the last record that has one. Timestamps are
+    Only `values` has an entry for each record. `keys` ends with the last record that has a key. Timestamps are
     run-length encoded; `timestamp` is that of the last run.
 
     `headers` has each record's encoded headers, or is empty if no record has any. `explicit` has the start and stop
@@ -150,7 +150,7 @@ class Batch:
         return chain.from_iterable(map(repeat, *self._runs(start, stop)))
 
     def replace_timestamps(self, append_time: int) -> None:
-        """Report the broker's append time for every record."""
+        """Set every record's timestamp to the broker's append time."""
         self._run_starts, self._run_timestamps = [0], [append_time]
 
     def seal(self, codec: int, *, checksum: bool = True) -> bytearray:
@@ -172,7 +172,7 @@ class Batch:
         return self.sealed
 
     def set_compressed(self, data: bytearray) -> None:
-        """Take the compressed form of the sealed batch, unless it is too large or no longer needed."""
+        """Replace the sealed batch with its compressed form, unless that exceeds `size` or the batch has been freed."""
         self.compressing, self.compressed = False, True
         if self.sealed is not None and len(data) <= self.size:
             self.sealed = data
@@ -302,7 +302,7 @@ class Delivery(msgspec.Struct, gc=False):
             return
         try:
             callback(self)
-        except Exception:  # the producer is in the middle of its work on this and other batches
+        except Exception:  # an exception must not interrupt the producer's work on this and other batches
             log.exception("a delivery callback failed")
 
     def __await__(self) -> Generator[object, None, RecordMetadata]:
@@ -323,7 +323,7 @@ def _unraised(error: FlyqError) -> FlyqError:
 
 
 async def wait_for(batch: Batch) -> None:
-    """Wait until the batch notifies its waiters. Each has its own future, so cancelling one does not affect others."""
+    """Wait until the batch notifies its waiters. Each caller has its own future, so a cancellation affects no other."""
     if batch.loop is not None:
         check_loop(batch.loop)
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()

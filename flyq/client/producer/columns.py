@@ -19,7 +19,7 @@ _ARRAY_HEADS = [item_head(ARRAY, count) for count in range(24)]
 
 
 class _Names(dict[str, tuple[bytes, int]]):
-    """Caches the encoded start of a header and its share of `record_size`, by name."""
+    """Caches, by header name, the encoded array head and name, and their contribution to `record_size`."""
 
     def __missing__(self, name: str) -> tuple[bytes, int]:
         size = 11 + len(name.encode())

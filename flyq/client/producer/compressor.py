@@ -20,13 +20,16 @@ from flyq.records.builder import compress_batch
 from flyq.records.compression import NONE
 
 _INLINE_BYTES = 64 * KIB
-"""The most that is compressed in the event loop in one step."""
+"""The maximum number of bytes that the event loop compresses in one call."""
 _SLICE_SECONDS = 0.001
 _THREAD_BYTES = 4096 * KIB
 
 
 def defer_compression(queues: list[PartitionQueue], submit: Callable[[Batch], None]) -> list[PartitionQueue]:
-    """Return the ready queues that can be sent now, and submit the first batch of the others."""
+    """Return the queues that can be sent now. Pass the first batch of the others to `submit` for compression.
+
+    Nothing is submitted if the uncompressed first batches are small enough in total to be compressed while sending.
+    """
     plain = [queue for queue in queues if queue.batches and not queue.batches[0].compressed]
     inline = sum(queue.batches[0].size for queue in plain) <= _INLINE_BYTES
     for queue in plain:
@@ -39,7 +42,7 @@ def defer_compression(queues: list[PartitionQueue], submit: Callable[[Batch], No
 
 
 class Compressor:
-    """One per producer. `on_ready` is called when batches can be sent."""
+    """Compresses one producer's batches. `on_ready` is called when compressed batches can be sent."""
 
     def __init__(self, codec: int, on_ready: Callable[[], None]) -> None:
         self._codec = codec
@@ -49,7 +52,7 @@ class Compressor:
         self._running = False
 
     def submit(self, batch: Batch) -> None:
-        """Take a batch that accepts no more records."""
+        """Queue a batch for compression. No more records may be added to it."""
         batch.compressing = True
         self._batches.append(batch)
         if not self._running:

@@ -53,7 +53,10 @@ class Outstanding:
 
 
 class Failover:
-    """One per producer. `report` receives permanently failed batches; `resume` is called when new leaders are found."""
+    """Handles one producer's leader failures.
+
+    `report` receives permanently failed batches. `resume` is called when new leaders are found.
+    """
 
     def __init__(
         self,
@@ -127,7 +130,7 @@ class Failover:
             self._watch.lost(queue.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
 
     def opened(self, queues: Sequence[PartitionQueue], broker: int) -> list[tuple[PartitionQueue, int]]:
-        """Return the queues that still waited for a finished connection attempt, each with its leader epoch."""
+        """Finish a connection attempt. Return the queues that were still waiting for it, each with its leader epoch."""
         found: list[tuple[PartitionQueue, int]] = []
         for queue in queues:
             waits_for, epoch = self._opening.get(queue, (-1, -1))

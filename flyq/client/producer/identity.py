@@ -17,7 +17,7 @@ _clusters_with_spares: weakref.WeakSet[Cluster] = weakref.WeakSet()
 
 
 def _after_fork() -> None:
-    """Leave spare ids to the parent. If both used one, a broker would discard one's batches as duplicates."""
+    """Drop the reusable producer IDs in a forked child. If both processes used one, batches would look duplicated."""
     for cluster in _clusters_with_spares:
         cluster.spare_identities.clear()
 
@@ -42,7 +42,7 @@ class IdentitySource:
             self._task = self._cluster.spawn(self._fetch(), "flyq-producer-id")
 
     def stop(self) -> None:
-        """Stop fetching, and leave the producer id to the client's next producer."""
+        """Stop fetching, and make the producer ID available to the client's next producer."""
         if self._task is not None:
             self._task.cancel()
         if (spare := self._sequencer.release()) is not None and self._pid == os.getpid():
@@ -82,7 +82,7 @@ class IdentitySource:
         self._on_change(None)
 
     async def _ask(self, before: Identity | None) -> Identity:
-        # Only for the first identity: if that one was fenced, older spares probably are too.
+        # Reuse a closed producer's ID only as the first identity: if that gets fenced, the other spares probably are.
         if self._sequencer.identity is None and self._cluster.spare_identities:
             return Identity(*self._cluster.spare_identities.pop())
         request = InitProducerIdRequest() if before is None else InitProducerIdRequest(*before)

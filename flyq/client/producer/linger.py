@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 BURST = 16
-"""Records between two observations that make a producer busy."""
+"""The producer counts as busy if at least this many records are sent between two calls of `observe`."""
 _MIN_SECONDS = 0.005
 _MAX_SECONDS = 0.1
 _SECONDS_PER_PARTITION = 0.0004
-"""Several times what a batch costs the client and the broker, so that this cost stays a small share."""
+"""The wait per active partition. It is several times the processing cost of a batch, to keep that overhead small."""
 
 
 class AdaptiveLinger:
-    """Batches wait only while the producer is busy. They wait in common rounds, so that they share requests."""
+    """Delays batches only while the producer is busy.
+
+    Batches opened during the same *round* become ready at its end, so that they share requests.
+    """
 
     def __init__(self, buffer_memory: int, delivery_timeout: float) -> None:
         self.busy = False
@@ -30,7 +33,10 @@ class AdaptiveLinger:
         return self._round_end
 
     def observe(self, records: int, total_bytes: int) -> bool:
-        """Take the records since the last call and the bytes ever buffered. Returns whether the round ends early."""
+        """Update `busy`, and return whether the current round must end early.
+
+        `records` counts the records sent since the last call, and `total_bytes` all bytes ever buffered.
+        """
         self.busy = records >= BURST
         self._bytes = total_bytes
         if not self._round_end or (self.busy and total_bytes - self._bytes_before_round < self._max_bytes):

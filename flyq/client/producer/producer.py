@@ -51,10 +51,10 @@ _BULK_CHUNK = 10_000
 """The number of records that `send_many` appends between checks for buffer space."""
 
 _YIELD_INTERVAL = 0.0005
-"""Seconds after which `send` lets the loop run once. With the accelerator, this is checked every millisecond."""
+"""Seconds after which `send` yields to the event loop. With the accelerator, this is checked every millisecond."""
 
 _FEW_BATCHES = 32
-"""A `send_many` that fills more batches lets concurrent calls add to them first."""
+"""With adaptive batching, a `send_many` that spans more batches lets them linger, so that other calls can fill them."""
 
 _REFUSALS = (RecordTooLarge, UsageError)
 """Errors that newer topic metadata may resolve: a raised size limit, or an added partition."""
@@ -178,7 +178,7 @@ class Producer(Generic[K, V]):
         return batch
 
     def _hold(self, topic: str, message: Message[Any, Any], partition: int | None) -> Delivery:
-        """Take a record whose topic must be looked up first."""
+        """Buffer a record until its topic's metadata has been looked up."""
         if type(topic) is not str:
             check_destination(topic, partition)
         if self._closing:
@@ -204,7 +204,7 @@ class Producer(Generic[K, V]):
         partition: int | None,
         timestamp: int,
     ) -> Delivery:
-        """`send_nowait` for `flyq.sync`: a record that cached metadata refuses is tried again after a refresh."""
+        """Enqueue a record for `flyq.sync`. If cached metadata rejects the record, retry it after a refresh."""
         queues = self._topics.get(topic)
         if queues is not None:
             try:
@@ -223,7 +223,7 @@ class Producer(Generic[K, V]):
             return self._unrouted.add(topic, Message(value, key, headers, timestamp), partition)
 
     async def _recheck(self, topic: str) -> None:
-        """Wait for recent metadata before a record is refused."""
+        """Wait for a refresh of the topic's metadata, so that a record is not rejected because of stale metadata."""
         check_loop(self._loop)
         if self._sender.topics.cached(topic) is not None:
             self._sender.topics.recheck(topic)
@@ -662,7 +662,7 @@ class Producer(Generic[K, V]):
     # -- topics -------------------------------------------------------------------------------------------
 
     async def _queues(self, topic: str) -> TopicQueues:
-        """Look up a topic, keeping the call's position among other sends."""
+        """Look up a topic. The caller resumes in call order relative to other sends to that topic."""
         self._cluster.check_open()
         found = await self._unrouted.queues(topic)
         if isinstance(found, FlyqError):

@@ -46,10 +46,10 @@ class PartitionQueue:
 class TopicQueues:
     """The partition queues and the partitioner of a topic.
 
-    `run` is the sticky queue, which takes keyless records while its batch is open and has room; if it is None, the
-    partitioner chooses. `users` counts the suspended calls that hold this object. `used` is set by every request.
-    `retired` holds the queues of a deleted topic of the same name until their records are rerouted; nothing is sent
-    meanwhile, so that newer records cannot overtake them.
+    `run` is the sticky partition's queue, which takes keyless records while its batch is open and has room; if it is
+    None, the partitioner chooses. `users` counts the suspended calls that hold this object. `used` is set by every
+    produce request. After the topic was recreated, `retired` holds the old queues until their records are rerouted.
+    Nothing is sent meanwhile, so that newer records cannot overtake them.
     """
 
     __slots__ = (
@@ -89,7 +89,7 @@ class TopicQueues:
         return not (self.users or self.retired or any(queue.batches or queue.in_flight for queue in self.queues))
 
     def keyless_queue(self, limit: int) -> PartitionQueue:
-        """Choose the queue for a record without a key, which fits into batches of at most `limit` bytes."""
+        """Choose the queue for a keyless record. An open batch has room for it if its size is at most `limit`."""
         queue = self.queues[self.partitioner.for_keyless(self.count)]
         if self.partitioner.keyless_run(self.count):
             if not queue.in_flight if queue.open is None else queue.open.size > limit:
@@ -100,8 +100,8 @@ class TopicQueues:
     def move_on(self) -> PartitionQueue:
         """Let the partitioner choose the next sticky partition for keyless records, and return its queue.
 
-        Callers switch when the open batch is full, or was sent and is no longer in flight. While a batch is in flight,
-        the same partition's next batch fills.
+        Call this when the open batch is full, or when there is no open batch and none in flight. While a batch is in
+        flight, keyless records go to the same partition's next batch.
         """
         self.run = None
         self.partitioner.new_batch(self.count)

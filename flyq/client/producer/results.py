@@ -12,7 +12,7 @@ from flyq.model.errors import FlyqError
 
 
 class Placed(NamedTuple):
-    """The batch of each of some records, and the record's index in it."""
+    """The locations of some records: record `i` is at index `indexes[i]` of `batches[i]`."""
 
     batches: list[Batch]
     indexes: list[int]

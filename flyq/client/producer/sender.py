@@ -107,7 +107,7 @@ class Sender:
         """Schedule `_pump` to run no later than `at`. An earlier timer is kept, which only costs an extra pass."""
         if at >= self.due or self._stopped:
             return
-        if at <= self._loop.time():  # the timer is kept, so that a lone record does not have to set a new one
+        if at <= self._loop.time():  # keep the existing timer, to avoid creating a new one after every single record
             self.due = -_NEVER
             self._soon = self._loop.call_soon(self._pump_scheduled)
             return
@@ -131,7 +131,7 @@ class Sender:
             self._pump()
 
     async def wait_until_read(self) -> None:
-        """Wait until the brokers have read the writes with acks=0. A quota can keep them in the socket for long."""
+        """Wait until the brokers have read all acks=0 requests, which quota throttling can delay."""
         for connection in list(self._unacknowledged.values()):
             await connection.wait_until_read()
 
@@ -273,7 +273,7 @@ class Sender:
             queues = defer_compression(queues, self._machine.compress_later)
         at = 0
         while at < len(queues):
-            # The transport copies what the socket does not accept, outside `buffer_memory`.
+            # Limit unsent data: the transport copies it into a buffer that does not count towards `buffer_memory`.
             backed_up = broker_requests.in_flight > 1 and connection.unsent > _MAX_UNSENT
             if backed_up or broker_requests.in_flight >= self._max_in_flight:
                 broker_requests.wait(queues[at:])

@@ -55,7 +55,7 @@ class Sequencer:
         self._spent = False
 
     def release(self) -> Identity | None:
-        """Give up the identity of a closed producer, and return the one that another producer may use, if any.
+        """Give up a closed producer's identity. Return it with the next epoch for another producer to use, or None.
 
         The next epoch restarts every partition at sequence 0, replaces the state that brokers hold, and fences
         requests still in flight. Brokers accept a higher epoch without having issued it.
@@ -79,7 +79,7 @@ class Sequencer:
         return queue.stale and queue.identity is self.identity
 
     def number(self, queue: PartitionQueue, batches: Sequence[Batch]) -> None:
-        """Assign sequence numbers to those of the queue's next sealed batches that lack one. It must not be blocked."""
+        """Assign sequence numbers to the sealed `batches` that have none yet. The queue must not be `blocked`."""
         for batch in batches:
             if batch.sequence >= 0:
                 continue

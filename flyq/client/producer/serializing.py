@@ -15,7 +15,10 @@ from flyq.records.message import HeadersLike
 
 
 class SerializingProducer(Producer[Any, Any]):
-    """Delegates to a bytes producer. Inherited send methods call each other, and would serialize twice."""
+    """Serializes records and delegates to a bytes producer.
+
+    It cannot use the inherited send methods, because they call each other and would serialize a record twice.
+    """
 
     def __init__(self, inner: Producer, serializer: RecordSerializer) -> None:
         self.settings = inner.settings

@@ -21,15 +21,15 @@ _MANY = 1000
 _REFRESH_SECONDS = 1.0
 """Interval between metadata requests for topics in use."""
 _PARTITIONS_PER_SECOND = 500
-"""With more partitions in use the interval grows, which bounds the load on the brokers."""
+"""With more than this many partitions in use, the refresh interval grows in proportion, to bound the brokers' load."""
 _WAIT_SECONDS = 0.25
 """How long records wait for new metadata before cached metadata is used."""
 _RECHECK_SECONDS = 2.0
-"""The same for a record that cached metadata refuses. It allows for trying several brokers."""
+"""How long a record that cached metadata rejects waits for a refresh. This leaves time to try several brokers."""
 
 
 class Topics:
-    """One per producer. Topics in `open` take records at once; the others must be looked up first.
+    """One producer's topics. Those in `open` accept records immediately; the others must be looked up first.
 
     Open topics are refreshed periodically. An unused one is closed instead, so an idle producer does not poll.
     `on_recreated` is called when buffered records have to move to a recreated topic.
@@ -82,14 +82,14 @@ class Topics:
         return queues
 
     def recheck(self, name: str) -> None:
-        """Refresh a topic before a record is refused. Refusals share a request, because there may be many."""
+        """Start a refresh because the cached metadata rejects a record. Repeated rejections share one refresh."""
         now = self._loop.time()
         started, task = self._rechecks.get(name, (now, None))
         if task is None or (task.done() and now - started >= _REFRESH_SECONDS):
             self._rechecks[name] = (now, self._cluster.refresh_soon((name,)))
 
     async def wait_for_recheck(self, name: str, timeout: float) -> None:
-        """Wait for a running `recheck`, unless it is overdue."""
+        """Wait for the refresh that `recheck` started, until at most `_RECHECK_SECONDS` after its start."""
         started, task = self._rechecks.get(name, (0.0, None))
         left = min(timeout, started + _RECHECK_SECONDS - self._loop.time())
         if task is not None and not task.done() and left > 0:

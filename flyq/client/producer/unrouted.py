@@ -33,7 +33,10 @@ _Entry: TypeAlias = "_Records | asyncio.Future[TopicQueues | FlyqError]"
 
 
 class Unrouted:
-    """One per producer. `seconds` limits a topic lookup; `on_done` is called when buffer space may be free."""
+    """One producer's records that wait for metadata.
+
+    `seconds` is the timeout of a topic lookup. `on_done` is called when buffer space may have been freed.
+    """
 
     def __init__(
         self, cluster: Cluster, machine: Accumulator, sender: Sender, seconds: float, on_done: Callable[[], None]
@@ -49,7 +52,7 @@ class Unrouted:
         self._stopped: FlyqError | None = None
 
     def add(self, topic: str, message: Message, partition: int | None) -> Delivery:
-        """Take a record. Raises `InvalidRecord`, `RecordTooLarge`, `BufferFull`, `ClientClosed`."""
+        """Buffer a record. Raises `InvalidRecord`, `RecordTooLarge`, `BufferFull` or `ClientClosed`."""
         self._cluster.check_open()
         size = size_of(message.key, message.value, message.headers) + EMPTY_SIZE
         if size > self._machine.buffer_memory:
@@ -65,7 +68,8 @@ class Unrouted:
             message = Message(message.value, message.key, own_headers(message.headers), message.timestamp)
         queues = self._sender.topics.cached(topic)
         if queues is not None and len(last.records) >= queues.count:
-            # Every partition has a header reserved. Further batches are at least half full on average.
+            # Earlier records have reserved a batch header for every partition. Reserve only a share of a header for
+            # this one, since further batches are at least half full on average.
             size -= max(0, EMPTY_SIZE - 1 - 2 * size * EMPTY_SIZE // queues.batch_limit)
         delivery = Delivery(last.placeholder, 0)
         last.records.append((delivery, message, partition))
@@ -104,7 +108,7 @@ class Unrouted:
             self._finish(topic, error)
             return
         queues.users += 1
-        # Waiting tasks resume in the next loop iteration, so the records between them are scheduled likewise.
+        # Waiting tasks resume in the next loop iteration. To keep call order, records are released in that one too.
         while not all(isinstance(entry, _Records) for entry in self._pending[topic]):
             entries, self._pending[topic] = self._pending[topic], []
             for entry in entries:
