@@ -158,7 +158,7 @@ class Membership:
         self.kick()
 
     def leave(self, *, static: bool = False) -> None:
-        """Start leaving the group; a `Left` event follows. With `static`, the instance keeps its partitions."""
+        """Start leaving the group; a `Left` event follows. `static` keeps the partitions reserved for a restart."""
         with self._lock:
             now = self._clock()
             if not static:

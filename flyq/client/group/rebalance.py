@@ -92,7 +92,7 @@ class Rebalance:
 
     @property
     def is_started(self) -> bool:
-        """Whether `start` can return: all partitions assigned so far are set up, or a heartbeat has failed."""
+        """Whether `start` can return: the partitions that no other member holds are set up, or a heartbeat failed."""
         return self._troubled or (self._progress != ASSIGNING and not self._unplaced() and not self._unstored)
 
     def expected(self) -> dict[TopicPartition, PartitionKey]:
