@@ -9,10 +9,11 @@ from msgspec.structs import replace
 
 from flyq.model.errors import InvalidBatch, RecordTooLarge
 from flyq.model.topic_config import TopicConfig
-from flyq.records.compression import codec_name
+from flyq.records.builder import build_batch
+from flyq.records.compression import codec_name, codec_number
 from flyq.records.conversion import convert
-from flyq.records.header import MAGIC, MAGIC_KAFKA, TIMESTAMP_LOG_APPEND, check_batch, parse_header
-from flyq.records.message import StoredRecord
+from flyq.records.header import MAGIC, MAGIC_KAFKA, TIMESTAMP_LOG_APPEND, check_batch, parse_header, seal
+from flyq.records.message import Message, StoredRecord
 from flyq.records.reader import read_records
 from flyq.records.stored_form import check_timestamps, needs_rewrite, rewrite
 from tests.support.kafka_batches import CODECS, kafka_batch, kafka_records, sample
@@ -24,8 +25,12 @@ formats = pytest.mark.parametrize("magic", [MAGIC_KAFKA, MAGIC])
 
 def produced(magic, records, codec="none"):
     batch = kafka_batch(records, codec, producer_id=7, producer_epoch=1, base_sequence=40)
-    if magic == MAGIC:
-        batch = bytes(convert(batch, parse_header(batch), MAGIC)[0].data)
+    if magic == MAGIC:  # not converted, because that can split a large batch
+        messages = [Message(r.value, r.key, r.headers, r.timestamp) for r in records]
+        native = build_batch(messages, now_ms=0, codec=codec_number(codec))
+        header = parse_header(native)._replace(producer_id=7, producer_epoch=1, base_sequence=40)
+        seal(native, header, codec_number(codec))
+        batch = bytes(native)
     return batch, parse_header(batch)
 
 
@@ -66,9 +71,9 @@ def test_readers_that_ignore_the_timestamp_type_see_the_append_time(magic, codec
     stored, expected = parse_header(result), [replace(record, timestamp=NOW) for record in records]
     assert stored.attributes == header.attributes | TIMESTAMP_LOG_APPEND
     assert list(read_records(result)) == expected
-    as_kafka = result if magic == MAGIC_KAFKA else convert(result, stored, MAGIC_KAFKA)[0].data
-    assert kafka_records(as_kafka) == expected
-    assert parse_header(as_kafka).attributes & TIMESTAMP_LOG_APPEND
+    as_kafka = [result] if magic == MAGIC_KAFKA else [piece.data for piece in convert(result, stored, MAGIC_KAFKA)]
+    assert [record for piece in as_kafka for record in kafka_records(piece)] == expected
+    assert all(parse_header(piece).attributes & TIMESTAMP_LOG_APPEND for piece in as_kafka)
 
 
 @formats
