@@ -210,6 +210,7 @@ class Broker:
                 "limits.max_connections",
                 allowed,
             )
+        topic_defaults = self._config.topic_defaults()
         return Gateway(
             core.registry,
             core.facts,
@@ -220,7 +221,7 @@ class Broker:
             clock=self._clock,
             logins=core.logins,
             tls=None if self._tls is None else self._tls.now,
-            expiry_ms=lambda topic: _expiry_ms(core.image, topic),
+            expiry_ms=lambda topic: _expiry_ms(core.image, topic_defaults, topic),
         )
 
     async def _listen_for_kafka(self, core: BrokerCore, counts: GatewayCounts, host: str) -> dict[str, BrokerEndpoint]:
@@ -257,11 +258,11 @@ def parse_advertised(text: str, port: int, key: str = "listen.advertise") -> tup
     return parsed[0], parsed[1] or port
 
 
-def _expiry_ms(image: MetadataImage, name: str) -> int | None:
+def _expiry_ms(image: MetadataImage, defaults: dict[str, str], name: str) -> int | None:
     """Return the age at which retention deletes a topic's records, measured by the producer's timestamp.
 
     Return None if the topic is unknown, uses log append time, or has no time-based retention.
     """
     topic = image.topic(name)
-    config = None if topic is None else parse_topic_config(image.effective_configs(topic))
+    config = None if topic is None else parse_topic_config({**defaults, **image.effective_configs(topic)})
     return None if config is None or config.uses_append_time else config.expiry_ms

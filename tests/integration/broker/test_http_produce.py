@@ -12,6 +12,7 @@ from unittest.mock import ANY
 
 import aiohttp
 import pytest
+from msgspec.structs import replace
 
 import flyq
 from flyq.gateway import request_body
@@ -21,6 +22,7 @@ from flyq.model import limits
 from flyq.model.errors import NotEnoughReplicas, NotLeader, RecordTooLarge, RequestTimedOut
 from flyq.model.messages import core as m
 from flyq.model.request import Reply
+from flyq.model.topic_config import TopicConfig
 
 
 async def post(rig: Any, body: Any, topic: str = "t", headers: Any = None, **options: Any) -> tuple[int, Any]:
@@ -68,6 +70,15 @@ async def test_records_that_are_expired_on_arrival_cause_a_warning(rig: Any) -> 
     assert f"record 1 has the timestamp {now}: timestamps are milliseconds" in body["warning"]
     for topic, record in (("t", recent), ("forever", in_seconds), ("compacted", in_seconds)):
         assert (await post(rig, record, topic))[1].keys() == {"topic", "records"}
+
+
+async def test_the_warning_uses_the_retention_in_the_broker_configuration(rig: Any) -> None:
+    await rig.stop()
+    rig.config = replace(rig.config, log=TopicConfig(retention_ms=30_000))
+    await rig.start()
+    await rig.create("t")
+    _, body = await post(rig, {"value": "v", "timestamp": (int(time.time()) - 60) * 1000})
+    assert "retention.ms=30000" in body["warning"]
 
 
 async def test_keys_go_where_the_producer_puts_them(rig: Any) -> None:
