@@ -260,16 +260,24 @@ class Faults:
                 names.add((consumer.group, consumer.instance))
         whole = world.run_until(world.now + 200, self.whole)
         require(whole, "liveness: groups are not whole:", self.why)
-        before = dict(world.oracle.acked)
-        world.run_until(world.now + 20)
-        for consumer in world.consumers:
-            if not consumer.dead and consumer.member.owned:
-                moved = any(world.oracle.acked.get((consumer.group, k), 0) > before.get((consumer.group, k), 0)
-                            for k in consumer.member.owned)  # fmt: skip
-                require(moved, "liveness: nothing is committed by", consumer.member.member_id, consumer.positions)
+        still_faulty = world.delayed_until > world.now
+        idle = self._idle_members()
+        if idle and still_faulty:  # a delayed proposal can move partitions just before the check
+            world.run_until(world.delayed_until)
+            idle = self._idle_members()
+        require(not idle, "liveness: nothing is committed by", idle)
         world.run_until(world.now + 5, self.applied)
         require(self.applied(), "liveness: a broker does not catch up")
         world.oracle.deep()
+
+    def _idle_members(self) -> list[bytes]:
+        """Run for 20 s, and return the members that committed to none of the partitions that they then own."""
+        world = self.world
+        before = dict(world.oracle.acked)
+        world.run_until(world.now + 20)
+        advanced = {register for register, index in world.oracle.acked.items() if index > before.get(register, 0)}
+        owners = [c for c in world.consumers if not c.dead and c.member.owned]
+        return [c.member.member_id for c in owners if not any((c.group, k) in advanced for k in c.member.owned)]
 
     def check_service(self) -> None:
         """In a healed cluster: join, commit and a static restart each work in time while a coordinator stays dead."""

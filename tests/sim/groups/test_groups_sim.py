@@ -46,6 +46,10 @@ def test_found() -> None:
     run_seed(279_000_808, 2000)
 
 
+def test_a_group_recovers_from_a_delayed_subscription_change() -> None:
+    run_seed(91_271_972, 1500)
+
+
 def test_the_same_seed_gives_the_same_trace() -> None:
     one, two = run_seed(4711, 800), run_seed(4711, 800)
     assert (one.digest, one.steps, one.counts) == (two.digest, two.steps, two.counts)

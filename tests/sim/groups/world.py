@@ -77,6 +77,8 @@ class World:
         self.log: deque[str] = deque(maxlen=300)
         self.digest = 0
         self.healing = False
+        self.delayed_until = 0.0
+        """When the last proposal that was made before healing is committed."""
         self.avoided: int | None = None
         """A dead broker that clients no longer pick at random, as real clients avoid one that refuses connections."""
         self.loss = self.copies = self.late = 0.0
@@ -200,7 +202,10 @@ class World:
         heard = told if rng.random() >= self.proposal_loss else None
         self.after(delay, self.commit, command, broker, life, heard)
         if rng.random() < self.proposal_copies:
-            self.after(delay + rng.expovariate(1 / rng.choice((0.1, 2.0, 15.0))), self.commit, command)
+            delay += rng.expovariate(1 / rng.choice((0.1, 2.0, 15.0)))
+            self.after(delay, self.commit, command)
+        if not self.healing:
+            self.delayed_until = max(self.delayed_until, self.now + delay)
 
     def commit(
         self,
