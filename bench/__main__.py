@@ -65,7 +65,7 @@ def arguments() -> argparse.ArgumentParser:
     add("--others", action="store_true", help=f"also measure {', '.join(OTHERS)}; downloaded if needed")
     add("--system", action="append", choices=SYSTEMS, help="system to measure; repeatable  [flyq and limit]")
     add("--large", action="store_true", help="also measure recovery with 10 GiB of sealed segments (needs 25 GiB)")
-    add("--folder", type=Path, help="data directory, on the disk to measure  [temporary]")
+    add("--directory", type=Path, help="data directory, on the disk to measure  [temporary]")
     add("--output", type=Path, help="also write the results to this JSON file")
     add("--quick", action="store_true", help="run a short smoke test; the figures are not meaningful")
     add("--quiet", action="store_true", help="do not print progress")
@@ -107,10 +107,10 @@ def stages(names: Sequence[str], sizes: Sequence[int], peer_tls: str) -> list[St
     return found
 
 
-def make_options(given: argparse.Namespace, folder: Path) -> Options:
+def make_options(given: argparse.Namespace, directory: Path) -> Options:
     """The run that was asked for."""
     options = Options(
-        folder,
+        directory,
         records=given.records,
         partitions=given.partitions,
         systems=frozenset(given.system or (SYSTEMS if given.others else OWN)),
@@ -158,9 +158,9 @@ def command_line(argv: Sequence[str], module: str = "bench") -> str:
     words = iter(argv)
     kept = []
     for word in words:
-        if word in ("--output", "--folder"):
+        if word in ("--output", "--directory"):
             next(words, None)
-        elif not word.startswith(("--output=", "--folder=")):
+        elif not word.startswith(("--output=", "--directory=")):
             kept.append(word)
     return " ".join(["python", "-m", module, *kept])
 
@@ -199,20 +199,20 @@ def run(given: argparse.Namespace, command: str) -> tuple[list[Row], list[str]]:
         others = versions_of({row.system for row in rows})
         write_document(given.output, Document(about, versions | others, command, rows))
 
-    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=given.folder) as folder:
-        keep_bytecode(Path(folder))
-        options = make_options(given, Path(folder))
-        machine, versions, begin = describe_machine(options.folder), describe_versions(), time.monotonic()
+    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=given.directory) as directory:
+        keep_bytecode(Path(directory))
+        options = make_options(given, Path(directory))
+        machine, versions, begin = describe_machine(options.directory), describe_versions(), time.monotonic()
         with asyncio.Runner(loop_factory=loop_factory()) as runner:
             rows, failed = runner.run(measure(plan, options, progress, keep))
         keep(rows)
     return rows, failed
 
 
-def keep_bytecode(folder: Path) -> None:
+def keep_bytecode(directory: Path) -> None:
     """Brokers start from compiled modules, as they do where FlyQ is installed, whatever this process was told."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    os.environ.setdefault("PYTHONPYCACHEPREFIX", str(folder / "bytecode"))
+    os.environ.setdefault("PYTHONPYCACHEPREFIX", str(directory / "bytecode"))
 
 
 if __name__ == "__main__":

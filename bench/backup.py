@@ -81,7 +81,7 @@ async def run(directory: Path, options: argparse.Namespace) -> None:
         fixed = await command(source, "create", backup)
         async with connect(source.address, client_id="bench") as client:
             await fill(client, "backup", options.size, options.partitions)
-        segments = sorted(source.folder.glob("1/**/backup-*/*.log"))
+        segments = sorted(source.directory.glob("1/**/backup-*/*.log"))
         mib = sum(segment.stat().st_size for segment in segments) / MIB
         copied = await asyncio.to_thread(copy_seconds, segments, directory)
         print(f"copy: {mib / copied:.0f} MiB/s for {mib:.0f} MiB")
@@ -96,9 +96,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--size", type=parse_size, default="1GiB", help="size of the topic")
     parser.add_argument("--partitions", type=int, default=4)
-    parser.add_argument("--folder", help="where to put the data")
+    parser.add_argument("--directory", help="where to put the data")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.folder) as directory:
+    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.directory) as directory:
         asyncio.run(run(Path(directory), options))
 
 

@@ -1,6 +1,6 @@
 """Measure compaction speed and memory use, on one thread, without a broker or a bandwidth limit.
 
-    python -m bench.compaction --size 100 --mib 64 --keys 50000 --folder /var/tmp
+    python -m bench.compaction --size 100 --mib 64 --keys 50000 --directory /var/tmp
 
 Writes a log of random keys into a temporary directory, compacts it once, and prints MiB of log per second of wall time
 and of thread CPU time. `--keys-only N` measures only the key map.
@@ -27,10 +27,10 @@ from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log
 
 
-def filled_log(folder: str, options: argparse.Namespace) -> Log:
+def filled_log(directory: str, options: argparse.Namespace) -> Log:
     """A log of `options.mib`, all of it sealed and below the high watermark."""
     config = TopicConfig(segment_bytes=64 * MIB, cleanup_policy="compact")
-    log = Log.create(OsFileSystem(), f"{folder}/t-0", PartitionIdentity("c", 1, "t", 0), config, SystemClock())
+    log = Log.create(OsFileSystem(), f"{directory}/t-0", PartitionIdentity("c", 1, "t", 0), config, SystemClock())
     log.begin_epoch(1)
     rng, value = random.Random(1), secrets.token_bytes(options.size)
     count = max(1, min(1000, 64 * 1024 // options.size))
@@ -85,15 +85,15 @@ def main() -> None:
     parser.add_argument("--mib", type=int, default=64, help="log size in MiB")
     parser.add_argument("--keys", type=int, default=50_000, help="number of distinct keys")
     parser.add_argument("--codec", choices=CODEC_NAMES, default="none")
-    parser.add_argument("--folder", help="parent of the temporary data directory")
+    parser.add_argument("--directory", help="parent of the temporary data directory")
     parser.add_argument("--budget-mib", type=int, default=128, help="key map memory budget in MiB")
     parser.add_argument("--keys-only", type=int, metavar="N", help="measure only the key map")
     options = parser.parse_args()
     if options.keys_only:
         keys_only(options.keys_only)
         return
-    with tempfile.TemporaryDirectory(dir=options.folder) as folder:
-        log = filled_log(folder, options)
+    with tempfile.TemporaryDirectory(dir=options.directory) as directory:
+        log = filled_log(directory, options)
         compact(log, options.budget_mib * MIB)
         log.close(clean=False)
 

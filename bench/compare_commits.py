@@ -57,7 +57,7 @@ def _positive(text: str) -> int:
 
 def run_workload(side: Side, workload: str) -> list[Row]:
     """One run, on a broker of its own. Raises `CannotCompare`."""
-    target = side.folder / "rows.json"
+    target = side.directory / "rows.json"
     command = ("-m", "bench", workload, "--system", "flyq", "--quiet", "--output", str(target))
     command += ("--runs", "1", "--seconds", "0.3")  # many short runs say more than few long ones
     with side.running(*command) as process:
@@ -111,8 +111,8 @@ def compare(given: argparse.Namespace) -> int:
     lines: list[tuple[str, ...]] = []
     left_out: list[str] = []
     workloads = [stage.workload for stage in stages(given.workloads, (1,), "off")] if given.workloads else []
-    with tempfile.TemporaryDirectory(prefix="flyq-commits-", ignore_cleanup_errors=True) as folder:
-        root = Path(folder).resolve()
+    with tempfile.TemporaryDirectory(prefix="flyq-commits-", ignore_cleanup_errors=True) as directory:
+        root = Path(directory).resolve()
         sides = make_side(root / "base", given.base), make_side(root / "head", given.head)
         if given.words or not workloads:
             found, left_out = compare_micro(sides, given.runs, given.words, progress)

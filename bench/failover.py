@@ -135,8 +135,8 @@ def _hosts(wanted: bool) -> Iterator[Network | None]:
 
 
 @contextlib.asynccontextmanager
-async def _cluster(folder: Path, network: Network | None) -> AsyncIterator[ProcessCluster]:
-    made = ProcessCluster(folder) if network is None else NetnsCluster(folder, network)
+async def _cluster(directory: Path, network: Network | None) -> AsyncIterator[ProcessCluster]:
+    made = ProcessCluster(directory) if network is None else NetnsCluster(directory, network)
     async with made:
         yield made
 
@@ -144,7 +144,7 @@ async def _cluster(folder: Path, network: Network | None) -> AsyncIterator[Proce
 # -- the measurement --------------------------------------------------------------------------------------
 
 
-async def measure(folder: Path, kinds: Sequence[str], runs: int, partitions: int, *, quiet: bool = False) -> Result:
+async def measure(directory: Path, kinds: Sequence[str], runs: int, partitions: int, *, quiet: bool = False) -> Result:
     """`runs` faults of each kind, in turn. Raises `AssertionError` when a record was lost, is there twice, or out of
     order, or when the brokers' logs differ."""
     why = why_not_cut() if "cut" in kinds else ""
@@ -153,7 +153,7 @@ async def measure(folder: Path, kinds: Sequence[str], runs: int, partitions: int
     gaps: dict[str, list[float]] = {kind: [] for kind in chosen}
     with _hosts("cut" in chosen) as network:
         async with (
-            _cluster(folder, network) as cluster,
+            _cluster(directory, network) as cluster,
             Traffic(cluster, partitions=partitions, senders=1, rate=RATE, send_to=[0]) as traffic,
         ):
             await cluster.in_sync()
@@ -193,7 +193,7 @@ def arguments() -> argparse.ArgumentParser:
     parser.add_argument("--runs", type=int, default=200, help="faults of each kind  [200]")
     parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS, help="faults to inject  [all]")
     parser.add_argument("--partitions", type=int, default=PARTITIONS, help="number of partitions  [100]")
-    parser.add_argument("--folder", type=Path, help="data directory, on the disk to measure  [temporary]")
+    parser.add_argument("--directory", type=Path, help="data directory, on the disk to measure  [temporary]")
     parser.add_argument("--output", type=Path, default=LATEST, help="results  [bench/results/failover.json]")
     return parser
 
@@ -204,8 +204,8 @@ def main(argv: Sequence[str]) -> int:
     if given.runs < 1 or given.partitions < 1:
         print("bench.failover: --runs and --partitions are at least 1", file=sys.stderr)
         return 2
-    with tempfile.TemporaryDirectory(prefix="flyq-failover-", dir=given.folder) as folder:
-        result = asyncio.run(measure(Path(folder) / "cluster", given.kinds, given.runs, given.partitions))
+    with tempfile.TemporaryDirectory(prefix="flyq-failover-", dir=given.directory) as directory:
+        result = asyncio.run(measure(Path(directory) / "cluster", given.kinds, given.runs, given.partitions))
     given.output.parent.mkdir(parents=True, exist_ok=True)
     given.output.write_bytes(msgspec.json.format(msgspec.json.encode(document(result)), indent=2) + b"\n")
     print(table(result))

@@ -31,15 +31,17 @@ _PAUSE = 0.02
 class FlyqCluster:
     """Running brokers, numbered from 1. `address` names all of them."""
 
-    def __init__(self, folder: Path, size: int, peer_tls: bool, kafka: bool = False, accelerator: bool = True) -> None:
-        self.folder = folder
+    def __init__(
+        self, directory: Path, size: int, peer_tls: bool, kafka: bool = False, accelerator: bool = True
+    ) -> None:
+        self.directory = directory
         ports = free_ports(4 * size)
         self._kafka_ports = dict(enumerate(ports[3 * size :], 1)) if kafka else {}
         self.kafka_address = ",".join(f"127.0.0.1:{port}" for port in self._kafka_ports.values())
         self._accelerator = accelerator
         each = [":".join(map(str, ports[at : at + 3])) for at in range(0, 3 * size, 3)]
         plan = make_plan([f"{n}@127.0.0.1:{p}" for n, p in enumerate(each, 1)], peer_tls=peer_tls, security=False)
-        write_cluster(OsFileSystem(), str(folder), plan, datetime.datetime.now(datetime.UTC))
+        write_cluster(OsFileSystem(), str(directory), plan, datetime.datetime.now(datetime.UTC))
         self.address = plan.bootstrap_servers
         self.brokers = {broker.member.broker_id: broker.client for broker in plan.brokers}
         self._children: dict[int, Child] = {}
@@ -48,8 +50,8 @@ class FlyqCluster:
         """Execute all brokers; do not wait for them. `apart`: see `Child.start`."""
         environment = broker_environment(self._accelerator)
         for broker in self.brokers:
-            config = str(self.folder / str(broker) / "flyq.toml")
-            log = self.folder / f"{broker}.log"
+            config = str(self.directory / str(broker) / "flyq.toml")
+            log = self.directory / f"{broker}.log"
             command = [sys.executable, "-m", "flyq", "serve", "-c", config]
             if self._kafka_ports:
                 command += ["--kafka-port", str(self._kafka_ports[broker])]
@@ -61,7 +63,7 @@ class FlyqCluster:
         for broker, address in self.brokers.items():
             while len(await _known_brokers(address)) < len(self.brokers):
                 if time.perf_counter() > deadline:
-                    log = (self.folder / f"{broker}.log").read_text()[-2000:]
+                    log = (self.directory / f"{broker}.log").read_text()[-2000:]
                     raise RuntimeError(f"broker {broker} does not serve within {_START_SECONDS:g} s: {log}")
                 await asyncio.sleep(_PAUSE)
 
@@ -93,7 +95,7 @@ class FlyqCluster:
         children, self._children = self._children, {}
         codes = [await child.stop(60) for child in children.values()]
         if any(codes):
-            raise RuntimeError(f"brokers ended with {codes}; see {self.folder}")
+            raise RuntimeError(f"brokers ended with {codes}; see {self.directory}")
 
     async def kill(self, *brokers: int) -> None:
         """End these, or all, as a crash would."""
@@ -140,9 +142,11 @@ async def first_record(address: str, topic: str, replicas: int) -> None:
 @asynccontextmanager
 async def made(options: Options) -> AsyncIterator[FlyqCluster]:
     """A new cluster that nobody has started; what runs at the end is ended, and the data removed."""
-    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.folder, ignore_cleanup_errors=True) as folder:
+    with tempfile.TemporaryDirectory(
+        prefix="flyq-bench-", dir=options.directory, ignore_cleanup_errors=True
+    ) as directory:
         cluster = FlyqCluster(
-            Path(folder), options.nodes, options.peer_tls, options.kafka_listener, options.accelerator
+            Path(directory), options.nodes, options.peer_tls, options.kafka_listener, options.accelerator
         )
         try:
             yield cluster

@@ -93,9 +93,11 @@ async def _execute(data_dir: Path, port: int, kafka_port: int = 0, accelerator: 
 @asynccontextmanager
 async def running(options: Options, port: int = 0) -> AsyncIterator[FlyqServer]:
     """A broker on an empty data folder that is removed at the end."""
-    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.folder, ignore_cleanup_errors=True) as folder:
+    with tempfile.TemporaryDirectory(
+        prefix="flyq-bench-", dir=options.directory, ignore_cleanup_errors=True
+    ) as directory:
         kafka_port = free_ports(1)[0] if options.kafka_listener else 0
-        server = await FlyqServer.start(Path(folder) / "data", port, kafka_port, options.accelerator)
+        server = await FlyqServer.start(Path(directory) / "data", port, kafka_port, options.accelerator)
         try:
             yield server
         except BaseException:

@@ -136,11 +136,11 @@ async def to_coordinator(members: Sequence[PlayedMember]) -> None:
         member.heart = shared
 
 
-async def run(folder: Path, args: argparse.Namespace) -> list[Figures]:
+async def run(directory: Path, args: argparse.Namespace) -> list[Figures]:
     """All runs."""
     found = []
     async with ProcessCluster(
-        folder, 3, {"FLYQ_TELEMETRY__LOG_LEVEL": "warning"}, peer_tls=args.peer_tls, shim=False
+        directory, 3, {"FLYQ_TELEMETRY__LOG_LEVEL": "warning"}, peer_tls=args.peer_tls, shim=False
     ) as cluster:
         groups = await start_consumers(cluster, args.consumers, args.groups)
         members = [member for group in groups for member in group]
@@ -197,19 +197,19 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--runs", type=int, default=3)
     parser.add_argument("--peer-tls", action="store_true")
-    parser.add_argument("--folder", type=Path, default=None, help="directory for broker data")
+    parser.add_argument("--directory", type=Path, default=None, help="directory for broker data")
     parser.add_argument("--keep", action="store_true", help=f"write {LATEST.name}")
     args = parser.parse_args(arguments)
-    folder = Path(tempfile.mkdtemp(prefix="flyq-bench-", dir=args.folder))
+    directory = Path(tempfile.mkdtemp(prefix="flyq-bench-", dir=args.directory))
     try:
         try:
             import uvloop
 
-            found = uvloop.run(run(folder / "cluster", args))
+            found = uvloop.run(run(directory / "cluster", args))
         except ImportError:
-            found = asyncio.run(run(folder / "cluster", args))
+            found = asyncio.run(run(directory / "cluster", args))
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
     if args.keep:
         LATEST.write_bytes(msgspec.json.format(msgspec.json.encode(found), indent=1) + b"\n")
     return 0

@@ -203,14 +203,14 @@ async def _held(target: Target, first: bytes, count: int) -> None:
     await _many(one, count)
 
 
-def main(name: str, folder: str, *ports: str) -> None:
+def main(name: str, directory: str, *ports: str) -> None:
     """Go on until standard input ends."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     os.nice(10)  # on the network it would not take the broker's cores
 
     async def run() -> None:
-        attack = asyncio.create_task(ATTACKS[name](target(Path(folder), tuple(map(int, ports)))))
+        attack = asyncio.create_task(ATTACKS[name](target(Path(directory), tuple(map(int, ports)))))
         end = asyncio.get_running_loop().run_in_executor(None, sys.stdin.read)
         await asyncio.wait((attack, end), return_when=asyncio.FIRST_COMPLETED)
         if attack.done():

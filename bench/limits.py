@@ -26,28 +26,28 @@ WINDOW = 8
 
 
 @asynccontextmanager
-async def far_end(mode: str, size: int, folder: Path, source: Path | None = None) -> AsyncIterator[socket.socket]:
+async def far_end(mode: str, size: int, directory: Path, source: Path | None = None) -> AsyncIterator[socket.socket]:
     """A connection to a limit process."""
-    async with _process("limit_server", mode, size, folder, source=source) as port:
+    async with _process("limit_server", mode, size, directory, source=source) as port:
         with _connection(port) as connection:
             yield connection
 
 
 @asynccontextmanager
-async def far_end_of_three(mode: str, size: int, folder: Path) -> AsyncIterator[socket.socket]:
+async def far_end_of_three(mode: str, size: int, directory: Path) -> AsyncIterator[socket.socket]:
     """A connection to a limit process that sends everything on to two others."""
     async with AsyncExitStack() as stack:
-        followers = [await stack.enter_async_context(_process("limit_server", mode, size, folder)) for _ in range(2)]
-        port = await stack.enter_async_context(_process("limit_replica", mode, size, folder, *followers))
+        followers = [await stack.enter_async_context(_process("limit_server", mode, size, directory)) for _ in range(2)]
+        port = await stack.enter_async_context(_process("limit_replica", mode, size, directory, *followers))
         yield stack.enter_context(_connection(port))
 
 
 @asynccontextmanager
 async def _process(
-    module: str, mode: str, size: int, folder: Path, *ports: int, source: Path | None = None
+    module: str, mode: str, size: int, directory: Path, *ports: int, source: Path | None = None
 ) -> AsyncIterator[int]:
     """The port that it listens on. What it writes is removed at the end."""
-    with tempfile.TemporaryDirectory(prefix="limit-", dir=folder) as own:
+    with tempfile.TemporaryDirectory(prefix="limit-", dir=directory) as own:
         path = source or Path(own) / "log"
         command = (sys.executable, "-m", f"bench.{module}", mode, str(size), str(path), *map(str, ports))
         child = await Child.start(*command, log=Path(own) / "stderr")
@@ -115,10 +115,10 @@ def receive_all(connection: socket.socket, length: int) -> float:
     return time.perf_counter() - begin
 
 
-def append_messages(folder: Path, message: bytes, records: int, stop: Stop, window: int, *, fsync: bool) -> None:
+def append_messages(directory: Path, message: bytes, records: int, stop: Stop, window: int, *, fsync: bool) -> None:
     """Append in this process until `stop`. With `fsync` a thread forces all to disk that was written by then, again
     and again; at most `window` messages wait for it."""
-    with new_file(folder) as file:
+    with new_file(directory) as file:
         if not fsync:
             stop.start()
             while stop.take(records):
@@ -150,10 +150,10 @@ def checksum_messages(message: bytes, records: int, stop: Stop) -> None:
         crc(message)
 
 
-def sync_times(folder: Path, message: bytes, count: int) -> list[float]:
+def sync_times(directory: Path, message: bytes, count: int) -> list[float]:
     """Seconds of each of `count` fdatasyncs, every one after a small append: the disk's own time."""
     times = []
-    with new_file(folder) as file:
+    with new_file(directory) as file:
         for _ in range(count):
             os.writev(file, [message])
             begin = time.perf_counter()
@@ -163,9 +163,9 @@ def sync_times(folder: Path, message: bytes, count: int) -> list[float]:
 
 
 @contextmanager
-def new_file(folder: Path) -> Iterator[int]:
+def new_file(directory: Path) -> Iterator[int]:
     """A descriptor for appending; the file has no name and goes with the block."""
-    file = os.open(folder, os.O_TMPFILE | os.O_WRONLY | os.O_APPEND, 0o600)
+    file = os.open(directory, os.O_TMPFILE | os.O_WRONLY | os.O_APPEND, 0o600)
     try:
         yield file
     finally:

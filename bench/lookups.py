@@ -1,7 +1,7 @@
 """Compare finding one record in a large log by secondary index and by full scan.
 
     python -m bench.lookups --gib 0.25
-    python -m bench.lookups --gib 10 --folder /var/tmp
+    python -m bench.lookups --gib 10 --directory /var/tmp
 
 One broker hosts a topic with 6 partitions and unique keys, indexed by key. Once the log is filled and fully indexed,
 keys are looked up sequentially, after a warm-up. The full scan is a consumer that compares every key. Slow results do
@@ -98,8 +98,8 @@ async def measure(options: argparse.Namespace) -> None:
     def say(text: str) -> None:
         print(text, file=sys.stderr, flush=True)
 
-    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.folder) as folder:
-        server = await FlyqServer.start(Path(folder) / "data")
+    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.directory) as directory:
+        server = await FlyqServer.start(Path(directory) / "data")
         try:
             async with connect(server.address, client_id="bench") as client:
                 topic = {"num_partitions": 6, "configs": {"index.secondary": "key"}}
@@ -134,7 +134,7 @@ def main() -> None:
     parser.add_argument("--gib", type=float, default=0.25, help="log size in GiB")
     parser.add_argument("--value", type=int, default=1_000, help="value size in bytes")
     parser.add_argument("--samples", type=int, default=1_000, help="number of keys to look up")
-    parser.add_argument("--folder", help="parent of the temporary data directory")
+    parser.add_argument("--directory", help="parent of the temporary data directory")
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         runner.run(measure(parser.parse_args()))
 

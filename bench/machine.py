@@ -15,16 +15,16 @@ from bench.stats import percentile
 _PACKAGES = ("uvloop", "cbor2", "msgspec", "fastcrc", "aiohttp", "cramjam")
 
 
-def describe_machine(folder: Path) -> dict[str, Any]:
-    """Processor, memory, system, the filesystem of `folder` with the time of one fdatasync on it, and the load before
+def describe_machine(directory: Path) -> dict[str, Any]:
+    """CPU, memory, system, the filesystem of `directory` with the time of one fdatasync on it, and the load before
     the run: with others at work the figures are worth less."""
     return {
         "cpu": _proc_field("/proc/cpuinfo", "model name") or platform.machine(),
         "cores": len(os.sched_getaffinity(0)),
         "memory_mib": int((_proc_field("/proc/meminfo", "MemTotal") or "0 kB").split()[0]) // 1024,
         "system": f"{platform.system()} {platform.release()}",
-        "filesystem": _filesystem(folder),
-        "fdatasync_ms": round(fdatasync_ms(folder), 3),
+        "filesystem": _filesystem(directory),
+        "fdatasync_ms": round(fdatasync_ms(directory), 3),
         "load_before": round(os.getloadavg()[0], 2),
         "when": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
     }
@@ -43,9 +43,9 @@ def describe_versions() -> dict[str, str]:
     return versions
 
 
-def fdatasync_ms(folder: Path, times: int = 50) -> float:
+def fdatasync_ms(directory: Path, times: int = 50) -> float:
     """Median time of an fdatasync after an append of 4 KiB."""
-    path = folder / "bench-fdatasync"
+    path = directory / "bench-fdatasync"
     file = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_APPEND, 0o600)
     try:
         found = []
@@ -68,10 +68,10 @@ def _proc_field(path: str, name: str) -> str:
     return ""
 
 
-def _filesystem(folder: Path) -> str:
-    """Type of the filesystem that holds `folder`, from the longest mount point above it."""
+def _filesystem(directory: Path) -> str:
+    """Type of the filesystem that holds `directory`, from the longest mount point above it."""
     best, kind = "", "unknown"
-    where = str(folder.resolve())
+    where = str(directory.resolve())
     for line in Path("/proc/self/mounts").read_text().splitlines():
         _, point, name, *_ = line.split()
         inside = where == point or where.startswith(point.rstrip("/") + "/")

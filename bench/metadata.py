@@ -56,15 +56,15 @@ def resident_mib() -> float:
         return int(file.read().split()[1]) * resource.getpagesize() / (1 << 20)
 
 
-def node_of(folder: str, *, create: bool = False) -> StandaloneNode:
-    """A node over `folder`."""
+def node_of(directory: str, *, create: bool = False) -> StandaloneNode:
+    """A node over `directory`."""
     machine = MetadataMachine(CLUSTER)
-    return StandaloneNode(OsFileSystem(), folder, machine, cluster_id=CLUSTER, on_failure=print, create=create)
+    return StandaloneNode(OsFileSystem(), directory, machine, cluster_id=CLUSTER, on_failure=print, create=create)
 
 
-async def start_ms(folder: str) -> float:
-    """Of a node that finds its state in `folder`."""
-    node = node_of(folder)
+async def start_ms(directory: str) -> float:
+    """Of a node that finds its state in `directory`."""
+    node = node_of(directory)
     began = time.perf_counter()
     await node.start()
     took = (time.perf_counter() - began) * 1000
@@ -74,20 +74,20 @@ async def start_ms(folder: str) -> float:
 
 async def node_rows(wanted: list[Command]) -> list[tuple[str, str]]:
     """Figures of a node with its files."""
-    with tempfile.TemporaryDirectory() as folder:
-        node = node_of(f"{folder}/raft", create=True)
+    with tempfile.TemporaryDirectory() as directory:
+        node = node_of(f"{directory}/raft", create=True)
         await node.start()
         began = time.perf_counter()
         for command in wanted:
             await node.propose(encode_command(command))
         made = (time.perf_counter() - began) * 1000 / len(wanted)
         await node.stop()
-        journal = statistics.median([await start_ms(f"{folder}/raft") for _ in range(RUNS)])
-        node = node_of(f"{folder}/raft")
+        journal = statistics.median([await start_ms(f"{directory}/raft") for _ in range(RUNS)])
+        node = node_of(f"{directory}/raft")
         await node.start()
         await node.take_snapshot()
         await node.stop()
-        snapshot = statistics.median([await start_ms(f"{folder}/raft") for _ in range(RUNS)])
+        snapshot = statistics.median([await start_ms(f"{directory}/raft") for _ in range(RUNS)])
     return [
         ("a command, proposed alone, fsync included", f"{made:.2f} ms"),
         ("start of a node from its journal", f"{journal:.1f} ms"),

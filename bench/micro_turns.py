@@ -22,7 +22,7 @@ from bench.micro.__main__ import Line, Outcomes
 from bench.sides import CannotCompare, Side
 from bench.turns import Turn, Verdict, judge
 
-FOLDER = "bench/micro"
+DIRECTORY = "bench/micro"
 SLICE_SECONDS = 0.005
 SLICES = 20
 """Of each version, in one turn of a benchmark."""
@@ -58,7 +58,7 @@ class Worker:
     def outcomes(self, said: object) -> Outcomes:
         """Its last words. Raises `CannotCompare` when it has measured another version, one that is installed, say."""
         found = msgspec.convert(said, Outcomes)
-        if not Path(found.source).is_relative_to(self.side.folder):
+        if not Path(found.source).is_relative_to(self.side.directory):
             raise CannotCompare(f"{found.source} was measured instead of {self.side.name}")
         return found
 
@@ -107,14 +107,14 @@ def compare_micro(
 
 def title(name: str) -> str:
     """`logs: append` for `bench/micro/test_logs.py::test_append`."""
-    module, _, function = name.removeprefix(f"{FOLDER}/test_").partition(".py")
+    module, _, function = name.removeprefix(f"{DIRECTORY}/test_").partition(".py")
     return f"{module}: {function.removeprefix('::test_')}" if function else module
 
 
 def try_once(side: Side, words: str | None) -> Outcomes:
     """Run each benchmark, to see which can be measured."""
     chosen = ("-k", words) if words else ()
-    with worker(side, (FOLDER, "--continue-on-collection-errors", *chosen)) as one:
+    with worker(side, (DIRECTORY, "--continue-on-collection-errors", *chosen)) as one:
         while isinstance(said := one.receive(), str):
             one.send(0)
         return one.outcomes(said)

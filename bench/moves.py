@@ -65,9 +65,9 @@ async def latencies(client: Client, seconds: float) -> list[float]:
 
 
 async def measure_rate(cluster: FlyqCluster, client: Client) -> None:
-    segments = sorted(cluster.folder.glob(f"1/**/{PARTITION}/*.log"))
+    segments = sorted(cluster.directory.glob(f"1/**/{PARTITION}/*.log"))
     mib = sum(segment.stat().st_size for segment in segments) / MIB
-    copied = await asyncio.to_thread(copy_seconds, segments, cluster.folder)
+    copied = await asyncio.to_thread(copy_seconds, segments, cluster.directory)
     await asyncio.to_thread(os.sync)
     cpu, began = cluster.cpu_seconds(), time.perf_counter()
     await client.admin.reassign_partitions({PARTITION: [2]})
@@ -118,9 +118,9 @@ def main() -> None:
     parser.add_argument("--size", type=parse_size, default="1GiB", help="size of the partition")
     parser.add_argument("--throttle", type=parse_size, default="20MiB", help="per second; 0 skips the latency part")
     parser.add_argument("--peer-tls", action=argparse.BooleanOptionalAction, default=True)
-    parser.add_argument("--folder", help="where to put the data")
+    parser.add_argument("--directory", help="where to put the data")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.folder) as directory:
+    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.directory) as directory:
         asyncio.run(run(Path(directory), options))
 
 

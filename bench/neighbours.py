@@ -82,10 +82,10 @@ async def latencies(producer: Producer, count: int) -> list[float]:
 
 
 @contextlib.asynccontextmanager
-async def burden(name: str, folder: Path, ports: Sequence[int]) -> AsyncIterator[None]:
+async def burden(name: str, directory: Path, ports: Sequence[int]) -> AsyncIterator[None]:
     """It is there; then it is gone."""
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "bench.hostile", name, str(folder), *map(str, ports),
+        sys.executable, "-m", "bench.hostile", name, str(directory), *map(str, ports),
         stdin=asyncio.subprocess.PIPE, cwd=ROOT,
     )  # fmt: skip
     assert process.stdin is not None
@@ -98,12 +98,14 @@ async def burden(name: str, folder: Path, ports: Sequence[int]) -> AsyncIterator
         await process.wait()
 
 
-async def feel(name: str, producer: Producer, broker: int, folder: Path, ports: Sequence[int], seconds: float) -> Felt:
+async def feel(
+    name: str, producer: Producer, broker: int, directory: Path, ports: Sequence[int], seconds: float
+) -> Felt:
     """One round."""
     count = int(seconds * RATE)
     before = await latencies(producer, count)
     memory = memory_mib(broker)
-    async with burden(name, folder, ports):
+    async with burden(name, directory, ports):
         await latencies(producer, int(SETTLE_SECONDS * RATE))
         beside = await latencies(producer, count)
         grown = memory_mib(broker) - memory
@@ -115,10 +117,10 @@ async def feel(name: str, producer: Producer, broker: int, folder: Path, ports: 
             return Felt(before, beside, grown, began)
 
 
-async def measure(folder: Path, names: Sequence[str], rounds: int, seconds: float) -> list[Summary]:
+async def measure(directory: Path, names: Sequence[str], rounds: int, seconds: float) -> list[Summary]:
     """Every burden once, then every one again."""
     found: dict[str, list[Felt]] = {name: [] for name in names}
-    async with secure_broker(folder) as (there, broker):
+    async with secure_broker(directory) as (there, broker):
         await prepare(there)
         async with there.connect() as client:
             await client.admin.create_topics([TOPIC])
@@ -126,7 +128,7 @@ async def measure(folder: Path, names: Sequence[str], rounds: int, seconds: floa
                 await latencies(producer, int(RATE))
                 for number in range(rounds):
                     for name in names:
-                        felt = await feel(name, producer, broker, folder, there.ports, seconds)
+                        felt = await feel(name, producer, broker, directory, there.ports, seconds)
                         found[name].append(felt)
                         print(line(summarise(f"{name} {number + 1}/{rounds}", [felt])), file=sys.stderr, flush=True)
     return [summarise(name, felt) for name, felt in found.items()]
@@ -150,9 +152,9 @@ def main() -> None:
     unknown = set(options.burdens) - set(ATTACKS)
     if unknown:
         parser.error(f"there is no {', '.join(sorted(unknown))}")
-    with tempfile.TemporaryDirectory(prefix="flyq-neighbours-") as folder:
+    with tempfile.TemporaryDirectory(prefix="flyq-neighbours-") as directory:
         rows = asyncio.run(
-            measure(Path(folder) / "cluster", options.burdens or list(ATTACKS), options.rounds, options.seconds)
+            measure(Path(directory) / "cluster", options.burdens or list(ATTACKS), options.rounds, options.seconds)
         )
     print()
     for row in rows:

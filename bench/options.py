@@ -14,11 +14,11 @@ GIB = 1 << 30
 
 class Options(NamedTuple):
     """`seconds` bounds a throughput run, `records` (0 = the workload's own number) a latency run and, if given, a
-    throughput run too. `folder` is where brokers and limits put their files: the disk that is measured. `peer_tls` says
+    throughput run too. `directory` is on the disk to measure, and holds all data files. `peer_tls` says
     how the brokers of a cluster talk to each other. `shared`: the broker of those workloads that need none of
     their own; `kept`: the same of other systems."""
 
-    folder: Path
+    directory: Path
     runs: int = 3
     seconds: float = 1.0
     records: int = 0

@@ -138,9 +138,9 @@ async def calls(network: PeerNetwork, width: int, seconds: float) -> dict[str, f
     return {"calls/s": len(times) / seconds, "p50 ms": statistics.median(times) * 1000}
 
 
-async def measure(folder: Path, secure: bool, fast: bool, seconds: float) -> list[dict[str, Any]]:
+async def measure(directory: Path, secure: bool, fast: bool, seconds: float) -> list[dict[str, Any]]:
     """All rows of one kind of link, on the running loop."""
-    authority = TestAuthority(folder)
+    authority = TestAuthority(directory)
     files = authority.files(2)
     tls = authority.tls(1) if secure else None
     end = End()
@@ -184,8 +184,10 @@ def main() -> None:
         return
     for loop in options.loop or ["uvloop", "asyncio"]:
         for tls_mode in options.tls or ["off", "on"]:
-            with tempfile.TemporaryDirectory() as folder:
-                rows = run(measure(Path(folder), tls_mode == "on", loop == "uvloop", options.seconds), loop == "uvloop")
+            with tempfile.TemporaryDirectory() as directory:
+                rows = run(
+                    measure(Path(directory), tls_mode == "on", loop == "uvloop", options.seconds), loop == "uvloop"
+                )
             for row in rows:
                 cells = [f"{key} {value:.3g}" if isinstance(value, float) else value for key, value in row.items()]
                 print(f"{cells[0]:8} TLS {cells[1]:4} {cells[2]:18}", "  ".join(cells[3:]), flush=True)

@@ -40,18 +40,18 @@ def free_ports(count: int) -> list[int]:
 class StockCluster:
     """Three processes of stock PySyncObj."""
 
-    def __init__(self, folder: Path, batch: bool) -> None:
-        self.folder, self.batch = folder, batch
+    def __init__(self, directory: Path, batch: bool) -> None:
+        self.directory, self.batch = directory, batch
         self.addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
         self.processes: list[asyncio.subprocess.Process] = []
 
     async def start(self) -> None:
-        self.folder.mkdir()
+        self.directory.mkdir()
         for number, own in enumerate(self.addresses):
             options = {
                 "own": own,
                 "others": [other for other in self.addresses if other != own],
-                "journal": str(self.folder / f"journal-{number}"),
+                "journal": str(self.directory / f"journal-{number}"),
                 "batch": self.batch,
             }
             self.processes.append(
@@ -86,10 +86,13 @@ class StockCluster:
             await process.wait()
 
 
-async def throughput(folder: Path, runs: int, seconds: float, widths: Sequence[int]) -> list[dict[str, Any]]:
+async def throughput(directory: Path, runs: int, seconds: float, widths: Sequence[int]) -> list[dict[str, Any]]:
     """Each width on each system, `runs` times, interleaved; medians with the lowest and the highest."""
-    flyq = RaftCluster(folder / "flyq")
-    stock = {"stock, batch": StockCluster(folder / "batch", True), "stock": StockCluster(folder / "single", False)}
+    flyq = RaftCluster(directory / "flyq")
+    stock = {
+        "stock, batch": StockCluster(directory / "batch", True),
+        "stock": StockCluster(directory / "single", False),
+    }
     seen: dict[tuple[str, int], list[dict[str, Any]]] = {}
     first = 1
     try:
@@ -177,9 +180,9 @@ class Failover:
             await asyncio.sleep(0.02)
 
 
-async def failovers(folder: Path, runs: int) -> list[dict[str, Any]]:
+async def failovers(directory: Path, runs: int) -> list[dict[str, Any]]:
     """`runs` of each kind, in turn."""
-    cluster = RaftCluster(folder / "failover")
+    cluster = RaftCluster(directory / "failover")
     seen: dict[str, list[float]] = {"kill": [], "stop": []}
     try:
         await cluster.start(initialise=True)
@@ -208,12 +211,12 @@ SHARES = {"p50": 0.5, "p90": 0.9, "p99": 0.99}
 
 async def measure(options: argparse.Namespace) -> dict[str, Any]:
     """Everything that was asked for."""
-    with tempfile.TemporaryDirectory(dir=options.folder) as folder:
+    with tempfile.TemporaryDirectory(dir=options.directory) as directory:
         result: dict[str, Any] = {}
         if options.runs:
-            result["throughput"] = await throughput(Path(folder), options.runs, options.seconds, WIDTHS)
+            result["throughput"] = await throughput(Path(directory), options.runs, options.seconds, WIDTHS)
         if options.failovers:
-            result["failover"] = await failovers(Path(folder), options.failovers)
+            result["failover"] = await failovers(Path(directory), options.failovers)
         return result
 
 
@@ -222,7 +225,7 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=5, help="runs per throughput case; 0 = skip")
     parser.add_argument("--seconds", type=float, default=2.0, help="duration of a throughput run")
     parser.add_argument("--failovers", type=int, default=200, help="failovers of each kind; 0 = skip")
-    parser.add_argument("--folder", help="data directory, on the disk to measure  [temporary]")
+    parser.add_argument("--directory", help="data directory, on the disk to measure  [temporary]")
     parser.add_argument("--output", type=Path, help="results file")
     options = parser.parse_args()
     result = asyncio.run(measure(options))

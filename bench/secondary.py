@@ -97,8 +97,8 @@ async def measure(options: argparse.Namespace) -> None:
     rng = random.Random(1)
     lists = [[record(rng, at * RECORDS + n) for n in range(RECORDS)] for at in range(_LISTS)]
     found: dict[str, list[Run]] = {name: [] for name in FIELDS}
-    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.folder) as folder:
-        server = await FlyqServer.start(Path(folder) / "data")
+    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.directory) as directory:
+        server = await FlyqServer.start(Path(directory) / "data")
         try:
             async with connect(server.address, client_id="bench") as client:
                 await once(server, client, "", lists, options.seconds / 2)  # warm-up
@@ -120,7 +120,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Produce throughput with secondary indexes")
     parser.add_argument("--seconds", type=float, default=5.0, help="duration of a run")
     parser.add_argument("--runs", type=int, default=5, help="runs per case")
-    parser.add_argument("--folder", help="parent of the temporary data directory")
+    parser.add_argument("--directory", help="parent of the temporary data directory")
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         runner.run(measure(parser.parse_args()))
 

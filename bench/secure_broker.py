@@ -58,9 +58,9 @@ class Target(NamedTuple):
         return await open_connection(self.address, login or Login(), client_id="bench", ssl=tls, timeout=30)
 
 
-def target(folder: Path, ports: tuple[int, ...]) -> Target:
-    """`folder` is what `flyq admin cluster init` has made."""
-    return Target(load_settings(str(folder / "client.toml"), {}, {}).section("client"), ports)
+def target(directory: Path, ports: tuple[int, ...]) -> Target:
+    """`directory` is what `flyq admin cluster init` has made."""
+    return Target(load_settings(str(directory / "client.toml"), {}, {}).section("client"), ports)
 
 
 async def serves(target: Target) -> bool:
@@ -75,16 +75,16 @@ async def serves(target: Target) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def secure_broker(folder: Path) -> AsyncIterator[tuple[Target, int]]:
+async def secure_broker(directory: Path) -> AsyncIterator[tuple[Target, int]]:
     """Made in a new folder, and running; its process id."""
     ports = free_ports(3)
     plan = make_plan([f"1@127.0.0.1:{':'.join(map(str, ports))}"])
-    write_cluster(OsFileSystem(), str(folder), plan, datetime.datetime.now(datetime.UTC))
+    write_cluster(OsFileSystem(), str(directory), plan, datetime.datetime.now(datetime.UTC))
     environment = broker_environment(accelerator=True)
-    command = (sys.executable, "-m", "flyq", "serve", "-c", str(folder / "1" / "flyq.toml"))
-    child = await Child.start(*command, log=folder / "broker.log", environment=environment)
+    command = (sys.executable, "-m", "flyq", "serve", "-c", str(directory / "1" / "flyq.toml"))
+    child = await Child.start(*command, log=directory / "broker.log", environment=environment)
     try:
-        there = target(folder, tuple(ports[:1]))
+        there = target(directory, tuple(ports[:1]))
         async with asyncio.timeout(60):
             while not await serves(there):  # noqa: ASYNC110 (another process can only be asked)
                 await asyncio.sleep(0.05)

@@ -97,10 +97,10 @@ async def rule(target: Target) -> None:
         await client.admin.alter_acls(rules)
 
 
-async def measure(folder: Path, runs: int, seconds: float) -> None:
+async def measure(directory: Path, runs: int, seconds: float) -> None:
     """All of it, printed."""
-    options = Options(folder, runs=runs, seconds=seconds)
-    async with running(options) as plain, secure_broker(folder / "secure") as (target, _):
+    options = Options(directory, runs=runs, seconds=seconds)
+    async with running(options) as plain, secure_broker(directory / "secure") as (target, _):
         await rule(target)
 
         def open_door() -> Client:
@@ -132,8 +132,8 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=1.0)
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="flyq-security-") as folder:
-        asyncio.run(measure(Path(folder), options.runs, options.seconds))
+    with tempfile.TemporaryDirectory(prefix="flyq-security-") as directory:
+        asyncio.run(measure(Path(directory), options.runs, options.seconds))
 
 
 if __name__ == "__main__":

@@ -37,7 +37,7 @@ class Side(NamedTuple):
     """A version: what it is called, and its tree."""
 
     name: str
-    folder: Path
+    directory: Path
     note: str = ""
     """Why this side uses its own commit's benchmarks, if it does."""
 
@@ -45,17 +45,17 @@ class Side(NamedTuple):
     def running(self, *arguments: str, sockets: Sequence[int] = ()) -> Iterator[subprocess.Popen[bytes]]:
         """This Python with `arguments` on the tree; what it prints is in `printed`. In the end it is over, and so is
         all that it has started."""
-        scratch = self.folder / "tmp"
+        scratch = self.directory / "tmp"
         scratch.mkdir(exist_ok=True)
         environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "PYTEST_"))}
-        environment |= {"PYTHONPATH": str(self.folder), "TMPDIR": str(scratch)}
+        environment |= {"PYTHONPATH": str(self.directory), "TMPDIR": str(scratch)}
         environment["FLYQ_NO_EXTENSIONS"] = "1"  # an extracted commit has no compiled modules
         # The installed FlyQ declares a pytest plugin that an older commit lacks.
         environment |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "pytest_asyncio.plugin"}
-        with (self.folder / "printed").open("wb") as output:
+        with (self.directory / "printed").open("wb") as output:
             process = subprocess.Popen(
                 [sys.executable, *arguments],
-                cwd=self.folder,
+                cwd=self.directory,
                 env=environment,
                 stdin=subprocess.DEVNULL,
                 stdout=output,
@@ -70,7 +70,7 @@ class Side(NamedTuple):
 
     def printed(self) -> str:
         """What the last process printed."""
-        return (self.folder / "printed").read_text(errors="replace").strip()
+        return (self.directory / "printed").read_text(errors="replace").strip()
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:
@@ -84,32 +84,32 @@ def _end(process: subprocess.Popen[bytes]) -> None:
     process.wait()
 
 
-def make_side(folder: Path, commit: str | None) -> Side:
-    """Put the tree of a commit into `folder`; None: the working tree as it is now. Raises `CannotCompare`."""
-    folder.mkdir()
+def make_side(directory: Path, commit: str | None) -> Side:
+    """Put the tree of a commit into `directory`; None: the working tree as it is now. Raises `CannotCompare`."""
+    directory.mkdir()
     if commit is None:
         name = "working tree"
-        shutil.copytree(ROOT / "flyq", folder / "flyq", ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(ROOT / "flyq", directory / "flyq", ignore=shutil.ignore_patterns("__pycache__"))
     else:
         name = _git("rev-parse", "--verify", "--short=12", f"{commit}^{{commit}}").decode().strip()
-        extract(name, folder, "flyq")
-    shutil.copytree(ROOT / "bench", folder / "bench", ignore=shutil.ignore_patterns("__pycache__", "results"))
-    shutil.copy(ROOT / "pyproject.toml", folder)
-    side = Side(name, folder)
+        extract(name, directory, "flyq")
+    shutil.copytree(ROOT / "bench", directory / "bench", ignore=shutil.ignore_patterns("__pycache__", "results"))
+    shutil.copy(ROOT / "pyproject.toml", directory)
+    side = Side(name, directory)
     if commit is None:
         return side
     with side.running("-c", _IMPORT_BENCHMARKS) as process:
         if process.wait() == 0:
             return side
     reason = side.printed().rpartition("\n")[2]
-    shutil.rmtree(folder / "bench")
-    extract(name, folder, "bench", "pyproject.toml")
+    shutil.rmtree(directory / "bench")
+    extract(name, directory, "bench", "pyproject.toml")
     return side._replace(note=f"{name} uses its own bench/, because the working tree's fails to import there: {reason}")
 
 
-def extract(commit: str, folder: Path, *paths: str) -> None:
+def extract(commit: str, directory: Path, *paths: str) -> None:
     with tarfile.open(fileobj=io.BytesIO(_git("archive", "--format=tar", commit, *paths))) as archive:
-        archive.extractall(folder, filter="data")
+        archive.extractall(directory, filter="data")
 
 
 def _git(*arguments: str) -> bytes:

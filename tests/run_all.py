@@ -13,8 +13,8 @@ import tempfile
 
 
 def main(arguments: list[str]) -> int:
-    with tempfile.TemporaryDirectory(prefix="flyq-pycache-") as folder:
-        environment = {**os.environ, "PYTHONPYCACHEPREFIX": folder}
+    with tempfile.TemporaryDirectory(prefix="flyq-pycache-") as directory:
+        environment = {**os.environ, "PYTHONPYCACHEPREFIX": directory}
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
         return subprocess.call([sys.executable, "-m", "pytest", *arguments], env=environment)
 

@@ -14,7 +14,7 @@ if __name__ == "__main__":
 
 from tools.dashboards import DASHBOARDS, Dashboard, Panel  # noqa: E402
 
-FOLDER = ROOT / "deploy" / "grafana" / "dashboards"
+DIRECTORY = ROOT / "deploy" / "grafana" / "dashboards"
 COLUMNS = 24
 SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 OF_CLUSTER = 'cluster=~"$cluster"'
@@ -132,7 +132,7 @@ def document(dashboard: Dashboard) -> dict[str, Any]:
 
 def files() -> dict[Path, str]:
     """Path to text."""
-    return {FOLDER / f"{one.name}.json": json.dumps(document(one), indent=2) + "\n" for one in DASHBOARDS}
+    return {DIRECTORY / f"{one.name}.json": json.dumps(document(one), indent=2) + "\n" for one in DASHBOARDS}
 
 
 if __name__ == "__main__":

@@ -49,7 +49,7 @@ def arguments() -> argparse.ArgumentParser:
     add("--runs", type=positive(int), default=3, help="runs per row, as time allows  [3]")
     add("--seconds", type=positive(float), help="duration of a run  [5]")
     add("--minutes", type=positive(float), help="time limit  [15; none with --full]")
-    add("--folder", type=Path, help="data directory, on the disk to measure  [temporary]")
+    add("--directory", type=Path, help="data directory, on the disk to measure  [temporary]")
     add("--output", type=Path, help="results file; leaves the docs unchanged  [bench/results/headline.json]")
     add("--report", action="store_true", help="only regenerate the tables from the saved results")
     return parser
@@ -100,12 +100,12 @@ def run(given: argparse.Namespace, command: str, rows: Sequence[Row], results: R
             text = "  ".join(f"{metric} {number(value)}" for metric, value in outcome.items())
         print(f"{minutes:5.2f} min  {row}  {text}", file=sys.stderr, flush=True)
 
-    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=given.folder) as folder:
-        keep_bytecode(Path(folder))
-        options = Options(Path(folder), runs=given.runs, seconds=given.seconds or 5)
+    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=given.directory) as directory:
+        keep_bytecode(Path(directory))
+        options = Options(Path(directory), runs=given.runs, seconds=given.seconds or 5)
         if given.smoke:
             options = options._replace(runs=1, seconds=given.seconds or 0.1, settle_seconds=0, quick=True)
-        results.sessions.append(Session(command, describe_machine(options.folder), versions))
+        results.sessions.append(Session(command, describe_machine(options.directory), versions))
         with asyncio.Runner(loop_factory=loop_factory()) as runner:
             runner.run(measure(rows, options, deadline, report))
 

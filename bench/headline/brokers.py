@@ -62,7 +62,7 @@ async def run_client(row: Row, topic: Topic, options: Options) -> Sample:
         action, row.client, address, topic.name, setup.partitions, setup.shape, options.seconds, records, brokers.pids
     )
     environment = os.environ | ({"FLYQ_NO_EXTENSIONS": "1"} if row.system == "pure" else {})
-    log = options.folder / "client.log"
+    log = options.directory / "client.log"
     log.unlink(missing_ok=True)
     command = sys.executable, "-m", "bench.headline.worker", msgspec.json.encode(job).decode()
     child = await Child.start(*command, log=log, environment=environment)

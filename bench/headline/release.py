@@ -28,9 +28,9 @@ uvloop.run(main(*sys.argv[1:]))
 
 def release_latency(row: Row, options: Options, timeout: float) -> Sample:
     """Run a paced row on new brokers. This needs the git history."""
-    side = Side(COMMIT, options.folder / "release")
-    if not side.folder.exists():
-        extract(COMMIT, side.folder, "flyq", "bench", "deploy")
+    side = Side(COMMIT, options.directory / "release")
+    if not side.directory.exists():
+        extract(COMMIT, side.directory, "flyq", "bench", "deploy")
     arguments = row.action, row.setup.durability, str(row.setup.nodes), str(options.records)
     with side.running("-c", _SCRIPT, *arguments) as process:
         if process.wait(timeout):

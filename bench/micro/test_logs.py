@@ -26,9 +26,9 @@ FILLED = 8
 """MiB in a log that is read."""
 
 
-def new_log(folder: Path) -> Log:
+def new_log(directory: Path) -> Log:
     """Led in epoch 1, ready for appends."""
-    log = Log.create(OsFileSystem(), f"{folder}/orders-0", IDENTITY, TopicConfig(), ManualClock(NOW))
+    log = Log.create(OsFileSystem(), f"{directory}/orders-0", IDENTITY, TopicConfig(), ManualClock(NOW))
     log.begin_epoch(1)
     log.prepare_append(0, NOW)
     return log
@@ -74,7 +74,7 @@ def test_append(benchmark: BenchmarkFixture, tmp_path: Path) -> None:
     end = benchmark.pedantic(append, (log, wanted), rounds=64, warmup_rounds=1)
     records = REQUESTS * PLAIN.records
     assert end and end % records == 0
-    assert log.size_bytes == end // PLAIN.records * size == Path(log.folder, f"{0:020d}.log").stat().st_size
+    assert log.size_bytes == end // PLAIN.records * size == Path(log.directory, f"{0:020d}.log").stat().st_size
     assert read(log, end - 1, 1).data == wanted[-1][0]
     log.close(clean=False)
 
@@ -107,7 +107,7 @@ def test_recovery_scan(benchmark: BenchmarkFixture, tmp_path: Path) -> None:
 
     def recover() -> Log:
         found = Log.open(
-            OsFileSystem(), log.folder, IDENTITY, TopicConfig(), ManualClock(NOW), recovery=RecoveryPoint()
+            OsFileSystem(), log.directory, IDENTITY, TopicConfig(), ManualClock(NOW), recovery=RecoveryPoint()
         )
         found.close(clean=False)
         return found

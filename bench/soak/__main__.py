@@ -36,7 +36,7 @@ def arguments() -> argparse.ArgumentParser:
     add("--full-seconds", type=float, default=10.0, help="duration of the initial full-load measurement  [10]")
     add("--interval", type=float, default=5.0, help="seconds between two samples  [5]")
     add(
-        "--folder",
+        "--directory",
         type=Path,
         default=Path(tempfile.gettempdir()),
         help="data directory; needs about 10 GB  [temporary]",
@@ -79,8 +79,8 @@ def main(argv: Sequence[str]) -> int:
         say("bench.soak: --minutes, --full-seconds and --interval are above 0")
         return 2
     command = " ".join(["python -m bench.soak", *argv])
-    results = Results(describe_machine(given.folder), describe_versions(), command, given.minutes)
-    plan = Plan(given.folder, given.output, given.minutes, given.full_seconds, given.interval)
+    results = Results(describe_machine(given.directory), describe_versions(), command, given.minutes)
+    plan = Plan(given.directory, given.output, given.minutes, given.full_seconds, given.interval)
     try:
         if not run_async(until_signal(Soak(plan, results).run())):
             say("interrupted")

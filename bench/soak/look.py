@@ -34,7 +34,7 @@ class Seen(NamedTuple):
     """Records that groups have not committed, of the partitions that it leads."""
 
 
-def look(pid: int, address: str, folder: Path) -> Seen:
+def look(pid: int, address: str, directory: Path) -> Seen:
     """As it is now. Takes some ms; not for an event loop. Raises `OSError` or `HTTPException` when
     the broker does not answer."""
     found, resident = read_metrics(address), memory_mib(pid)
@@ -44,7 +44,7 @@ def look(pid: int, address: str, folder: Path) -> Seen:
         descriptors=len(os.listdir(f"/proc/{pid}/fd")),
         threads=len(os.listdir(f"/proc/{pid}/task")),
         cpu_seconds=cpu_seconds(pid),
-        disk_mib=sum(sizes(folder)) / _MIB,
+        disk_mib=sum(sizes(directory)) / _MIB,
         replica_lag=max(found.get("flyq_follower_lag_seconds", []), default=0.0),
         isr_shrinks=sum(found["flyq_isr_shrinks_total"]),
         group_lag=sum(found.get("flyq_consumer_group_lag", [])),
@@ -61,9 +61,9 @@ def read_metrics(address: str) -> dict[str, list[float]]:
     return found
 
 
-def sizes(folder: Path) -> Iterator[int]:
+def sizes(directory: Path) -> Iterator[int]:
     """Bytes on the disk of each file; those that go meanwhile count nothing."""
-    for where, _, names in os.walk(folder):
+    for where, _, names in os.walk(directory):
         for name in names:
             with contextlib.suppress(FileNotFoundError):
                 yield os.stat(os.path.join(where, name)).st_blocks * 512

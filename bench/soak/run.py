@@ -45,7 +45,7 @@ _TOLD = 20
 class Plan(NamedTuple):
     """What the user chose."""
 
-    folder: Path
+    directory: Path
     output: Path
     minutes: float = 60.0
     full_seconds: float = 10.0
@@ -73,7 +73,7 @@ class Soak:
 
     async def run(self) -> None:
         """All of it. What it has found is written at the end however it ends."""
-        async with made(Options(self.plan.folder, nodes=BROKERS, peer_tls=True)) as cluster:
+        async with made(Options(self.plan.directory, nodes=BROKERS, peer_tls=True)) as cluster:
             try:
                 await cluster.launch(apart=True)
                 await cluster.serving()
@@ -90,7 +90,7 @@ class Soak:
                     self.results.leader_changes = await leader_epochs(client) - before
             finally:
                 for broker in cluster.brokers:
-                    found = complaints(cluster.folder / f"{broker}.log")
+                    found = complaints(cluster.directory / f"{broker}.log")
                     self._trouble(*(f"broker {broker}: {line}" for line in found))
                 self.save()
 
@@ -124,7 +124,7 @@ class Soak:
     async def _load(self, cluster: FlyqCluster) -> AsyncIterator[Child]:
         times = "--full-seconds", str(self.plan.full_seconds), "--interval", str(self.plan.interval)
         command = sys.executable, "-m", "bench.soak.load", cluster.address, *times
-        log = cluster.folder / "load.log"
+        log = cluster.directory / "load.log"
         child = await Child.start(*command, log=log, apart=True)
         try:
             yield child
@@ -144,7 +144,7 @@ class Soak:
         seen: dict[int, Seen] = {}
         for (broker, address), pid in zip(cluster.brokers.items(), cluster.pids, strict=True):
             try:
-                seen[broker] = await asyncio.to_thread(look, pid, address, cluster.folder / str(broker))
+                seen[broker] = await asyncio.to_thread(look, pid, address, cluster.directory / str(broker))
             except (OSError, HTTPException) as error:
                 self._trouble(f"minute {self.results.minutes:.1f}: broker {broker} cannot be looked at: {error!r}")
                 return

@@ -76,18 +76,18 @@ class Kafka(System):
         self.addresses = tuple(f"127.0.0.1:{port}" for port, _ in pairs)
         cluster = base64.urlsafe_b64encode(b"\0" + os.urandom(15)).decode().rstrip("=")  # never begins with a dash
         for node in range(self.nodes):
-            config = self.folder / f"{node}.properties"
-            config.write_text(server_properties(node, pairs, self.folder / str(node)))
+            config = self.directory / f"{node}.properties"
+            config.write_text(server_properties(node, pairs, self.directory / str(node)))
             tool = await self._java(node, "kafka.tools.StorageTool", "format", "-t", cluster, "-c", str(config))
             if await tool.wait():
                 raise RuntimeError(f"Kafka's storage cannot be formatted: {tool.log_tail()}")
 
     async def launch(self, node: int) -> Child:
-        return await self._java(node, *JVM, "kafka.Kafka", str(self.folder / f"{node}.properties"))
+        return await self._java(node, *JVM, "kafka.Kafka", str(self.directory / f"{node}.properties"))
 
     async def _java(self, node: int, *arguments: str) -> Child:
         jars = f"{self._jars()}/*"
-        return await Child.start("java", "-cp", jars, *arguments, log=self.folder / f"{node}.log", silent=True)
+        return await Child.start("java", "-cp", jars, *arguments, log=self.directory / f"{node}.log", silent=True)
 
     def _admin(self) -> Any:
         """Callers hold it until it has answered: without it nothing comes."""

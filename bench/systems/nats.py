@@ -148,12 +148,12 @@ class Nats(System):
     def _program() -> str:
         """The machine's own, else one that Go builds from its makers' module."""
 
-        def fetch(folder: Path) -> None:
+        def fetch(directory: Path) -> None:
             go = shutil.which("go")
             if go is None:
                 raise Unavailable("there is no `nats-server` here, and no `go` to build it with")
-            environment = {**os.environ, "GOBIN": str(folder), "GOTOOLCHAIN": "auto"}
-            run([go, "install", f"github.com/nats-io/nats-server/v2@v{VERSION}"], folder, environment)
+            environment = {**os.environ, "GOBIN": str(directory), "GOTOOLCHAIN": "auto"}
+            run([go, "install", f"github.com/nats-io/nats-server/v2@v{VERSION}"], directory, environment)
 
         return shutil.which("nats-server") or str(cached(f"nats-server-{VERSION}", fetch) / "nats-server")
 
@@ -162,11 +162,11 @@ class Nats(System):
         self.addresses = tuple(f"127.0.0.1:{port}" for port in ports[: self.nodes])
         routes = [f"127.0.0.1:{port}" for port in ports[self.nodes :]]
         for node in range(self.nodes):
-            text = configuration(node, self.addresses, routes, self.folder / str(node), self.durability)
-            (self.folder / f"{node}.conf").write_text(text)
+            text = configuration(node, self.addresses, routes, self.directory / str(node), self.durability)
+            (self.directory / f"{node}.conf").write_text(text)
 
     async def launch(self, node: int) -> Child:
-        config, log = str(self.folder / f"{node}.conf"), self.folder / f"{node}.log"
+        config, log = str(self.directory / f"{node}.conf"), self.directory / f"{node}.log"
         return await Child.start(self._program(), "-c", config, log=log, silent=True)
 
     async def create(self, name: str, partitions: int, durability: str) -> None:

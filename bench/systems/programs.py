@@ -34,7 +34,7 @@ POM = """<project xmlns="http://maven.apache.org/POM/4.0.0">
 """
 
 
-def cache_folder() -> Path:
+def cache_directory() -> Path:
     """FLYQ_BENCH_CACHE, else a folder below the user's own cache."""
     given = os.environ.get("FLYQ_BENCH_CACHE")
     return Path(given) if given else Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "flyq-bench"
@@ -56,23 +56,23 @@ def need_clients() -> None:
 
     raise_open_files_limit()  # 200 clients of librdkafka take more than the usual 1,024
 
-    def fetch(folder: Path) -> None:
-        run([sys.executable, "-m", "venv", str(folder)], folder)
-        run([str(folder / "bin" / "python"), "-m", "pip", "install", "--quiet", *CLIENTS], folder)
+    def fetch(directory: Path) -> None:
+        run([sys.executable, "-m", "venv", str(directory)], directory)
+        run([str(directory / "bin" / "python"), "-m", "pip", "install", "--quiet", *CLIENTS], directory)
 
-    folder = cached(f"clients-{sys.version_info[0]}.{sys.version_info[1]}", fetch)
-    for packages in folder.glob("lib/python*/site-packages"):
+    directory = cached(f"clients-{sys.version_info[0]}.{sys.version_info[1]}", fetch)
+    for packages in directory.glob("lib/python*/site-packages"):
         site.addsitedir(str(packages))
 
 
 def maven_jars(group: str, artifact: str, version: str) -> Path:
     """A folder with the jars of an artifact and of all that it needs."""
 
-    def fetch(folder: Path) -> None:
+    def fetch(directory: Path) -> None:
         maven = need_program("mvn", "maven")
-        (folder / "pom.xml").write_text(POM.format(group=group, artifact=artifact, version=version))
+        (directory / "pom.xml").write_text(POM.format(group=group, artifact=artifact, version=version))
         goal = "dependency:copy-dependencies"
-        run([maven, "-q", "-B", goal, "-DincludeScope=runtime", f"-DoutputDirectory={folder}"], folder)
+        run([maven, "-q", "-B", goal, "-DincludeScope=runtime", f"-DoutputDirectory={directory}"], directory)
 
     return cached(f"{artifact}-{version}", fetch)
 
@@ -82,13 +82,13 @@ def debian_root(package: str, program: str) -> Path:
     if Path(program).exists():
         return Path("/")
 
-    def fetch(folder: Path) -> None:
+    def fetch(directory: Path) -> None:
         need_program("apt-get", "apt")
-        plan = run(["apt-get", "install", "--simulate", "--no-install-recommends", package], folder)
+        plan = run(["apt-get", "install", "--simulate", "--no-install-recommends", package], directory)
         names = [line.split()[1] for line in plan.splitlines() if line.startswith("Inst ")]
-        run(["apt-get", "download", *names], folder)
-        for archive in sorted(folder.glob("*.deb")):
-            run(["dpkg-deb", "-x", str(archive), str(folder)], folder)
+        run(["apt-get", "download", *names], directory)
+        for archive in sorted(directory.glob("*.deb")):
+            run(["dpkg-deb", "-x", str(archive), str(directory)], directory)
             archive.unlink()
 
     return cached(f"debian-{package}", fetch)
@@ -105,23 +105,23 @@ def debian_environment(root: Path) -> dict[str, str]:
 
 def cached(name: str, fetch: Callable[[Path], None]) -> Path:
     """A folder that `fetch` has filled once. One that was left half done is made anew."""
-    folder = cache_folder() / name
-    if (folder / _COMPLETE).exists():
-        return folder
-    shutil.rmtree(folder, ignore_errors=True)
+    directory = cache_directory() / name
+    if (directory / _COMPLETE).exists():
+        return directory
+    shutil.rmtree(directory, ignore_errors=True)
     try:
-        folder.mkdir(parents=True)
-        fetch(folder)
-        (folder / _COMPLETE).touch()
+        directory.mkdir(parents=True)
+        fetch(directory)
+        (directory / _COMPLETE).touch()
     except (OSError, subprocess.SubprocessError) as error:
         raise Unavailable(f"{name} cannot be fetched: {error}") from None
-    return folder
+    return directory
 
 
-def run(command: Sequence[str], folder: Path, environment: Mapping[str, str] | None = None) -> str:
+def run(command: Sequence[str], directory: Path, environment: Mapping[str, str] | None = None) -> str:
     """Its output. Raises `Unavailable` with what it complained about."""
     done = subprocess.run(
-        command, cwd=folder, env=environment, capture_output=True, text=True, check=False, timeout=_PATIENCE
+        command, cwd=directory, env=environment, capture_output=True, text=True, check=False, timeout=_PATIENCE
     )
     if done.returncode:
         raise Unavailable(f"`{' '.join(command[:3])}` failed: {(done.stderr or done.stdout).strip()[-500:]}")

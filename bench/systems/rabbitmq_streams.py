@@ -231,12 +231,12 @@ class RabbitmqStreams(System):
         clients, distribution = ports[: self.nodes], ports[self.nodes :]
         self.addresses = tuple(f"127.0.0.1:{port}" for port in clients)
         self._environments: list[dict[str, str]] = []
-        cookie = self.folder / ".erlang.cookie"  # else each makes one, and they do not trust each other
+        cookie = self.directory / ".erlang.cookie"  # else each makes one, and they do not trust each other
         cookie.write_text("bench")
         cookie.chmod(0o400)
-        (self.folder / "plugins").write_text("[rabbitmq_stream].\n")
+        (self.directory / "plugins").write_text("[rabbitmq_stream].\n")
         erlang = self._root() / "usr/lib/erlang"
-        program = self.folder / "bin" / "erl"
+        program = self.directory / "bin" / "erl"
         program.parent.mkdir()
         program.write_text(ERL.format(root=erlang, programs=next(erlang.glob("erts-*/bin"))))
         program.chmod(0o755)
@@ -245,13 +245,13 @@ class RabbitmqStreams(System):
             "PATH": f"{program.parent}:{shared['PATH']}",
             "ERL_EPMD_PORT": str(names),
             "ERL_EPMD_ADDRESS": "127.0.0.1",
-            "HOME": str(self.folder),
+            "HOME": str(self.directory),
             "RABBITMQ_ALLOW_INPUT": "1",  # the script becomes the server
             "RABBITMQ_SERVER_START_ARGS": "-noinput",
-            "RABBITMQ_ENABLED_PLUGINS_FILE": str(self.folder / "plugins"),
+            "RABBITMQ_ENABLED_PLUGINS_FILE": str(self.directory / "plugins"),
         }
         for node, port in enumerate(clients):
-            own = self.folder / str(node)
+            own = self.directory / str(node)
             own.mkdir()
             (own / "rabbitmq.conf").write_text(configuration(port, clients))
             self._environments.append(
@@ -270,8 +270,8 @@ class RabbitmqStreams(System):
         start = functools.partial(Child.start, environment=self._environments[node], silent=True)
         if NAMES not in self._children:
             names = str(self._root() / "usr/lib/erlang/bin/epmd")
-            self._children[NAMES] = await start(names, log=self.folder / "names.log")
-        return await start(str(self._home() / "sbin/rabbitmq-server"), log=self.folder / f"{node}.log")
+            self._children[NAMES] = await start(names, log=self.directory / "names.log")
+        return await start(str(self._home() / "sbin/rabbitmq-server"), log=self.directory / f"{node}.log")
 
     async def create(self, name: str, partitions: int, durability: str) -> None:
         """Streams have a replica on every server, and as many leaders on each."""

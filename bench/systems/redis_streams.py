@@ -136,8 +136,8 @@ class RedisStreams(System):
     async def launch(self, node: int) -> Child:
         root, port = self._root(), self.addresses[node].rpartition(":")[2]
         durable = ("--appendonly", "yes", "--appendfsync", "always") if self.durability == "fsync" else ()
-        where = ("--bind", "127.0.0.1", "--port", port, "--dir", str(self.folder))
-        program, log = str(root / "usr/bin/redis-server"), self.folder / "log"
+        where = ("--bind", "127.0.0.1", "--port", port, "--dir", str(self.directory))
+        program, log = str(root / "usr/bin/redis-server"), self.directory / "log"
         return await Child.start(program, *where, *durable, log=log, environment=debian_environment(root), silent=True)
 
     async def create(self, name: str, partitions: int, durability: str) -> None:

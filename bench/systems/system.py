@@ -127,8 +127,8 @@ class System(ABC):
     apart: ClassVar[bool] = False
     """Every durability needs brokers of its own."""
 
-    def __init__(self, folder: Path, options: Options, durability: str) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, options: Options, durability: str) -> None:
+        self.directory = directory
         self.options = options
         self.nodes = options.nodes
         self.durability = durability
@@ -255,8 +255,10 @@ async def prepared(kind: type[System], options: Options, durability: str = "") -
     if options.nodes > 1 and kind.no_cluster:
         raise Unavailable(kind.no_cluster)
     kind.check()
-    with tempfile.TemporaryDirectory(prefix=f"{kind.name}-", dir=options.folder, ignore_cleanup_errors=True) as folder:
-        system = kind(Path(folder), options, durability or next(iter(kind.settings)))
+    with tempfile.TemporaryDirectory(
+        prefix=f"{kind.name}-", dir=options.directory, ignore_cleanup_errors=True
+    ) as directory:
+        system = kind(Path(directory), options, durability or next(iter(kind.settings)))
         try:
             await system.prepare()
             yield system

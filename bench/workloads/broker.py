@@ -125,7 +125,7 @@ async def limit_once(shape: Shape, durability: str, options: Options) -> Sequenc
     """The same bytes without a broker."""
     stop = Stop(options, shape.value)
     message = bytes(shape.wire_size)
-    async with far_end("append-fsync" if durability == "fsync" else "append", len(message), options.folder) as other:
+    async with far_end("append-fsync" if durability == "fsync" else "append", len(message), options.directory) as other:
         send_messages(other, message, shape.records, stop)
         return throughput(stop.sent, shape.value, stop.elapsed())
 

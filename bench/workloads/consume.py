@@ -112,14 +112,14 @@ async def limit_cases(shape: Shape, options: Options) -> AsyncIterator[list[Case
     total = options.scaled(RECORDS[shape.name], shape.records)
     batch = b"".join(value_lists(shape.value, shape.records)[0]).ljust(shape.wire_size, b"\0")
     number = -(-total // shape.records)
-    with tempfile.TemporaryDirectory(prefix="limit-", dir=options.folder) as folder:
-        path = Path(folder) / "source"
+    with tempfile.TemporaryDirectory(prefix="limit-", dir=options.directory) as directory:
+        path = Path(directory) / "source"
         with path.open("wb") as file:
             for _ in range(number):
                 file.write(batch)
 
         async def once() -> Sequence[Figure]:
-            async with far_end("source", 1, options.folder, path) as connection:
+            async with far_end("source", 1, options.directory, path) as connection:
                 seconds = receive_all(connection, path.stat().st_size)
             return throughput(number * shape.records, shape.value, seconds)
 

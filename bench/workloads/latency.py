@@ -101,10 +101,10 @@ async def limit_cases(options: Options) -> AsyncIterator[list[Case]]:
     count = options.samples(SAMPLES)
 
     async def disk() -> Sequence[Figure]:
-        return latency(sync_times(options.folder, message, count))
+        return latency(sync_times(options.directory, message, count))
 
     async def exchange(mode: str, end: FarEnd) -> Sequence[Figure]:
-        async with end(mode, len(message), options.folder) as connection:
+        async with end(mode, len(message), options.directory) as connection:
             return latency(round_trips(connection, message, count))
 
     ways: list[tuple[str, int, str, FarEnd]] = [("receive-append", 1, "1", far_end)]

@@ -148,12 +148,14 @@ async def limit_once(shape: Shape, way: str, durability: str, options: Options) 
     message = b"".join(value_lists(shape.value, shape.records)[0]).ljust(shape.wire_size, b"\0")
     stop = Stop(options, shape.value)
     if way == "append":
-        append_messages(options.folder, message, shape.records, stop, CONCURRENCY, fsync=durability == "fsync")
+        append_messages(options.directory, message, shape.records, stop, CONCURRENCY, fsync=durability == "fsync")
     elif way == "crc32c":
         checksum_messages(message, shape.records, stop)
     else:
         mode = "sink" if way == "loopback" else "append-fsync" if durability == "fsync" else "append"
-        async with (far_end_of_three if way == TO_TWO else far_end)(mode, len(message), options.folder) as connection:
+        async with (far_end_of_three if way == TO_TWO else far_end)(
+            mode, len(message), options.directory
+        ) as connection:
             send_messages(connection, message, shape.records, stop, CONCURRENCY)
             return throughput(stop.sent, shape.value, stop.elapsed())
     return throughput(stop.sent, shape.value, stop.elapsed())

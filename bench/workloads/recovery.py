@@ -40,9 +40,9 @@ _MARGIN = 1 << 20
 """Bytes less than a whole segment, so that the segment is not sealed."""
 
 
-async def crashed_folder(folder: Path, size: int) -> None:
+async def crashed_directory(directory: Path, size: int) -> None:
     """Let a broker write `size` bytes in batches of 16 KiB into one partition, and kill it."""
-    server = await FlyqServer.start(folder)
+    server = await FlyqServer.start(directory)
     try:
         async with connect(server.address, client_id="bench") as client:
             configs = {"flush.policy": "os"}
@@ -57,8 +57,8 @@ async def crashed_folder(folder: Path, size: int) -> None:
 @asynccontextmanager
 async def copy_of(crashed: Path, options: Options) -> AsyncIterator[Path]:
     """The folder as the crash left it."""
-    with tempfile.TemporaryDirectory(prefix="recovery-", dir=options.folder) as folder:
-        copy = Path(folder) / "data"
+    with tempfile.TemporaryDirectory(prefix="recovery-", dir=options.directory) as directory:
+        copy = Path(directory) / "data"
         shutil.copytree(crashed, copy)
         os.sync()
         yield copy
@@ -67,9 +67,9 @@ async def copy_of(crashed: Path, options: Options) -> AsyncIterator[Path]:
 async def restart_once(crashed: Path, options: Options) -> Sequence[Figure]:
     """From exec until the partition is served."""
     partition = TopicPartition(TOPIC, 0)
-    async with copy_of(crashed, options) as folder:
+    async with copy_of(crashed, options) as directory:
         begin = time.perf_counter()
-        server = await FlyqServer.start(folder)
+        server = await FlyqServer.start(directory)
         try:
             async with connect(server.address, client_id="bench") as client:
                 found = await client.admin.list_offsets({partition: "latest"})
@@ -84,8 +84,8 @@ async def restart_once(crashed: Path, options: Options) -> Sequence[Figure]:
 async def scan_once(crashed: Path, options: Options) -> Sequence[Figure]:
     """The log alone."""
     fs = OsFileSystem()
-    async with copy_of(crashed, options) as folder:
-        own = str(folder / f"{TOPIC}-0")
+    async with copy_of(crashed, options) as directory:
+        own = str(directory / f"{TOPIC}-0")
         identity = read_identity(fs, own)
         begin = time.perf_counter()
         log = Log.open(fs, own, identity, TopicConfig(), SystemClock(), recovery=RecoveryPoint())
@@ -100,13 +100,13 @@ async def scan_once(crashed: Path, options: Options) -> Sequence[Figure]:
 @asynccontextmanager
 async def flyq_cases(options: Options) -> AsyncIterator[list[Case]]:
     """Scan and restart, and the large restart if wanted."""
-    with tempfile.TemporaryDirectory(prefix="crashed-", dir=options.folder) as folder:
-        small = Path(folder) / "small"
-        await crashed_folder(small, options.recovery_bytes - _MARGIN)
+    with tempfile.TemporaryDirectory(prefix="crashed-", dir=options.directory) as directory:
+        small = Path(directory) / "small"
+        await crashed_directory(small, options.recovery_bytes - _MARGIN)
         sizes = [("restart", small)]
         if options.large:
-            large = Path(folder) / "large"
-            await crashed_folder(large, 10 * GIB + options.recovery_bytes - _MARGIN)
+            large = Path(directory) / "large"
+            await crashed_directory(large, 10 * GIB + options.recovery_bytes - _MARGIN)
             sizes.append(("restart-10GiB", large))
         yield [
             Case(Key("recovery", "flyq", "scan"), functools.partial(scan_once, small, options), warm_up=False),
@@ -120,7 +120,7 @@ async def flyq_cases(options: Options) -> AsyncIterator[list[Case]]:
 @asynccontextmanager
 async def limit_cases(options: Options) -> AsyncIterator[list[Case]]:
     """Read the same number of bytes, and compute the CRC-32C of each 16 KiB."""
-    with tempfile.NamedTemporaryFile(prefix="limit-", dir=options.folder) as file:
+    with tempfile.NamedTemporaryFile(prefix="limit-", dir=options.directory) as file:
         for _ in range(max(options.recovery_bytes >> 20, 1)):
             file.write(os.urandom(1 << 20))
         file.flush()

@@ -144,25 +144,25 @@ def with_kafka_ports(brokers: Sequence[NewBroker], ports: Sequence[int]) -> tupl
     return tuple(broker._replace(kafka_port=port) for broker, port in zip(brokers, ports, strict=True))
 
 
-def check_free(fs: FileSystem, folder: str, plan: Plan) -> None:
+def check_free(fs: FileSystem, directory: str, plan: Plan) -> None:
     """Raise `UsageError` if any file or directory of the plan already exists."""
     names = ["authority.pem", "authority.key", "client.toml", *(str(b.member.broker_id) for b in plan.brokers)]
-    there = [name for name in names if fs.exists(f"{folder}/{name}")]
+    there = [name for name in names if fs.exists(f"{directory}/{name}")]
     if there:
         raise UsageError(
-            f"{folder} already contains {', '.join(there)}; nothing was changed: choose another directory. These "
+            f"{directory} already contains {', '.join(there)}; nothing was changed: choose another directory. These "
             "entries may hold the records and keys of an existing cluster"
         )
 
 
-def write_cluster(fs: FileSystem, folder: str, plan: Plan, now: datetime.datetime) -> None:
-    """Write all files of the cluster to `folder`, which must have no trailing slash.
+def write_cluster(fs: FileSystem, directory: str, plan: Plan, now: datetime.datetime) -> None:
+    """Write all files of the cluster to `directory`, which must have no trailing slash.
 
     `client.toml` appears last, so its presence means that the cluster is complete. Raises `UsageError` if an entry
     already exists, and `StorageFailed` if a write fails.
     """
-    check_free(fs, folder, plan)
-    stage = f"{folder}/{_STAGE}"
+    check_free(fs, directory, plan)
+    stage = f"{directory}/{_STAGE}"
     try:
         fs.remove_tree(stage)
         fs.make_dirs(stage)
@@ -180,28 +180,28 @@ def write_cluster(fs: FileSystem, folder: str, plan: Plan, now: datetime.datetim
         write_private(f"{stage}/client.toml", encode_toml({"client": client}))
         fs.sync_dir(stage)
         for name in sorted(fs.list_dir(stage), key=lambda name: name == "client.toml"):
-            fs.rename(f"{stage}/{name}", f"{folder}/{name}")
-            fs.sync_dir(folder)
+            fs.rename(f"{stage}/{name}", f"{directory}/{name}")
+            fs.sync_dir(directory)
         fs.remove_tree(stage)
     except OSError as error:
-        raise StorageFailed(f"{folder}: {error.strerror or error}; the cluster was not created") from error
+        raise StorageFailed(f"{directory}: {error.strerror or error}; the cluster was not created") from error
     except StorageFailed as error:
         raise StorageFailed(f"{error.message}; the cluster was not created") from error
 
 
 def _write_broker(
-    fs: FileSystem, folder: str, plan: Plan, broker: NewBroker, authority: KeyPair, now: datetime.datetime
+    fs: FileSystem, directory: str, plan: Plan, broker: NewBroker, authority: KeyPair, now: datetime.datetime
 ) -> None:
     broker_id = broker.member.broker_id
-    fs.make_dirs(f"{folder}/data")
+    fs.make_dirs(f"{directory}/data")
     if plan.peer_tls or plan.security:
         hosts = dict.fromkeys((broker.member.host, "localhost", "127.0.0.1", "::1", *plan.names))
         pair = issue_node(authority, Identity(plan.cluster_id, broker_id), now, hosts)
-        write_durably(fs, f"{folder}/authority.pem", authority.certificate)
-        _write_pair(fs, f"{folder}/node.pem", f"{folder}/node.key", pair)
-    MemberStore(fs, f"{folder}/data/raft", plan.cluster_id, broker_id).initialise()
-    write_voters(fs, f"{folder}/data", VoterSet(tuple(sorted(each.member.broker_id for each in plan.brokers))))
-    write_durably(fs, f"{folder}/flyq.toml", configuration(plan, broker))
+        write_durably(fs, f"{directory}/authority.pem", authority.certificate)
+        _write_pair(fs, f"{directory}/node.pem", f"{directory}/node.key", pair)
+    MemberStore(fs, f"{directory}/data/raft", plan.cluster_id, broker_id).initialise()
+    write_voters(fs, f"{directory}/data", VoterSet(tuple(sorted(each.member.broker_id for each in plan.brokers))))
+    write_durably(fs, f"{directory}/flyq.toml", configuration(plan, broker))
 
 
 def configuration(plan: Plan, broker: NewBroker) -> bytes:

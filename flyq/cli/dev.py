@@ -41,7 +41,7 @@ _BEFORE_THE_MARK = {LOCK, "raft"}
 """Entries that an interrupted first start may leave before `MARK` is written."""
 _FILES = {LOCK, MARK, "ballast", "checkpoint", "clean-shutdown", "damaged", "incarnation", "lossy", "manifest"}
 _FILES |= {"manifest.rebuild", "scrubbed", "standalone", "unflushed", ACCEPT_OLDER_FILE, METADATA_INDEX_FILE}
-_FOLDERS = frozenset(("audit", "raft", "set-aside", QUARANTINE))
+_DIRECTORIES = frozenset(("audit", "raft", "set-aside", QUARANTINE))
 _PARTITION_META = "partition.meta"
 _SHOWN = 5
 
@@ -90,9 +90,9 @@ def dev(
     wanted = [_parse_topic(text) for text in topics]
     if reset and data_dir is None:
         raise UsageError("--reset needs --data-dir: a temporary directory always starts empty")
-    with _data_folder(data_dir, reset=reset, yes=yes) as folder:
+    with _data_directory(data_dir, reset=reset, yes=yes) as directory:
         config = BrokerConfig(
-            broker=BrokerSection(data_dir=folder),
+            broker=BrokerSection(data_dir=directory),
             listen=ListenSection(host=HOST, port=port),
             kafka=KafkaSection(kafka) if kafka_port is None else KafkaSection(True, kafka_port),
             # A temporary directory is removed with its broker, so it needs no disk reserve.
@@ -126,13 +126,13 @@ async def _create(target: Target, topics: Sequence[tuple[str, int]]) -> None:
                 await client.admin.create_topics({topic: {"num_partitions": partitions}})
 
 
-def _welcome(address: str, kafka: str, folder: str, topic: str, *, temporary: bool) -> None:
+def _welcome(address: str, kafka: str, directory: str, topic: str, *, temporary: bool) -> None:
     """Print the address (on its own line, for scripts), three example commands and the dashboard URL."""
     server = "" if address == f"{HOST}:{DEFAULT_PORT}" else f" -b {address}"
     print(f"FlyQ is ready at {address}")
     if kafka:
         print(f"Kafka clients: bootstrap.servers={kafka}")
-    print(f"Data lies in {folder}" + (", which is removed at the end" if temporary else ""))
+    print(f"Data lies in {directory}" + (", which is removed at the end" if temporary else ""))
     print("Try, in another terminal:")
     print(f"  echo hello | flyq produce {topic} --create-topic{server}")
     print(f"  flyq consume {topic} -o start{server}")
@@ -150,70 +150,70 @@ def _parse_topic(text: str) -> tuple[str, int]:
 
 
 @contextlib.contextmanager
-def _data_folder(data_dir: str | None, *, reset: bool, yes: bool) -> Iterator[str]:
+def _data_directory(data_dir: str | None, *, reset: bool, yes: bool) -> Iterator[str]:
     """Yield the data directory. A temporary directory is removed when the block exits."""
     if data_dir is None:
-        with temporary_directory("flyq-dev-") as folder:
-            yield folder
+        with temporary_directory("flyq-dev-") as directory:
+            yield directory
         return
-    folder = os.path.abspath(data_dir)
+    directory = os.path.abspath(data_dir)
     if reset:
         fs = OsFileSystem()
-        if entries_to_remove(fs, folder):
-            confirm(f"Delete all topics and records in {folder}?", yes=yes)
-        empty_data_directory(fs, folder)
-    yield folder
+        if entries_to_remove(fs, directory):
+            confirm(f"Delete all topics and records in {directory}?", yes=yes)
+        empty_data_directory(fs, directory)
+    yield directory
 
 
-def entries_to_remove(fs: FileSystem, folder: str) -> list[str]:
+def entries_to_remove(fs: FileSystem, directory: str) -> list[str]:
     """List FlyQ's entries in a data directory, except the lock. A missing directory has none.
 
     Raises `UsageError` if the directory holds anything else, so that a mistyped path cannot delete unrelated files.
     """
-    if not fs.exists(folder):
+    if not fs.exists(directory):
         return []
-    if not fs.is_dir(folder):
-        raise UsageError(f"{folder} is not a directory")
-    names = sorted(fs.list_dir(folder))
+    if not fs.is_dir(directory):
+        raise UsageError(f"{directory} is not a directory")
+    names = sorted(fs.list_dir(directory))
     if MARK not in names and not set(names) <= _BEFORE_THE_MARK:
         raise UsageError(
-            f"{folder} is not empty and is not a FlyQ data directory (it has no {MARK}); nothing was deleted"
+            f"{directory} is not empty and is not a FlyQ data directory (it has no {MARK}); nothing was deleted"
         )
-    foreign = [name for name in names if not _is_ours(fs, folder, name)]
+    foreign = [name for name in names if not _is_ours(fs, directory, name)]
     if foreign:
         more = f" and {len(foreign) - _SHOWN} more" if len(foreign) > _SHOWN else ""
         raise UsageError(
-            f"{folder} contains files that FlyQ did not write: {', '.join(foreign[:_SHOWN])}{more}; nothing was "
+            f"{directory} contains files that FlyQ did not write: {', '.join(foreign[:_SHOWN])}{more}; nothing was "
             "deleted; move them first"
         )
     return [name for name in names if name != LOCK]
 
 
-def empty_data_directory(fs: FileSystem, folder: str) -> None:
+def empty_data_directory(fs: FileSystem, directory: str) -> None:
     """Remove FlyQ's entries from a data directory, if it exists.
 
     Raises `UsageError` (see `entries_to_remove`), `ReadOnlyFolder`, or `DataFolderLocked` if a broker is using it.
     """
-    if not entries_to_remove(fs, folder) and not fs.exists(folder):
+    if not entries_to_remove(fs, directory) and not fs.exists(directory):
         return
     try:
-        lock = fs.lock_directory(folder)
+        lock = fs.lock_directory(directory)
         try:
-            for name in entries_to_remove(fs, folder):  # list again under the lock
+            for name in entries_to_remove(fs, directory):  # list again under the lock
                 if name != MARK:
-                    _remove(fs, f"{folder}/{name}")
-            fs.unlink(f"{folder}/{MARK}")  # last, so that an interrupted reset leaves a recognizable directory
+                    _remove(fs, f"{directory}/{name}")
+            fs.unlink(f"{directory}/{MARK}")  # last, so that an interrupted reset leaves a recognizable directory
         finally:
             lock.release()
     except OSError as error:
-        raise ReadOnlyFolder(f"{folder} cannot be emptied: {error.strerror or error}") from None
+        raise ReadOnlyFolder(f"{directory} cannot be emptied: {error.strerror or error}") from None
 
 
-def _is_ours(fs: FileSystem, folder: str, name: str) -> bool:
-    path = f"{folder}/{name}"
+def _is_ours(fs: FileSystem, directory: str, name: str) -> bool:
+    path = f"{directory}/{name}"
     if not fs.is_dir(path):
         return name.removesuffix(".tmp") in _FILES
-    if name in _FOLDERS or TEMPORARY_NAME.match(name):
+    if name in _DIRECTORIES or TEMPORARY_NAME.match(name):
         return True
     if not PARTITION_NAME.match(name):
         return False

@@ -13,7 +13,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import UnknownApi
 from flyq.model.limits import MIB
 
-FOLDER = os.path.join(os.path.dirname(__file__), "ui")
+DIRECTORY = os.path.join(os.path.dirname(__file__), "ui")
 _TYPES = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css; charset=utf-8",
@@ -61,7 +61,7 @@ class Assets:
     async def file(self, request: web.Request) -> web.Response:
         """Serve a file. Browsers must revalidate it every time, so that a broker upgrade also updates the page."""
         if self._files is None:
-            self._files = await asyncio.to_thread(read_files, FOLDER)
+            self._files = await asyncio.to_thread(read_files, DIRECTORY)
         found = self._files.get(request.match_info.get("name") or "index.html")
         if found is None:
             raise UnknownApi(f"path not found: {request.path[:200]}")
@@ -71,19 +71,19 @@ class Assets:
         return web.Response(body=found.data, headers={**headers, "Content-Type": found.kind})
 
 
-def read_files(folder: str) -> dict[str, _File]:
-    """Read all servable files, keyed by their path relative to `folder`."""
+def read_files(directory: str) -> dict[str, _File]:
+    """Read all servable files, keyed by their path relative to `directory`."""
     fs = OsFileSystem()
     found: dict[str, _File] = {}
     below = [""]
     while below:
         where = below.pop()
-        for name in fs.list_dir(os.path.join(folder, where)):
+        for name in fs.list_dir(os.path.join(directory, where)):
             path = f"{where}{name}"
             kind = _TYPES.get(os.path.splitext(name)[1])
             if kind is not None:
-                data = fs.read_bytes(os.path.join(folder, path), limit=MIB)
+                data = fs.read_bytes(os.path.join(directory, path), limit=MIB)
                 found[path] = _File(data, f'"{blake2b(data, digest_size=12).hexdigest()}"', kind)
-            elif fs.is_dir(os.path.join(folder, path)):
+            elif fs.is_dir(os.path.join(directory, path)):
                 below.append(f"{path}/")
     return found

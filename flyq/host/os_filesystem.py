@@ -132,10 +132,10 @@ class OsMappedFile:
 
 
 class OsDirectoryLock:
-    """An flock on `<folder>/.lock`, which the kernel drops with the process."""
+    """An flock on `<directory>/.lock`, which the kernel drops with the process."""
 
-    def __init__(self, folder: str) -> None:
-        path = f"{folder}/.lock"
+    def __init__(self, directory: str) -> None:
+        path = f"{directory}/.lock"
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o640)
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -143,8 +143,8 @@ class OsDirectoryLock:
             holder = os.pread(self._fd, 32, 0).decode("ascii", "replace").strip() or "unknown"
             os.close(self._fd)
             raise DataFolderLocked(
-                f"data directory {folder} is in use by another broker (pid {holder}); stop that broker or use another "
-                "directory"
+                f"data directory {directory} is in use by another broker (pid {holder}); stop that broker or use "
+                "another directory"
             ) from None
         except OSError:
             os.close(self._fd)
@@ -233,13 +233,13 @@ class OsFileSystem:
         while path and not os.path.isdir(path):
             missing.append(path)
             path = os.path.dirname(path)
-        for folder in reversed(missing):
+        for directory in reversed(missing):
             try:
-                os.mkdir(folder, 0o750)
+                os.mkdir(directory, 0o750)
             except FileExistsError:
-                if not os.path.isdir(folder):
+                if not os.path.isdir(directory):
                     raise
-            self.sync_dir(os.path.dirname(folder) or ".")
+            self.sync_dir(os.path.dirname(directory) or ".")
 
     def rename(self, source: str, target: str) -> None:
         os.replace(source, target)

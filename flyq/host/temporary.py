@@ -14,8 +14,8 @@ from flyq.host.os_filesystem import OsFile, OsFileSystem
 @contextmanager
 def temporary_directory(prefix: str) -> Iterator[str]:
     """Create an empty directory named with `prefix`, and remove it and its contents at the end of the block."""
-    with tempfile.TemporaryDirectory(prefix=prefix, ignore_cleanup_errors=True) as folder:
-        yield folder
+    with tempfile.TemporaryDirectory(prefix=prefix, ignore_cleanup_errors=True) as directory:
+        yield directory
 
 
 class _UnflushedFile(OsFile):

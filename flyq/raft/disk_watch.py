@@ -30,8 +30,8 @@ class DiskWatch:
     cannot lose an election.
     """
 
-    def __init__(self, fs: FileSystem, folder: str, clock: Clock, election_ms: int | None) -> None:
-        self._fs, self._folder, self._clock = fs, folder, clock
+    def __init__(self, fs: FileSystem, directory: str, clock: Clock, election_ms: int | None) -> None:
+        self._fs, self._directory, self._clock = fs, directory, clock
         self._election_ms = election_ms
         self._room: int | None = None
         self._logged = float("-inf")
@@ -49,7 +49,9 @@ class DiskWatch:
             asyncio.get_running_loop().call_soon(self._forget_room)
         if self._room < size:
             self._room = None  # a retry must measure the free space again
-            raise StorageFull(f"the disk of {self._folder} is full: nothing was changed; free some space and try again")
+            raise StorageFull(
+                f"the disk of {self._directory} is full: nothing was changed; free some space and try again"
+            )
         self._room -= size
 
     def check_snapshot(self, size: int, unwritten: int) -> None:
@@ -60,15 +62,15 @@ class DiskWatch:
         free = self._free()
         if free < size + unwritten + RAFT_DISK_MARGIN:
             raise StorageFull(
-                f"the disk of {self._folder} has {format_size(free)} free, but a snapshot needs {format_size(size)}; "
-                "nothing was changed; free some space and try again"
+                f"the disk of {self._directory} has {format_size(free)} free, but a snapshot needs "
+                f"{format_size(size)}; nothing was changed; free some space and try again"
             )
 
     def _free(self) -> int:
         try:
-            return self._fs.disk_usage(self._folder).free
+            return self._fs.disk_usage(self._directory).free
         except OSError as error:
-            raise StorageFailed(f"{self._folder}: {error.strerror or error}; nothing was changed") from error
+            raise StorageFailed(f"{self._directory}: {error.strerror or error}; nothing was changed") from error
 
     def _forget_room(self) -> None:
         self._room = None
@@ -78,7 +80,7 @@ class DiskWatch:
 
         Blocks. Raises `OSError`.
         """
-        path = f"{self._folder}/probe.tmp"
+        path = f"{self._directory}/probe.tmp"
         try:
             check_room(self._fs, path, probes * PROBE_BYTES)
             return self._probe(path, probes)
@@ -115,7 +117,7 @@ class DiskWatch:
         _log.warning(
             "syncing %s took %d ms; the election timeout (%d ms) should be %d times the sync time to avoid needless "
             "elections; use a faster disk or longer timeouts",
-            self._folder,
+            self._directory,
             seconds * 1000,
             self._election_ms,
             SYNC_FACTOR,

@@ -58,7 +58,7 @@ class ClusterNode:
     def __init__(
         self,
         fs: FileSystem,
-        folder: str,
+        directory: str,
         machine: StateMachine,
         transport: Transport,
         *,
@@ -73,7 +73,7 @@ class ClusterNode:
         proposal_seconds: float = 30.0,
     ) -> None:
         self.node_id = config.node_id
-        self._fs, self._folder = fs, folder
+        self._fs, self._directory = fs, directory
         self._config = config.validate()
         self._hello = Hello(cluster_id, config.node_id, incarnation, random_bytes(LIFE_SIZE))
         self._transport = transport
@@ -92,7 +92,7 @@ class ClusterNode:
         self._started = self._open = False
         self._stopped: asyncio.Future[None] | None = None
         self._closing: asyncio.Task[None] | None = None
-        self.disk = DiskWatch(fs, folder, self._clock, config.election_min_ms if len(config.voters) > 1 else None)
+        self.disk = DiskWatch(fs, directory, self._clock, config.election_min_ms if len(config.voters) > 1 else None)
 
     # -- lifecycle ------------------------------------------------------------------------------------------
 
@@ -154,7 +154,7 @@ class ClusterNode:
     async def _load(self, writer: ClusterWriter) -> LoadedState:
         self._store = store = MemberStore(
             self._fs,
-            self._folder,
+            self._directory,
             self._hello.cluster_id,
             self.node_id,
             random_bytes=self._random_bytes,

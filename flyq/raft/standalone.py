@@ -48,14 +48,14 @@ class _StandaloneWriter(ClusterWriter):
 
 
 class StandaloneNode(ClusterNode):
-    """A `ClusterNode` that leads from `start` to `stop`. With `create=False`, an empty `folder` is refused."""
+    """A `ClusterNode` that leads from `start` to `stop`. With `create=False`, an empty `directory` is refused."""
 
     _writer_class = _StandaloneWriter
 
     def __init__(
         self,
         fs: FileSystem,
-        folder: str,
+        directory: str,
         machine: StateMachine,
         *,
         cluster_id: str,
@@ -68,7 +68,7 @@ class StandaloneNode(ClusterNode):
     ) -> None:
         super().__init__(
             fs,
-            folder,
+            directory,
             machine,
             NoPeers(),
             cluster_id=cluster_id,
@@ -99,7 +99,7 @@ class StandaloneNode(ClusterNode):
 
     async def _load(self, writer: ClusterWriter) -> LoadedState:
         writer.give_up_room()
-        self._store = store = StandaloneStore(self._fs, self._folder, self._hello.cluster_id, self.node_id)
+        self._store = store = StandaloneStore(self._fs, self._directory, self._hello.cluster_id, self.node_id)
         return await writer.call(lambda: store.load(create=self._create))
 
     def _start_engine(self, boot: LoadedState) -> Driver:
@@ -129,7 +129,7 @@ class StandaloneNode(ClusterNode):
         driver.disk_full()
         driver.stop()
         self._tickets.refuse_uncommitted(
-            StorageFull(f"the disk of {self._folder} is full: nothing was written; free some space and try again")
+            StorageFull(f"the disk of {self._directory} is full: nothing was written; free some space and try again")
         )
 
     def _admit(self, size: int) -> Driver:

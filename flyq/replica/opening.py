@@ -43,7 +43,7 @@ def log_open_report(report: OpenReport) -> None:
     for partition, error in report.damaged.items():
         _log.error("partition %s is damaged: %s", partition, error.message)
     for found in report.foreign:
-        _log.error("%s was not loaded: %s; moved to %s", found.folder, found.reason, found.moved_to)
+        _log.error("%s was not loaded: %s; moved to %s", found.directory, found.reason, found.moved_to)
     _log_truncations(report.logs)
     for note in report.notes:
         _log.warning("%s", note)
@@ -54,7 +54,7 @@ def _log_truncations(logs: Mapping[PartitionId, Log]) -> None:
         if log.report.cut_bytes:
             _log.warning(
                 "%s: truncated %d bytes after offset %d: %s%s",
-                log.folder,
+                log.directory,
                 log.report.cut_bytes,
                 log.log_end_offset,
                 log.report.cut_reason,

@@ -14,13 +14,13 @@ from flyq.secondary.index_file import IndexFile
 from flyq.secondary.part import IndexDamaged
 from flyq.storage.files.file_cache import FileCache
 
-FOLDER = "lookup"
+DIRECTORY = "lookup"
 SUFFIX = ".lookup"
 
 
-def path_of(folder: str, topic_id: int, field: str, base: int, next_offset: int) -> str:
+def path_of(directory: str, topic_id: int, field: str, base: int, next_offset: int) -> str:
     """Return the path of a part. The name depends on the topic id, so a recreated topic never uses an old file."""
-    return f"{folder}/{_tag(topic_id, field)}-{base:020d}-{next_offset:020d}{SUFFIX}"
+    return f"{directory}/{_tag(topic_id, field)}-{base:020d}-{next_offset:020d}{SUFFIX}"
 
 
 def _tag(topic_id: int, field: str) -> str:
@@ -28,7 +28,7 @@ def _tag(topic_id: int, field: str) -> str:
 
 
 def open_directory(
-    fs: FileSystem, folder: str, topic_id: int, fields: Iterable[str], cache: FileCache
+    fs: FileSystem, directory: str, topic_id: int, fields: Iterable[str], cache: FileCache
 ) -> tuple[dict[str, list[IndexFile]], list[str]]:
     """Return each field's valid files, sorted and disjoint, and a message for each damaged file.
 
@@ -37,10 +37,10 @@ def open_directory(
     tags = {_tag(topic_id, field): field for field in fields}
     found: dict[str, list[IndexFile]] = {field: [] for field in tags.values()}
     damaged: list[str] = []
-    if not fs.is_dir(folder):
+    if not fs.is_dir(directory):
         return found, damaged
-    for name in fs.list_dir(folder):
-        path = f"{folder}/{name}"
+    for name in fs.list_dir(directory):
+        path = f"{directory}/{name}"
         field = tags.get(name.partition("-")[0]) if name.endswith(SUFFIX) else None
         if field is None:
             with contextlib.suppress(IsADirectoryError):  # FlyQ creates no subdirectories here, so leave it

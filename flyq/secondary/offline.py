@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from flyq.host.filesystem import FileSystem
-from flyq.secondary.index_directory import FOLDER, SUFFIX
+from flyq.secondary.index_directory import DIRECTORY, SUFFIX
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.part import IndexDamaged
 from flyq.storage.files.file_cache import FileCache
@@ -29,13 +29,15 @@ class FoundFile(msgspec.Struct, frozen=True):
     damage: str = ""
 
 
-def find_files(fs: FileSystem, partition_folder: str, *, verify: bool = False) -> list[FoundFile]:
+def find_files(fs: FileSystem, partition_directory: str, *, verify: bool = False) -> list[FoundFile]:
     """Return a partition's index files, by field and offset. `verify` reads every block. Raises `OSError`."""
-    folder = f"{partition_folder}/{FOLDER}"
-    if not fs.is_dir(folder):
+    directory = f"{partition_directory}/{DIRECTORY}"
+    if not fs.is_dir(directory):
         return []
     cache = FileCache()
-    found = [_look(fs, cache, f"{folder}/{name}", verify) for name in fs.list_dir(folder) if name.endswith(SUFFIX)]
+    found = [
+        _look(fs, cache, f"{directory}/{name}", verify) for name in fs.list_dir(directory) if name.endswith(SUFFIX)
+    ]
     return sorted(found, key=lambda file: (file.field, file.base_offset, file.path))
 
 

@@ -22,7 +22,7 @@ from flyq.secondary.field_index import AnyPiece, FieldIndex, holds
 from flyq.secondary.fields import Extractor
 from flyq.secondary.file_format import Postings
 from flyq.secondary.file_writer import Span, write_index
-from flyq.secondary.index_directory import FOLDER, open_directory, path_of
+from flyq.secondary.index_directory import DIRECTORY, open_directory, path_of
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.memory_part import MOST_BYTES, MemoryPart
 from flyq.secondary.merging import files_to_merge, merged_postings, merged_span, runs_of_files
@@ -48,7 +48,7 @@ class PartitionIndex:
         self._cache = cache
         self._clock = clock
         self._owner = log.identity.topic_id
-        self._folder = f"{log.folder}/{FOLDER}"
+        self._directory = f"{log.directory}/{DIRECTORY}"
         self._lock = threading.Lock()
         self._fields: dict[str, FieldIndex] = {}
         self._opened = False
@@ -147,7 +147,7 @@ class PartitionIndex:
         found: dict[str, list[IndexFile]] = {}
         damaged: list[str] = []
         if not self._opened:
-            found, damaged = open_directory(self._fs, self._folder, self._owner, wanted, self._cache)
+            found, damaged = open_directory(self._fs, self._directory, self._owner, wanted, self._cache)
         known, now = self._fields, self._clock.monotonic()
         with self._lock:
             self._fields = {
@@ -277,8 +277,8 @@ class PartitionIndex:
         """Write a file that replaces `sources`. `worked` is the build time already spent, in seconds."""
         clock = self._clock
         began = clock.monotonic() - worked
-        folder = self.log.subfolder(FOLDER)
-        path = path_of(folder, self._owner, span.field, span.base, span.next_offset)
+        directory = self.log.subdirectory(DIRECTORY)
+        path = path_of(directory, self._owner, span.field, span.base, span.next_offset)
 
         def elapsed_ms() -> int:
             return int((clock.monotonic() - began) * 1000)

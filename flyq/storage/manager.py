@@ -74,7 +74,7 @@ class LogManager:
         self._lock = threading.RLock()
         self._open: _Open | None = None
         self._logs: dict[PartitionId, Log] = {}
-        self._folders: dict[PartitionId, str] = {}
+        self._directories: dict[PartitionId, str] = {}
         self._found: dict[PartitionId, PartitionIdentity] = {}
         """Identities of the directories found at startup that are still in place."""
         self._to_quarantine: dict[PartitionId, str] = {}
@@ -145,17 +145,17 @@ class LogManager:
             if not life.was_clean:
                 self._flush_after_crash(self._fs.sync_all, self._data_dir)
             inventory = take_inventory(self._fs, self._data_dir, self._cluster_id)
-            self._folders = inventory.folders
+            self._directories = inventory.directories
             self._found = {identity.partition_id: identity for identity in inventory.identities}
             report = OpenReport(foreign=inventory.foreign, notes=self._notes)
             self._notes = []
             report.unwanted = [identity for identity in inventory.identities if identity.partition_id not in wanted]
-            found = [partition for partition in wanted if partition in self._folders]
-            report.missing = [partition for partition in manifest if partition not in self._folders]
-            report.absent = [p for p in wanted if p not in self._folders and p not in manifest]
+            found = [partition for partition in wanted if partition in self._directories]
+            report.missing = [partition for partition in manifest if partition not in self._directories]
+            report.absent = [p for p in wanted if p not in self._directories and p not in manifest]
             if not life.was_clean:  # syncfs may have missed a write error
                 confirm = partial(self._flush_after_crash, self._fs.sync_dir)
-                parallel_map(confirm, [self._data_dir, *(self._folders[partition] for partition in found)], threads)
+                parallel_map(confirm, [self._data_dir, *(self._directories[partition] for partition in found)], threads)
             # B1: add a manifest entry after the directory is durable and before the first append.
             manifest.enter({p: wanted[p][0] for p in found if p not in manifest})
             for marker in (life.unflushed, life.lossy, life.damaged):  # a crash in `remove` may leave stale entries
@@ -206,7 +206,7 @@ class LogManager:
         created_ms = self._found[partition].created_ms if partition in self._found else 0
         return Log.open(
             self._fs,
-            self._folders[partition],
+            self._directories[partition],
             PartitionIdentity(self._cluster_id, partition.topic_id, topic, partition.partition, created_ms),
             config,
             self._clock,
@@ -230,7 +230,7 @@ class LogManager:
         with self._lock, translated("creating a log", self._data_dir):
             manifest, wanted = self._state().manifest, list(logs)
             names = choose_names((identity for identity, _ in wanted), self._fs.list_dir(self._data_dir))
-            owners = {path: partition for partition, path in self._folders.items()}
+            owners = {path: partition for partition, path in self._directories.items()}
             for (identity, _), name in zip(wanted, names, strict=True):
                 manifest.check_new(identity)
                 self._clear_the_way(identity, name, owners)
@@ -238,8 +238,8 @@ class LogManager:
             made: list[Log] = []
 
             def create_one(number: int) -> None:
-                folder = f"{self._data_dir}/{names[number]}"
-                made.append(Log.create(self._fs, folder, *wanted[number], self._clock, cache=self._cache))
+                directory = f"{self._data_dir}/{names[number]}"
+                made.append(Log.create(self._fs, directory, *wanted[number], self._clock, cache=self._cache))
 
             try:
                 parallel_map(create_one, range(len(wanted)), threads)
@@ -250,7 +250,7 @@ class LogManager:
                 raise
             for log in made:
                 self._logs[log.identity.partition_id] = log
-                self._folders[log.identity.partition_id] = log.folder
+                self._directories[log.identity.partition_id] = log.directory
             return [self._logs[identity.partition_id] for identity, _ in wanted]
 
     def _clear_the_way(self, identity: PartitionIdentity, name: str, owners: Mapping[str, PartitionId]) -> None:
@@ -259,19 +259,19 @@ class LogManager:
         The directory belongs either to an older topic, or to this partition if the broker crashed before adding it to
         the manifest. In the latter case it has no records (B1).
         """
-        folder = f"{self._data_dir}/{name}"
-        if identity.partition_id in self._to_quarantine or folder in self._to_quarantine.values():
+        directory = f"{self._data_dir}/{name}"
+        if identity.partition_id in self._to_quarantine or directory in self._to_quarantine.values():
             raise PartitionOffline("a directory with the same name or id has not been moved to quarantine/ yet")
-        if (partition := owners.get(folder)) is not None:
+        if (partition := owners.get(directory)) is not None:
             self._close(partition)
-        if self._fs.exists(folder):
-            if holds_records(self._fs, folder):
+        if self._fs.exists(directory):
+            if holds_records(self._fs, directory):
                 moved_to = set_directory_aside(self._fs, self._data_dir, name)
-                self._notes.append(f"{folder} conflicted with a new log and was moved to {moved_to}")
+                self._notes.append(f"{directory} conflicted with a new log and was moved to {moved_to}")
             else:
                 discard_directories(self._fs, self._data_dir, [(name, identity.topic_id)])
         if partition is not None:
-            del self._folders[partition]
+            del self._directories[partition]
 
     def remove(self, *partitions: PartitionId) -> None:
         """Delete partitions, ignoring those that do not exist. Raises `StorageFull`, `StorageFailed`.
@@ -282,11 +282,11 @@ class LogManager:
         with self._lock, translated("removing a log", self._data_dir):
             state = self._state()
             state.manifest.strike(partitions)
-            folders = {p: folder for p in partitions if (folder := self._close(p)) is not None}
-            names = [(folder.rpartition("/")[2], partition.topic_id) for partition, folder in folders.items()]
+            directories = {p: directory for p in partitions if (directory := self._close(p)) is not None}
+            names = [(directory.rpartition("/")[2], partition.topic_id) for partition, directory in directories.items()]
             discard_directories(self._fs, self._data_dir, names)
-            for partition in folders:
-                del self._folders[partition]
+            for partition in directories:
+                del self._directories[partition]
             for marker in (state.life.unflushed, state.life.lossy, state.life.damaged):
                 marker.discard(partitions)
 
@@ -304,13 +304,13 @@ class LogManager:
         with self._lock, translated("quarantining a log", self._data_dir):
             for partition in partitions:
                 if self._close(partition) is not None:
-                    self._to_quarantine[partition] = self._folders.pop(partition)
+                    self._to_quarantine[partition] = self._directories.pop(partition)
             if not self._to_quarantine:
                 return
             target = new_quarantine_directory(self._fs, self._data_dir)
-            for partition, folder in list(self._to_quarantine.items()):
-                if self._fs.exists(folder):
-                    self._fs.rename(folder, f"{target}/{folder.rpartition('/')[2]}")
+            for partition, directory in list(self._to_quarantine.items()):
+                if self._fs.exists(directory):
+                    self._fs.rename(directory, f"{target}/{directory.rpartition('/')[2]}")
                 del self._to_quarantine[partition]
             self._fs.sync_dir(target)
             self._fs.sync_dir(self._data_dir)
@@ -318,7 +318,7 @@ class LogManager:
     def quarantined(self) -> list[str]:
         """Return the quarantined directories, moved or not, relative to the data directory. Raises `OSError`."""
         with self._lock:
-            pending = [folder.rpartition("/")[2] for folder in self._to_quarantine.values()]
+            pending = [directory.rpartition("/")[2] for directory in self._to_quarantine.values()]
         return pending + list_quarantined(self._fs, self._data_dir)
 
     def record_creation_times(self, created_ms: Mapping[int, int], threads: int = 4) -> None:
@@ -326,7 +326,7 @@ class LogManager:
 
         def record(identity: PartitionIdentity) -> None:
             updated = msgspec.structs.replace(identity, created_ms=created_ms[identity.topic_id])
-            write_identity(self._fs, self._folders[identity.partition_id], updated)
+            write_identity(self._fs, self._directories[identity.partition_id], updated)
             self._found[identity.partition_id] = updated
 
         with self._lock, translated("updating partition.meta", self._data_dir):
@@ -345,9 +345,9 @@ class LogManager:
         """
         with self._lock, translated("moving a log aside", self._data_dir):
             self._state().manifest.strike([partition])
-            folder = self._close(partition)
-            moved_to = folder and set_directory_aside(self._fs, self._data_dir, folder.rpartition("/")[2])
-            self._folders.pop(partition, None)
+            directory = self._close(partition)
+            moved_to = directory and set_directory_aside(self._fs, self._data_dir, directory.rpartition("/")[2])
+            self._directories.pop(partition, None)
             self._state().life.damaged.discard([partition])
             return moved_to
 
@@ -358,14 +358,14 @@ class LogManager:
         log still cannot be opened; `PartitionOffline` if its directory is missing; `StorageFull`; `StorageFailed`.
         """
         with self._lock:
-            if (folder := self._folders.get(partition)) is None:
+            if (directory := self._directories.get(partition)) is None:
                 raise PartitionOffline(f"the directory of {topic}-{partition.partition} is missing")
             if (log := self._logs.pop(partition, None)) is not None:  # open if recovery did not detect the damage
                 self._points.keep(partition, log)
                 log.close(clean=False)
         open_log = partial(self._open_log, partition, topic, config, RecoveryPoint(), names_durable=False)
         with translated("opening a damaged log", self._data_dir):  # slow, so it runs without the lock
-            log = open_whole_part(self._fs, folder, open_log)
+            log = open_whole_part(self._fs, directory, open_log)
         try:
             with self._lock, translated("recovering a damaged log", self._data_dir):
                 self._state().life.damaged.discard([partition])
@@ -378,13 +378,13 @@ class LogManager:
         return log
 
     def _close(self, partition: PartitionId) -> str | None:
-        """Close the log if it is open, and return its directory, which stays in `_folders` until it is moved."""
+        """Close the log if it is open, and return its directory, which stays in `_directories` until it is moved."""
         self._points.forget(partition)
         self._found.pop(partition, None)
         log = self._logs.pop(partition, None)
         if log is not None:
             log.close(clean=False)
-        return self._folders.get(partition)
+        return self._directories.get(partition)
 
     def mark_unflushed(self, partitions: Iterable[PartitionId]) -> None:
         """Durably mark partitions as unflushed, before their first append with flush.policy `interval` or `os` (B3)."""
@@ -454,7 +454,7 @@ class LogManager:
                         state.life.end_cleanly()
             finally:
                 self._logs.clear()
-                self._folders.clear()
+                self._directories.clear()
                 self._open = None
                 state.lock.release()
 

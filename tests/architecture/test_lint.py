@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-FOLDERS = [name for name in ("flyq", "tests", "bench", "deploy", "examples") if (ROOT / name).is_dir()]
+DIRECTORIES = [name for name in ("flyq", "tests", "bench", "deploy", "examples") if (ROOT / name).is_dir()]
 
 
 def run(*command: str) -> tuple[int, str]:
@@ -23,12 +23,12 @@ def run(*command: str) -> tuple[int, str]:
 
 
 def test_ruff_check() -> None:
-    code, printed = run("ruff", "check", *FOLDERS)
+    code, printed = run("ruff", "check", *DIRECTORIES)
     assert code == 0, printed
 
 
 def test_ruff_format() -> None:
-    code, printed = run("ruff", "format", "--check", *FOLDERS)
+    code, printed = run("ruff", "format", "--check", *DIRECTORIES)
     assert code == 0, printed
 
 

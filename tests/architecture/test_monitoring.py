@@ -11,7 +11,7 @@ import pytest
 from flyq.cli.exporter import metrics as exporter_names
 from flyq.telemetry.catalogue import METRICS
 from tools.dashboards import DASHBOARDS
-from tools.write_dashboards import FOLDER, files
+from tools.write_dashboards import DIRECTORY, files
 
 ROOT = Path(__file__).parents[2]
 PROMETHEUS = ROOT / "deploy" / "prometheus"
@@ -45,7 +45,7 @@ def test_names_and_labels_are_known(where: str, expression: str) -> None:
 
 
 def test_dashboards_are_up_to_date() -> None:
-    there = {path: path.read_text() for path in FOLDER.glob("*.json")}
+    there = {path: path.read_text() for path in DIRECTORY.glob("*.json")}
     assert there == files(), "run python tools/write_dashboards.py"
 
 

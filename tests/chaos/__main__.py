@@ -35,17 +35,17 @@ def arguments() -> argparse.ArgumentParser:
     parser.add_argument("--minutes", type=float, default=10.0, help="of chaos  [10]")
     parser.add_argument("--seed", type=int, help="of the schedule  [drawn]")
     parser.add_argument("--kinds", nargs="+", choices=sorted(ALL), help="faults of chaos  [all that this machine can]")
-    parser.add_argument("--folder", type=Path, help="put the data here  [temporary folder]")
+    parser.add_argument("--directory", type=Path, help="put the data here  [temporary]")
     return parser
 
 
-async def _cancellable(folder: Path, plan: Plan, *, privileged: bool) -> Outcome:
+async def _cancellable(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
     """Ctrl-C and SIGTERM clean up, also in the background of a script, where an interrupt is ignored otherwise."""
     task = asyncio.current_task()
     assert task is not None
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-    return await campaign(folder, plan, privileged=privileged)
+    return await campaign(directory, plan, privileged=privileged)
 
 
 def last_line(what: str, seed: int, outcome: Outcome) -> str:
@@ -74,14 +74,14 @@ def again(given: argparse.Namespace, seed: int) -> str:
 def one(given: argparse.Namespace, seed: int, *, privileged: bool) -> Outcome | None:
     """One cluster from its start to the check of everything; None when it was interrupted. What lies in its folder is
     kept when something is wrong."""
-    folder = Path(tempfile.mkdtemp(prefix=f"flyq-{given.what}-{seed}-", dir=given.folder))
+    directory = Path(tempfile.mkdtemp(prefix=f"flyq-{given.what}-{seed}-", dir=given.directory))
     logging.basicConfig(
-        filename=folder / "clients.log", level=logging.INFO, format="%(asctime)s %(message)s", force=True
+        filename=directory / "clients.log", level=logging.INFO, format="%(asctime)s %(message)s", force=True
     )
     keep = False
     try:
         plan = plan_of(given, seed, privileged=privileged)
-        outcome = asyncio.run(_cancellable(folder / "cluster", plan, privileged=privileged))
+        outcome = asyncio.run(_cancellable(directory / "cluster", plan, privileged=privileged))
         keep = bool(outcome.violations)
         return outcome
     except (KeyboardInterrupt, asyncio.CancelledError):
@@ -91,9 +91,9 @@ def one(given: argparse.Namespace, seed: int, *, privileged: bool) -> Outcome | 
         raise
     finally:
         if not keep:
-            shutil.rmtree(folder, ignore_errors=True)
+            shutil.rmtree(directory, ignore_errors=True)
         else:
-            print(f"history, logs and data: {folder}\nthe same schedule: {again(given, seed)}")
+            print(f"history, logs and data: {directory}\nthe same schedule: {again(given, seed)}")
 
 
 def main(argv: Sequence[str]) -> int:

@@ -57,9 +57,9 @@ class Outcome(NamedTuple):
     violations: list[str]
 
 
-async def campaign(folder: Path, plan: Plan, *, privileged: bool) -> Outcome:
+async def campaign(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
     """Run it in a new folder. With violations the folder holds history, logs and data of all brokers afterwards."""
-    async with open_ground(folder, privileged=privileged) as ground:
+    async with open_ground(directory, privileged=privileged) as ground:
         field = Field(ground, 1 + plan.seed % len(ground.cluster.nodes), plan.limits)
         loaded, without_load = phases(plan)
         outcome = Outcome(Counter(), 0, 0.0, field.violations)

@@ -68,7 +68,7 @@ def harm(files: list[Path], draw: random.Random, how: Callable[[Path, random.Ran
     return f"{file}: {what}"
 
 
-async def _folders(field: Field) -> list[Path]:
+async def _directories(field: Field) -> list[Path]:
     """Of the partitions that the weak broker is the first to lead: in the end it is made to, and everything is read,
     so that no damage stays unseen. A copy that nobody reads is looked at once a week."""
     weak = field.weak
@@ -81,8 +81,10 @@ async def _folders(field: Field) -> list[Path]:
 async def _while_down(field: Field, step: Step, *patterns: str) -> None:
     """Killed or stopped, damaged, started. `patterns`: files of partitions."""
     await field.calm()
-    folders = await _folders(field)
-    await _harmed(field, step, lambda: [file for folder in folders for p in patterns for file in folder.glob(p)])
+    directories = await _directories(field)
+    await _harmed(
+        field, step, lambda: [file for directory in directories for p in patterns for file in directory.glob(p)]
+    )
 
 
 async def _harmed(field: Field, step: Step, find: Callable[[], list[Path]]) -> None:
@@ -121,9 +123,9 @@ async def _starts(field: Field, node: Node) -> None:
     await node.launch()
 
 
-def make_durable(folder: Path) -> None:
+def make_durable(directory: Path) -> None:
     """Names that came and went: else a power cut brings back what an operator has removed."""
-    fd = os.open(folder, os.O_RDONLY)
+    fd = os.open(directory, os.O_RDONLY)
     try:
         os.fsync(fd)
     finally:
@@ -142,7 +144,7 @@ async def segment(field: Field, step: Step) -> None:
 async def segment_in_use(field: Field, step: Step) -> None:
     """A bit of them, while it runs."""
     await field.calm()
-    files = [file for folder in await _folders(field) for file in folder.glob("*.log")]
+    files = [file for directory in await _directories(field) for file in directory.glob("*.log")]
     field.say(f"harmed {harm(files, step.random(), flip)}")
 
 
@@ -150,11 +152,11 @@ async def torn_tail(field: Field, step: Step) -> None:
     """The last bytes of every log, as by a disk that lies about flushes."""
     draw = step.random()
     await field.calm()
-    node, folders = field.weak, await _folders(field)
+    node, directories = field.weak, await _directories(field)
     await node.kill()
     torn = 0
     try:
-        for file in [file for folder in folders for file in folder.glob("*.log")]:
+        for file in [file for directory in directories for file in directory.glob("*.log")]:
             if size := file.stat().st_size:
                 with file.open("r+b") as disk:
                     disk.truncate(max(size - draw.randrange(1, 200), 0))

@@ -98,10 +98,10 @@ def _fill(ballast: Path) -> int:
 @contextlib.asynccontextmanager
 async def filled(disk: LoopDisk) -> AsyncIterator[Callable[[], int]]:
     """Take all free space. Yields a blocking function that also takes what has been freed since."""
-    ballast = disk.folder / "ballast-of-chaos"
+    ballast = disk.directory / "ballast-of-chaos"
     try:
         taken = await asyncio.to_thread(_fill, ballast)
-        if not taken or os.statvfs(disk.folder).f_bavail > 1024:
+        if not taken or os.statvfs(disk.directory).f_bavail > 1024:
             raise NoEffect("there is room left")
         yield lambda: _fill(ballast)
     finally:
@@ -121,7 +121,7 @@ async def make_read_only(field: Field, node: Node) -> None:
     node.wanted = False
     disk.remount("abort")
     try:
-        (disk.folder / "probe").touch()
+        (disk.directory / "probe").touch()
     except OSError as error:
         field.say(f"{node!r}: {error}")
     else:
@@ -152,7 +152,7 @@ async def power_on(field: Field, nodes: list[Node]) -> None:
 def _mount_again(disk: LoopDisk) -> None:
     disk.cut_power()
     disk.unmount()
-    assert not os.path.ismount(disk.folder), f"{disk.folder} is still in use"
+    assert not os.path.ismount(disk.directory), f"{disk.directory} is still in use"
     disk.mount()
 
 
@@ -162,7 +162,7 @@ async def cut_power(field: Field, nodes: list[Node], step: Step) -> None:
         node.wanted = False
         field.ground.disks[node.node_id].cut_power()
     try:
-        (field.ground.disks[nodes[0].node_id].folder / "probe").touch()
+        (field.ground.disks[nodes[0].node_id].directory / "probe").touch()
     except OSError:
         await asyncio.gather(*(node.kill() for node in nodes if node.running))
         await asyncio.sleep(step.hold / 2)

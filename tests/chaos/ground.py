@@ -54,21 +54,21 @@ class Ground:
         for node in self.cluster.nodes.values():
             if node.node_id in self.disks and node.data.exists():
                 with contextlib.suppress(shutil.Error):  # what cannot be read stays away
-                    shutil.copytree(node.data, node.folder / "data", dirs_exist_ok=True)
+                    shutil.copytree(node.data, node.directory / "data", dirs_exist_ok=True)
 
 
 @contextlib.asynccontextmanager
-async def open_ground(folder: Path, *, privileged: bool) -> AsyncIterator[Ground]:
+async def open_ground(directory: Path, *, privileged: bool) -> AsyncIterator[Ground]:
     """All brokers serve. Whatever happens, processes, namespaces, mounts and loop devices are gone afterwards."""
     if not privileged:
-        async with ProcessCluster(folder, kafka=True) as cluster:
+        async with ProcessCluster(directory, kafka=True) as cluster:
             yield Ground(cluster, None, {})
         return
     with contextlib.ExitStack() as left, Network(3) as network, network.entered():
-        cluster = NetnsCluster(folder, network, kafka=True)
+        cluster = NetnsCluster(directory, network, kafka=True)
         disks = {}
         for node in cluster.nodes.values():
-            disks[node.node_id] = disk = LoopDisk(node.folder, DISK_MIB)
+            disks[node.node_id] = disk = LoopDisk(node.directory, DISK_MIB)
             left.callback(disk.unmount)
             disk.mount()
             _move(node, disk)
@@ -78,7 +78,7 @@ async def open_ground(folder: Path, *, privileged: bool) -> AsyncIterator[Ground
 
 def _move(node: Node, disk: LoopDisk) -> None:
     """A broker that has not started yet will have its data there."""
-    data = disk.folder / "data"
+    data = disk.directory / "data"
     shutil.move(node.data, data)
     node.data = data
     node.settings["FLYQ_BROKER__DATA_DIR"] = str(data)

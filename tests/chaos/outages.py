@@ -71,7 +71,7 @@ async def frozen(field, node):
     """Every change to the file system blocks in the kernel."""
     disk = field.ground.disks[node.node_id]
     with disk.frozen():
-        write = asyncio.ensure_future(asyncio.to_thread((disk.folder / "probe").touch))
+        write = asyncio.ensure_future(asyncio.to_thread((disk.directory / "probe").touch))
         yield
         blocked = not write.done()
     await write

@@ -131,7 +131,7 @@ async def _restart(field: Field, node: Node, **settings: str) -> None:
 
 async def rolling_upgrade(field: Field, step: Step) -> None:
     """From the commit before this one: all run the old program, then each changes to the new one."""
-    old = await asyncio.to_thread(_previous, field.cluster.folder / "previous")
+    old = await asyncio.to_thread(_previous, field.cluster.directory / "previous")
     await asyncio.gather(*(node.kill() for node in field.nodes))
     for node in field.nodes:
         await node.launch(**old)
@@ -140,18 +140,18 @@ async def rolling_upgrade(field: Field, step: Step) -> None:
         await _restart(field, node)
 
 
-def _previous(folder: Path) -> dict[str, str]:
+def _previous(directory: Path) -> dict[str, str]:
     """What makes a broker run the program of the commit before, unpacked. Raises `NoEffect` without a history."""
-    if not folder.exists():
+    if not directory.exists():
         made = subprocess.run(["git", "-C", ROOT, "archive", "HEAD^", "flyq"], capture_output=True, check=False)
         if made.returncode:
             raise NoEffect(f"there is no commit before this one: {made.stderr.decode().strip()}")
-        folder.mkdir()
-        subprocess.run(["tar", "-x", "-C", folder], input=made.stdout, check=True)
-    settings = {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
+        directory.mkdir()
+        subprocess.run(["tar", "-x", "-C", directory], input=made.stdout, check=True)
+    settings = {"PYTHONPATH": str(directory), "PYTHONSAFEPATH": "1"}
     look = [sys.executable, "-c", "import flyq; print(flyq.__file__)"]
     found = subprocess.run(look, capture_output=True, text=True, env=environment(**settings), check=True).stdout
-    if not found.startswith(str(folder)):
+    if not found.startswith(str(directory)):
         raise NoEffect(f"{found.strip()} would run instead of the old program")
     return settings
 

@@ -52,7 +52,7 @@ async def add_broker(field: Field, step: Step) -> None:
     ports = [port for port in free_ports(len(cluster.ports) + 4) if port not in cluster.ports][:4]
     cluster.ports += ports
     broker = parse_broker(":".join(map(str, [f"{number}@{neighbour.host}", *ports[:3]])))._replace(kafka_port=ports[3])
-    write_broker(fs, plan_join(fs, str(cluster.folder), described, broker, datetime.datetime.now(datetime.UTC)))
+    write_broker(fs, plan_join(fs, str(cluster.directory), described, broker, datetime.datetime.now(datetime.UTC)))
     node = cluster.observers[number] = Node(cluster, number, neighbour.host, ports[0])
     node.network = neighbour.network
     await node.start()

@@ -19,7 +19,7 @@ from tests.support.cluster import Node, ProcessCluster
 async def start(version: Version, *nodes: Node) -> None:
     """Start brokers and wait until they are ready."""
     for node in nodes:
-        command = version.command("flyq", "serve", "-c", node.folder / "flyq.toml")
+        command = version.command("flyq", "serve", "-c", node.directory / "flyq.toml")
         env = version.environment(FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS="500")
         with node.log.open("ab") as log:
             node.process = await asyncio.create_subprocess_exec(
@@ -40,7 +40,7 @@ async def replace(cluster: ProcessCluster, version: Version, *nodes: Node) -> No
 
 def unused_ports(cluster: ProcessCluster, count: int) -> list[int]:
     """Return free ports that no stopped broker is configured to use."""
-    configured = "".join(path.read_text() for path in cluster.folder.glob("*/flyq.toml"))
+    configured = "".join(path.read_text() for path in cluster.directory.glob("*/flyq.toml"))
     return [port for port in free_ports(count + 10) if str(port) not in configured][:count]
 
 
@@ -48,7 +48,7 @@ def enable_kafka(cluster: ProcessCluster, *nodes: Node) -> list[int]:
     """Configure the Kafka listener for the next start, and return its ports."""
     ports = unused_ports(cluster, len(nodes))
     for node, port in zip(nodes, ports, strict=True):
-        with (node.folder / "flyq.toml").open("a") as file:
+        with (node.directory / "flyq.toml").open("a") as file:
             file.write(f"\n[kafka]\nenabled = true\nport = {port}\n")
     return ports
 
@@ -60,7 +60,7 @@ async def deploy(version: Version, directory: Path, kind: str, *, kafka: bool = 
     if kind == "standalone":
         node = cluster.nodes[1]
         node.wipe()
-        (node.folder / "flyq.toml").write_text(f'[broker]\ndata_dir = "data"\n[listen]\nport = {node.port}\n')
+        (node.directory / "flyq.toml").write_text(f'[broker]\ndata_dir = "data"\n[listen]\nport = {node.port}\n')
     else:
         await _initialize(version, cluster)
     if kafka:
@@ -77,9 +77,9 @@ async def _initialize(version: Version, cluster: ProcessCluster) -> None:
     """Replace the cluster's files with those of `version`, keeping the ports."""
     brokers = []
     for node in cluster.nodes.values():
-        peer = load_settings(str(node.folder / "flyq.toml"), {}, {}).section("peer")
+        peer = load_settings(str(node.directory / "flyq.toml"), {}, {}).section("peer")
         brokers.append(f"{node.node_id}@{node.address}:{peer.port}:{peer.raft_port}")
-    shutil.rmtree(cluster.folder)
-    await version.run("flyq", "admin", "cluster", "init", "--dir", cluster.folder, "--brokers", ",".join(brokers))
-    cluster.access = load_settings(str(cluster.folder / "client.toml"), {}, {}).section("client")
+    shutil.rmtree(cluster.directory)
+    await version.run("flyq", "admin", "cluster", "init", "--dir", cluster.directory, "--brokers", ",".join(brokers))
+    cluster.access = load_settings(str(cluster.directory / "client.toml"), {}, {}).section("client")
     cluster.tls = client_tls(cluster.access.authority)

@@ -14,10 +14,10 @@ from tests.support.scaling import adopt, procedure, refusal, shell
 
 async def test_one_to_three(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path / "new", "standalone") as cluster:
-        await release.run("application", "populate", cluster.folder)
+        await release.run("application", "populate", cluster.directory)
         before, old = await dump(release, cluster), cluster.nodes[1]
         await old.kill()
-        for path in cluster.folder.glob("authority.*"):
+        for path in cluster.directory.glob("authority.*"):
             path.unlink()
         logs = {path: path.stat() for path in old.data.glob("*/*.log")}
         await shell(cluster, procedure("From one voter to three").replace("flyq.toml", "new/1/flyq.toml"))
@@ -26,23 +26,23 @@ async def test_one_to_three(release: Version, tmp_path: Path) -> None:
         await asyncio.gather(*(node.start() for node in new))
         await cluster.start([old])
         assert await dump(release, cluster) == before
-        await release.run("application", "resume", cluster.folder)
+        await release.run("application", "resume", cluster.directory)
         await assert_healthy(cluster)
 
 
 async def test_three_to_five(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path / "new", "cluster") as cluster:
-        await release.run("application", "populate", cluster.folder)
+        await release.run("application", "populate", cluster.directory)
         before, (one, two, three) = await dump(release, cluster), cluster.nodes.values()
         await asyncio.gather(*(node.kill() for node in (one, two, three)))
-        config = one.folder / "flyq.toml"
+        config = one.directory / "flyq.toml"
         voters = load_config(str(config), {}, {})[0].cluster.brokers
         assert "Editing the list" in await refusal(one, FLYQ_CLUSTER__BROKERS=voters[0])
 
         command = procedure("From three voters to five")
         await shell(cluster, command.replace("/etc/flyq", "new/1"))
         grown = config.read_bytes()
-        config.write_bytes((one.folder / "flyq.toml.before-grow").read_bytes())
+        config.write_bytes((one.directory / "flyq.toml.before-grow").read_bytes())
         assert "Editing the list" in await refusal(one)
         if release.name == "0.1.0":
             assert "written by a newer FlyQ" in await refusal(one, PYTHONPATH=str(release.root), PYTHONSAFEPATH="1")
@@ -55,7 +55,7 @@ async def test_three_to_five(release: Version, tmp_path: Path) -> None:
         await shell(cluster, command.replace("/etc/flyq/flyq.toml --dir new", "new/2/flyq.toml new/3/flyq.toml"))
         await cluster.start([two, three])
         assert await dump(release, cluster) == before
-        await release.run("application", "resume", cluster.folder)
+        await release.run("application", "resume", cluster.directory)
         await assert_healthy(cluster)
         views = await (await cluster.client()).admin.describe_raft()
         assert [(view.full, len(view.voters)) for view in views.values()] == [(True, 5)] * 5

@@ -55,7 +55,7 @@ async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
             await raw.call(k.ElectLeadersRequest())
             again = await raw.call(k.ElectLeadersRequest(0, [k.TopicPartitions("plain", [0])]))
             assert again.replica_election_results[0].partition_result[0].error_code == 84
-        config = ("--config", cluster.folder / "client.toml")
+        config = ("--config", cluster.directory / "client.toml")
         listed = await release.run("flyq", "admin", "acls", "list", *config)
         assert "User:admin" in listed and "User:ann" not in listed
         assert "retention.ms" in await release.run("flyq", "admin", "topics", "describe", "keyed", *config)

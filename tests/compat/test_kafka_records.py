@@ -69,7 +69,17 @@ async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
         records = kafka_records(await fetch(2))
         assert len(records) == 26
         assert list(read_records(await fetch(3))) == records
-        command = ("consume", "t", "--config", cluster.folder / "client.toml", "-o", "start", "-e", "-f", r"%o %k %d\n")
+        command = (
+            "consume",
+            "t",
+            "--config",
+            cluster.directory / "client.toml",
+            "-o",
+            "start",
+            "-e",
+            "-f",
+            r"%o %k %d\n",
+        )
         output = await release.run("flyq", *command)
         assert output.splitlines() == [f"{r.offset} {r.key.decode()} {r.timestamp}" for r in records]
 

@@ -55,7 +55,7 @@ async def check_standalone(version: Version, directory: Path) -> None:
         await version.run("application", "populate", directory)
         before = await version.run("application", "dump", directory)
         await node.kill()
-        config = node.folder / "flyq.toml"
+        config = node.directory / "flyq.toml"
         config.write_text(config.read_text() + "[limits]\nhello_timeout_ms = 2000\n")
         await start(version, node)
         idle, writer = await asyncio.open_connection(node.host, node.port)
@@ -83,8 +83,8 @@ async def check_schema(version: Version, directory: Path) -> None:
     async with deploy(version, directory, "standalone") as cluster:
         node = cluster.nodes[1]
         await node.stop()
-        (node.folder / "order.json").write_text('{"required": ["id"]}')
-        config = node.folder / "flyq.toml"
+        (node.directory / "order.json").write_text('{"required": ["id"]}')
+        config = node.directory / "flyq.toml"
         config.write_text(config.read_text() + '[validation]\nfolder = "."\n')
         await start(version, node)
         client = await cluster.client()

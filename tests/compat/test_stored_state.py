@@ -19,28 +19,30 @@ pytestmark = on_releases(*KAFKA_RELEASES)
 
 
 async def run_both(version: Version, action: str, cluster: ProcessCluster) -> None:
-    await asyncio.gather(*(version.run(name, action, cluster.folder) for name in ("application", "kafka_application")))
+    await asyncio.gather(
+        *(version.run(name, action, cluster.directory) for name in ("application", "kafka_application"))
+    )
 
 
 async def dump_both(version: Version, cluster: ProcessCluster) -> dict[str, Any]:
     state = await dump(version, cluster)
-    return state | {"kafka": json.loads(await version.run("kafka_application", "dump", cluster.folder))}
+    return state | {"kafka": json.loads(await version.run("kafka_application", "dump", cluster.directory))}
 
 
 async def cli(version: Version, cluster: ProcessCluster, line: str) -> str:
-    return await version.run("flyq", "admin", *line.split(), "--config", cluster.folder / "client.toml")
+    return await version.run("flyq", "admin", *line.split(), "--config", cluster.directory / "client.toml")
 
 
 async def grow(release: Version, cluster: ProcessCluster) -> None:
     """Convert the standalone broker to three voters with the release's command."""
     await cluster.stop()
-    for path in cluster.folder.glob("authority.*"):
+    for path in cluster.directory.glob("authority.*"):
         path.unlink()
     ports = iter(unused_ports(cluster, 11))
     client_ports = {1: cluster.nodes[1].port, 2: next(ports), 3: next(ports)}
     brokers = ",".join(f"{n}@127.0.0.1:{port}:{next(ports)}:{next(ports)}" for n, port in client_ports.items())
-    line = f"--dir {cluster.folder} --brokers {brokers} --yes" + "".join(f" --kafka-port {port}" for port in ports)
-    await release.run("flyq", "admin", "cluster", "grow", cluster.nodes[1].folder / "flyq.toml", *line.split())
+    line = f"--dir {cluster.directory} --brokers {brokers} --yes" + "".join(f" --kafka-port {port}" for port in ports)
+    await release.run("flyq", "admin", "cluster", "grow", cluster.nodes[1].directory / "flyq.toml", *line.split())
     adopt(cluster, 2)
     adopt(cluster, 3)
     await start(release, *cluster.nodes.values())
@@ -80,12 +82,12 @@ async def test_a_backup_is_restored_and_updated(release: Version, tmp_path: Path
         await run_both(release, "populate", old)
         expected = await dump_both(release, old)
         await cli(release, old, f"backup create {backup}")
-        await release.run("kafka_application", "resume", old.folder)
+        await release.run("kafka_application", "resume", old.directory)
         shutil.copytree(backup, updated)
         await cli(CURRENT, old, f"backup create {updated}")
 
     async with deploy(CURRENT, tmp_path / "new", "cluster", kafka=True) as new:
-        shutil.copy(old.folder / "token", new.folder)
+        shutil.copy(old.directory / "token", new.directory)
         await cli(CURRENT, new, f"backup restore {backup} --yes")
         restored = await dump_both(CURRENT, new)
         # A restore assigns new topic ids, and leaves groups without members.

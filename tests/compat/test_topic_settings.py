@@ -39,6 +39,6 @@ async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
             deliveries = [producer.send_nowait("__heartbeat", b"v", timestamp=time) for time in (1, 5000)]
             times = [(await delivery).timestamp for delivery in deliveries]
         assert min(times) > 5000
-        config = ("--config", cluster.folder / "client.toml")
+        config = ("--config", cluster.directory / "client.toml")
         lines = await release.run("flyq", "consume", "__heartbeat", "-o", "start", "-e", "-f", "json", *config)
         assert [json.loads(line)["timestamp"] for line in lines.splitlines() if line.startswith("{")] == times

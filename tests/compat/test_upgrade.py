@@ -19,7 +19,7 @@ from tests.support.cluster import ProcessCluster
 
 async def dump(client: Version, cluster: ProcessCluster) -> dict[str, Any]:
     await cluster.in_sync()
-    state = json.loads(await client.run("application", "dump", cluster.folder))
+    state = json.loads(await client.run("application", "dump", cluster.directory))
     counts = {topic: len(state["records"][topic]) for topic in ("orders", "profiles", "Audit.Log-1", "recreated")}
     assert counts == {"orders": 300, "profiles": 6, "Audit.Log-1": 6, "recreated": 0}
     assert sum(state["offsets"].values()) == 100
@@ -34,7 +34,7 @@ async def assert_healthy(cluster: ProcessCluster) -> None:
 
     await cluster.until(healthy, "every broker is healthy")
     # Replication would hide a log that one broker rejected and fetched again.
-    assert not list(cluster.folder.glob("*/data/set-aside/*"))
+    assert not list(cluster.directory.glob("*/data/set-aside/*"))
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ async def wait_for_progress(*loads: asyncio.subprocess.Process) -> None:
 
 
 async def doctor_on_versions(cluster: ProcessCluster) -> tuple[str, str]:
-    config = cluster.folder / "client.toml"
+    config = cluster.directory / "client.toml"
     async with CURRENT.spawn("flyq", "doctor", "--format", "json", "--config", config) as doctor:
         output, _ = await asyncio.wait_for(doctor.communicate(), TIMEOUT)
     [finding] = [finding for finding in json.loads(output)["findings"] if finding["code"] == "versions"]

@@ -63,15 +63,15 @@ class ListMachine:
 class Bench:
     """Starts nodes of one kind on one disk, one after the other."""
 
-    def __init__(self, make: Callable[..., Consensus], fs: FileSystem, folder: str) -> None:
+    def __init__(self, make: Callable[..., Consensus], fs: FileSystem, directory: str) -> None:
         self.make = make
         self.fs = fs
-        self.folder = folder
+        self.directory = directory
         self.failures: list[FlyqError] = []
         self.nodes: list[Consensus] = []
 
     def node(self, machine: StateMachine, **options: Any) -> Consensus:
-        node = self.make(self.fs, f"{self.folder}/raft", machine, self.failures.append, **options)
+        node = self.make(self.fs, f"{self.directory}/raft", machine, self.failures.append, **options)
         self.nodes.append(node)
         return node
 
@@ -82,17 +82,17 @@ class Bench:
 
 
 def single_node(
-    fs: FileSystem, folder: str, machine: StateMachine, on_failure: Callable[[FlyqError], None], **options: Any
+    fs: FileSystem, directory: str, machine: StateMachine, on_failure: Callable[[FlyqError], None], **options: Any
 ) -> Consensus:
-    return StandaloneNode(fs, folder, machine, cluster_id="cluster-1", on_failure=on_failure, **options)
+    return StandaloneNode(fs, directory, machine, cluster_id="cluster-1", on_failure=on_failure, **options)
 
 
 def group(
-    fs: FileSystem, folder: str, machine: StateMachine, on_failure: Callable[[FlyqError], None], **options: Any
+    fs: FileSystem, directory: str, machine: StateMachine, on_failure: Callable[[FlyqError], None], **options: Any
 ) -> Consensus:
     """Three nodes; the first is the one under test. The disks of the others stay while that of the first does."""
     companions = COMPANIONS.setdefault(fs, Companions())
-    return Group(fs, folder, machine, on_failure, companions, **options)
+    return Group(fs, directory, machine, on_failure, companions, **options)
 
 
 COMPANIONS: WeakKeyDictionary[FileSystem, Companions] = WeakKeyDictionary()
@@ -301,7 +301,7 @@ async def test_an_index_is_never_used_twice(bench: Bench) -> None:
 
 
 @ONLY_SINGLE
-async def test_a_folder_that_must_be_there_and_is_not_is_refused(bench: Bench) -> None:
+async def test_a_directory_that_must_be_there_and_is_not_is_refused(bench: Bench) -> None:
     with pytest.raises(CorruptState, match="restore"):
         await bench.started(create=False)
 

@@ -154,7 +154,7 @@ def test_reading_a_whole_file_is_bounded(place: Place) -> None:
     assert caught.value.errno == errno.EFBIG
 
 
-def test_folders_are_made_with_their_parents_and_listed_in_order(place: Place) -> None:
+def test_directories_are_made_with_their_parents_and_listed_in_order(place: Place) -> None:
     deep = f"{place.root}/x/y/z"
     place.fs.make_dirs(deep)
     place.fs.make_dirs(deep)
@@ -175,7 +175,7 @@ def test_rename_replaces_a_file(place: Place) -> None:
     assert place.fs.list_dir(place.root) == ["old"]
 
 
-def test_rename_moves_a_folder_with_what_is_in_it(place: Place) -> None:
+def test_rename_moves_a_directory_with_what_is_in_it(place: Place) -> None:
     place.fs.make_dirs(f"{place.root}/t-0")
     place.fs.make_dirs(f"{place.root}/aside")
     put(place, "t-0/a", b"1")
@@ -186,8 +186,8 @@ def test_rename_moves_a_folder_with_what_is_in_it(place: Place) -> None:
 
 def test_rename_never_replaces_the_wrong_kind(place: Place) -> None:
     file = put(place, "file", b"1")
-    for folder in ("empty", "full"):
-        place.fs.make_dirs(f"{place.root}/{folder}")
+    for directory in ("empty", "full"):
+        place.fs.make_dirs(f"{place.root}/{directory}")
     put(place, "full/a", b"")
     with pytest.raises(IsADirectoryError):
         place.fs.rename(file, f"{place.root}/empty")
@@ -238,7 +238,7 @@ def test_durable_writing_replaces_and_leaves_nothing_behind(place: Place) -> Non
     assert place.fs.list_dir(place.root) == ["state"]
 
 
-def test_syncing_folders_and_everything_works(place: Place) -> None:
+def test_syncing_directories_and_everything_works(place: Place) -> None:
     put(place, "a", b"1")
     place.fs.sync_dir(place.root)
     place.fs.sync_all(place.root)
@@ -260,7 +260,7 @@ def test_times_of_files(place: Place) -> None:
         place.fs.file_times(f"{place.root}/none")
 
 
-def test_a_folder_is_locked_once(place: Place) -> None:
+def test_a_directory_is_locked_once(place: Place) -> None:
     lock = place.fs.lock_directory(place.root)
     with pytest.raises(DataFolderLocked, match=place.root):
         place.fs.lock_directory(place.root)

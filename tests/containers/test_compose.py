@@ -56,10 +56,10 @@ class Deployed(NamedTuple):
 
 @pytest.fixture(scope="module")
 def deployed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployed]:
-    folder = tmp_path_factory.mktemp("client")
+    directory = tmp_path_factory.mktemp("client")
     require_engine()
     with ImageParts() as parts, DockerEngine() as engine, pytest.MonkeyPatch.context() as patch:
-        for name, value in {**engine.environment, "FLYQ_CLIENT": str(folder)}.items():
+        for name, value in {**engine.environment, "FLYQ_CLIENT": str(directory)}.items():
             patch.setenv(name, value)
         parts.build(engine)
         with engine.entered():
@@ -67,7 +67,7 @@ def deployed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployed]:
             made = compose.make()
             assert (made.returncode, made.stdout) == (0, "the cluster was created\n"), made.stderr
             compose.start()
-            yield Deployed(compose, folder / "client.toml")
+            yield Deployed(compose, directory / "client.toml")
 
 
 def run(deployed: Deployed, *arguments: str, data: bytes = b"") -> subprocess.CompletedProcess[bytes]:

@@ -49,11 +49,11 @@ class QuickRun(NamedTuple):
 def quick_runs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], QuickRun]]:
     """Of one broker and of a cluster, at the same time: no figure counts."""
 
-    def run(folder: Path, *arguments: str) -> QuickRun:
-        output = folder / "results.json"
-        done = bench("--quick", "--output", str(output), "--folder", str(folder), *arguments)
+    def run(directory: Path, *arguments: str) -> QuickRun:
+        output = directory / "results.json"
+        done = bench("--quick", "--output", str(output), "--directory", str(directory), *arguments)
         assert done.returncode == 0, done.stderr[-3000:]
-        assert [path.name for path in folder.iterdir()] == ["results.json"]  # nothing else is left behind
+        assert [path.name for path in directory.iterdir()] == ["results.json"]  # nothing else is left behind
         return QuickRun(done.stdout, output.read_bytes())
 
     cluster = "--nodes", "3", "--peer-tls", "on", "latency-produce", "cpu-produce-16KiB", "topics-create"

@@ -117,12 +117,12 @@ def test_a_missing_program_is_named_with_its_package(bare: Path) -> None:
 def test_what_was_fetched_halfway_is_fetched_again(bare: Path) -> None:
     calls = []
 
-    def fetch(folder: Path) -> None:
-        assert not list(folder.iterdir())
-        (folder / "half").touch()
-        calls.append(folder)
+    def fetch(directory: Path) -> None:
+        assert not list(directory.iterdir())
+        (directory / "half").touch()
+        calls.append(directory)
         if len(calls) == 1:
-            run(["/bin/sh", "-c", "echo no such host >&2; exit 6"], folder)
+            run(["/bin/sh", "-c", "echo no such host >&2; exit 6"], directory)
 
     with pytest.raises(Unavailable, match="no such host"):
         cached("thing", fetch)

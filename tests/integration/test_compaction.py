@@ -89,9 +89,9 @@ async def test_readers_get_the_newest_of_each_key(broker: Broker, client: Client
         assert (await consumer.getone()).offset == records[0].offset
         backwards = [record.offset async for record in consumer.backwards(len(records))]
         assert backwards == [record.offset for record in reversed(records)]
-    folder = str(tmp_path / "t-0")
-    assert [p for p in verify.verify(OsFileSystem(), folder, deep=True) if p.kind != "tail"] == []
-    stat = offline.stat(OsFileSystem(), folder)
+    directory = str(tmp_path / "t-0")
+    assert [p for p in verify.verify(OsFileSystem(), directory, deep=True) if p.kind != "tail"] == []
+    stat = offline.stat(OsFileSystem(), directory)
     assert sum(segment.holes for segment in stat.segments) > 0
     assert all(segment.min_timestamp > 10**12 for segment in stat.segments if segment.records)
 

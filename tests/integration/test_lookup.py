@@ -147,17 +147,17 @@ async def until(done: Callable[[], bool]) -> None:
 
 def offline_faults(data_dir: Path) -> list[str]:
     """What `flyq log verify` has to say."""
-    folders = sorted(data_dir.glob("t-*"))
+    directories = sorted(data_dir.glob("t-*"))
     return [
         file.damage
-        for folder in folders
-        for file in find_files(OsFileSystem(), str(folder), verify=True)
+        for directory in directories
+        for file in find_files(OsFileSystem(), str(directory), verify=True)
         if file.damage
     ]
 
 
-def index_files(folder: Path) -> list[Path]:
-    return sorted(folder.glob("t-*/lookup/*"))
+def index_files(directory: Path) -> list[Path]:
+    return sorted(directory.glob("t-*/lookup/*"))
 
 
 async def test_look_ups_equal_a_full_scan(broker: Broker, client: Client) -> None:

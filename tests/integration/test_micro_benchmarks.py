@@ -36,13 +36,13 @@ def test_a_commit_is_measured_beside_the_working_tree(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(not (ROOT / ".git").exists(), reason="there are no commits to compare with")
 def test_a_commit_falls_back_to_its_own_benchmarks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    tree = make_side(tmp_path / "tree", None).folder
+    tree = make_side(tmp_path / "tree", None).directory
     (tree / ".git").symlink_to(ROOT / ".git")
     (tree / "bench/micro/test_frames.py").write_text("import flyq.moved")
     monkeypatch.setattr("bench.sides.ROOT", tree)
     side = make_side(tmp_path / "base", "HEAD")
     assert "uses its own bench/" in side.note and "flyq.moved" in side.note
-    assert "def test_" in (side.folder / "bench/micro/test_frames.py").read_text()
+    assert "def test_" in (side.directory / "bench/micro/test_frames.py").read_text()
 
 
 def test_nothing_is_left_of_a_run_that_is_interrupted(tmp_path: Path) -> None:

@@ -132,7 +132,7 @@ def test_a_slice_has_every_record_once(tmp_path: Path) -> None:
     output = tmp_path / "soak.json"
     command = ["-m", "bench.soak", "--minutes", "0.01", "--full-seconds", "0.4", "--interval", "0.1", "--output"]
     done = subprocess.run(
-        [sys.executable, *command, str(output), "--folder", str(tmp_path)],
+        [sys.executable, *command, str(output), "--directory", str(tmp_path)],
         cwd=ROOT, capture_output=True, text=True, check=False, timeout=300,
     )  # fmt: skip
     assert [path.name for path in tmp_path.iterdir()] == ["soak.json"], done.stderr[-3000:]

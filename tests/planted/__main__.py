@@ -35,10 +35,10 @@ def main() -> int:
     chosen = [breakage for breakage in breakages() if options.only in breakage.name]
     print(f"{len(chosen)} breakages, seeds from {options.first} on", flush=True)
     found: dict[str, Found] = {}
-    with tempfile.TemporaryDirectory(prefix="flyq-planted-") as folder:
+    with tempfile.TemporaryDirectory(prefix="flyq-planted-") as directory:
         for breakage in chosen:
             try:
-                one = hunt(breakage, Path(folder, breakage.name), options.first, options.minutes * 60)
+                one = hunt(breakage, Path(directory, breakage.name), options.first, options.minutes * 60)
             except (NotFound, PatchOutdated) as error:
                 print(f"{breakage.name}: NOT FOUND: {error}", flush=True)
                 continue

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-FOLDER = Path(__file__).parent / "breakages"
+DIRECTORY = Path(__file__).parent / "breakages"
 
 
 class PatchOutdated(Exception):
@@ -46,7 +46,7 @@ class Breakage(NamedTuple):
 
 def breakages() -> list[Breakage]:
     """All that there are, by name."""
-    return [parse(path.stem, path.read_text()) for path in sorted(FOLDER.glob("*.patch"))]
+    return [parse(path.stem, path.read_text()) for path in sorted(DIRECTORY.glob("*.patch"))]
 
 
 def parse(name: str, text: str) -> Breakage:

@@ -249,7 +249,7 @@ class Story:
         assert log is not None
         log.checkpoint()
         self.world.oracle.shadow(node.id, self.partition).damaged = True
-        path = f"{log.folder}/{log.segments[0].base_offset:020d}.log"
+        path = f"{log.directory}/{log.segments[0].base_offset:020d}.log"
         self.world.oracle.takes(node, self.partition, lambda: node.fs.flip_bit(path, 65))
 
     def do_scrub(self, words: list[str]) -> None:

@@ -49,7 +49,7 @@ from tests.sim.compaction_model import (
 from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
-FOLDER = "/data/t-0"
+DIRECTORY = "/data/t-0"
 COPY = "/copy/t-0"
 IDENTITY = PartitionIdentity("c1", 5, "t", 0)
 RETENTION_MS = 5_000
@@ -92,7 +92,7 @@ class CompactionSim:
         """The shortest that it ever was."""
         self.fs.make_dirs("/data")
         self.fs.make_dirs("/copy")
-        self.log = Log.create(self.fs, FOLDER, IDENTITY, self.config, self.clock, cache=self.cache())
+        self.log = Log.create(self.fs, DIRECTORY, IDENTITY, self.config, self.clock, cache=self.cache())
 
     def some_config(self) -> TopicConfig:
         return TopicConfig(
@@ -287,7 +287,7 @@ class CompactionSim:
 
     def compact(self) -> None:
         """Begin a pass or go on with one, or several steps at once."""
-        if self.at is not None and (self.at[0].source.folder != self.log.folder):
+        if self.at is not None and (self.at[0].source.directory != self.log.directory):
             self.at = None
         for _ in range(self.rng.choice((1, 1, 2, 20))):
             try:
@@ -441,7 +441,9 @@ class CompactionSim:
                 power = self.rng.random() < 0.6
 
     def reopen(self, candidates: Sequence[Candidate], survived: bool) -> None:
-        log = Log.open(self.fs, FOLDER, IDENTITY, self.config, self.clock, recovery=RecoveryPoint(), cache=self.cache())
+        log = Log.open(
+            self.fs, DIRECTORY, IDENTITY, self.config, self.clock, recovery=RecoveryPoint(), cache=self.cache()
+        )
         self.fs.crash_at(None)
         self.log = log
         self.trace.append(f"  opened: {log.log_start_offset} to {log.log_end_offset}, {log.report}")
@@ -473,13 +475,13 @@ class CompactionSim:
         """Indexes, snapshots and leftovers: whatever happens to them while the broker is down, records stay."""
         self.log.close(self.rng.random() < 0.5)
         self.at = None
-        paths = [p for p in self.fs.all_files() if p.startswith(FOLDER) and p.endswith("index")]
+        paths = [p for p in self.fs.all_files() if p.startswith(DIRECTORY) and p.endswith("index")]
         for path in self.rng.sample(paths, min(len(paths), 2)):
             if self.rng.random() < 0.5 or not self.fs.file_size(path):
                 self.fs.unlink(path)
             else:
                 self.fs.flip_bit(path)
-        self.fs.open_append(f"{FOLDER}/{self.model.first:020d}.log.swap").append([b"left over"])
+        self.fs.open_append(f"{DIRECTORY}/{self.model.first:020d}.log.swap").append([b"left over"])
         self.reopen([Candidate(self.model, self.model.end)], survived=True)
         assert not [path for path in self.fs.all_files() if path.endswith(".swap")]
 

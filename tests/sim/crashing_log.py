@@ -16,7 +16,7 @@ from tests.sim.material import Material
 from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
-FOLDER = "/data/orders-0"
+DIRECTORY = "/data/orders-0"
 IDENTITY = PartitionIdentity("c1", 5, "orders", 0)
 
 
@@ -43,7 +43,7 @@ class CrashingLog:
         self.old_ghosts: list[Outcome] = []
         self.config = self.material.config()
         self.fs.make_dirs("/data")
-        self.log = Log.create(self.fs, FOLDER, IDENTITY, self.config, self.clock, cache=self.cache())
+        self.log = Log.create(self.fs, DIRECTORY, IDENTITY, self.config, self.clock, cache=self.cache())
 
     def die(self, power: bool) -> None:
         """The machine or the process stops; open again, perhaps with further crashes on the way."""
@@ -87,7 +87,7 @@ class CrashingLog:
     def reopen(self, outcomes: Sequence[Outcome], cache_survived: bool) -> None:
         """Open, find out which outcome it is, and check everything against it."""
         point = self.rng.choice((self.points[-1], self.rng.choice(self.points), RecoveryPoint()))
-        log = Log.open(self.fs, FOLDER, IDENTITY, self.config, self.clock, recovery=point, cache=self.cache())
+        log = Log.open(self.fs, DIRECTORY, IDENTITY, self.config, self.clock, recovery=point, cache=self.cache())
         self.fs.crash_at(None)
         start, end = log.log_start_offset, log.log_end_offset
         self.trace.append(f"  opened: {start} to {end}, {log.report}")

@@ -14,7 +14,7 @@ import msgspec
 from flyq.model.index_fields import IndexField, index_fields
 from flyq.records.message import StoredRecord
 from flyq.records.reader import read_records
-from flyq.secondary.index_directory import FOLDER as LOOKUP
+from flyq.secondary.index_directory import DIRECTORY as LOOKUP
 from flyq.secondary.partition_index import PartitionIndex
 from flyq.secondary.search import EDGE, Query, search
 from flyq.secondary.verification import check_field
@@ -22,7 +22,7 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import IndexGap
 from flyq.storage.log.log import Log
 from tests.sim.compaction_model import CompactedModel
-from tests.sim.compaction_sim import FOLDER, CompactionSim
+from tests.sim.compaction_sim import DIRECTORY, CompactionSim
 from tests.support.sim_filesystem import SimulatedCrash
 
 FIELDS = index_fields("key,header:h,json:n,json:s")
@@ -130,7 +130,7 @@ class SecondarySim(CompactionSim):
                 pass
 
     def damage_index(self) -> None:
-        paths = [path for path in self.fs.all_files() if path.startswith(f"{FOLDER}/{LOOKUP}/")]
+        paths = [path for path in self.fs.all_files() if path.startswith(f"{DIRECTORY}/{LOOKUP}/")]
         for path in self.rng.sample(paths, min(len(paths), 2)):
             self.damages += 1
             if self.rng.random() < 0.3:

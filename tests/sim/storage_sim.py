@@ -21,7 +21,7 @@ from flyq.storage.log.log import Log
 from flyq.storage.producers import snapshot
 from flyq.storage.producers import state as producer_state
 from flyq.storage.segment.retention import segments_to_delete
-from tests.sim.crashing_log import FOLDER, IDENTITY, CrashingLog
+from tests.sim.crashing_log import DIRECTORY, IDENTITY, CrashingLog
 from tests.sim.log_checks import check_reads
 from tests.sim.log_model import LogModel, ModelBatch, Outcome, Producers, fold, verdict
 from tests.support.sim_filesystem import SimulatedCrash
@@ -359,7 +359,7 @@ class StorageSim(CrashingLog):
             return  # the format number stands outside the checksum; other formats than 3 are only reserved
         self.hit(damaged, within, paths)
         try:
-            log = Log.open(self.fs, FOLDER, IDENTITY, self.config, self.clock, recovery=point, cache=self.cache())
+            log = Log.open(self.fs, DIRECTORY, IDENTITY, self.config, self.clock, recovery=point, cache=self.cache())
         except CorruptLog:
             return
         assert log.log_end_offset == self.model.end

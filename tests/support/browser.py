@@ -27,8 +27,8 @@ class PageError(Exception):
 class Browser:
     """One tab. An async context manager."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._numbers = itertools.count(1)
         self._answers: dict[int, asyncio.Future[dict[str, Any]]] = {}
         self._session = ""
@@ -46,15 +46,15 @@ class Browser:
     async def __aenter__(self) -> Browser:
         program = self.find()
         assert program is not None, "chromium is not installed"
-        self._folder.mkdir(parents=True, exist_ok=True)
+        self._directory.mkdir(parents=True, exist_ok=True)
         flags = [
             "--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
             "--disable-component-update", "--disable-sync", "--disable-dev-shm-usage", "--hide-scrollbars",
-            "--remote-debugging-port=0", f"--user-data-dir={self._folder}",
+            "--remote-debugging-port=0", f"--user-data-dir={self._directory}",
         ]  # fmt: skip
         if os.geteuid() == 0:
             flags.append("--no-sandbox")
-        with (self._folder / "log").open("wb") as log:
+        with (self._directory / "log").open("wb") as log:
             self._process = await asyncio.create_subprocess_exec(
                 program, *flags, "about:blank", stdout=log, stderr=log, start_new_session=True
             )
@@ -66,7 +66,7 @@ class Browser:
         return self
 
     async def _connect(self) -> None:
-        port = self._folder / "DevToolsActivePort"
+        port = self._directory / "DevToolsActivePort"
         async with asyncio.timeout(TIMEOUT):
             while not port.exists() or len(port.read_text().split()) < 2:  # noqa: ASYNC110 (another process writes it)
                 await asyncio.sleep(0.05)

@@ -53,11 +53,11 @@ class Node:
         self.node_id = node_id
         self.host, self.port = host, port
         self.address = f"{host}:{port}"
-        self.folder = cluster.folder / str(node_id)
-        self.data = self.folder / "data"
-        self.log = self.folder / "broker.log"
-        self.clock_file = self.folder / "clock"
-        self.disk_file = self.folder / "disk-order"
+        self.directory = cluster.directory / str(node_id)
+        self.data = self.directory / "data"
+        self.log = self.directory / "broker.log"
+        self.clock_file = self.directory / "clock"
+        self.disk_file = self.directory / "disk-order"
         self.settings: dict[str, str] = {}
         """FLYQ_SECTION__KEY environment variables for this broker only."""
         self.network = ""
@@ -77,7 +77,7 @@ class Node:
         assert not self.running, f"{self!r} runs already"
         more = {**self._cluster.settings, **self.settings, **settings}
         env = environment(**more)
-        command = ("flyq", "serve", "-c", str(self.folder / "flyq.toml"))
+        command = ("flyq", "serve", "-c", str(self.directory / "flyq.toml"))
         if self._cluster.shim:
             env["SHIM_CLOCK_FILE"] = str(self.clock_file)
             env["SHIM_DISK_FILE"] = str(self.disk_file)
@@ -240,7 +240,7 @@ class ProcessCluster:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         size: int = 3,
         settings: Mapping[str, str] | None = None,
         *,
@@ -250,7 +250,7 @@ class ProcessCluster:
         security: bool = False,
         kafka: bool = False,
     ) -> None:
-        self.folder = folder
+        self.directory = directory
         self.shim = shim
         """Enables `jump_clock`, `order_disk` and `stall`, at the cost of a file read per clock read, write or fsync."""
         self.settings = {"FLYQ_TELEMETRY__LOG_LEVEL": "info", **(settings or {})}
@@ -262,8 +262,8 @@ class ProcessCluster:
             for number, host in enumerate(hosts, 1)
         ]
         plan = make_plan(brokers, peer_tls=peer_tls, security=security, insecure=True, kafka_ports=ports[3 * size :])
-        folder.mkdir(parents=True, exist_ok=True)
-        write_cluster(OsFileSystem(), str(folder), plan, datetime.datetime.now(datetime.UTC))
+        directory.mkdir(parents=True, exist_ok=True)
+        write_cluster(OsFileSystem(), str(directory), plan, datetime.datetime.now(datetime.UTC))
         self.nodes = {
             b.member.broker_id: Node(self, b.member.broker_id, b.member.host, b.client_port) for b in plan.brokers
         }
@@ -272,7 +272,7 @@ class ProcessCluster:
         self.unused_ids = itertools.count(size + 1)
         self.bootstrap = plan.bootstrap_servers
         self.kafka_bootstrap = plan.kafka_bootstrap_servers
-        self.access: ClientSection = load_settings(str(folder / "client.toml"), {}, {}).section("client")
+        self.access: ClientSection = load_settings(str(directory / "client.toml"), {}, {}).section("client")
         """The CLI's client settings; with `security`, they hold the superuser's credentials."""
         self.tls = client_tls(self.access.authority) if security else None
         self._client: Client | None = None

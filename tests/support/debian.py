@@ -30,35 +30,35 @@ def install(package: str) -> None:
             subprocess.run(["apt-get", "-q", *command], capture_output=True, check=False, timeout=300)
 
 
-def fetch(folder: Path, *arguments: str) -> None:
-    """Run `apt-get` in `folder`. On failure, update the package lists and retry; skip the test if that fails too."""
+def fetch(directory: Path, *arguments: str) -> None:
+    """Run `apt-get` in `directory`. On failure, update the package lists and retry; skip the test if that fails too."""
     command = ["apt-get", *arguments]
-    if not _run(command, folder):
+    if not _run(command, directory):
         return
     with _RENEWING:
-        if not _run(command, folder):
+        if not _run(command, directory):
             return  # Another thread has updated the lists.
-        _run(["apt-get", "update"], folder)
-        if trouble := _run(command, folder):
+        _run(["apt-get", "update"], directory)
+        if trouble := _run(command, directory):
             pytest.skip(f"Debian's packages cannot be had (apt-get {arguments[-1]}): {trouble[-300:]}")
 
 
-def fetch_with_needs(folder: Path, packages: Sequence[str], *, whole: bool = False) -> None:
+def fetch_with_needs(directory: Path, packages: Sequence[str], *, whole: bool = False) -> None:
     """Download packages and their missing dependencies; with `whole`, all dependencies, for a standalone root."""
-    (folder / "partial").mkdir(parents=True)
+    (directory / "partial").mkdir(parents=True)
     state = ["-o", "Dir::State::status=/dev/null", "-o", "Dir::Cache::pkgcache="] if whole else []
     install = ["install", "--download-only", "--no-install-recommends", "--yes", *packages]
-    fetch(folder, "-o", f"Dir::Cache::archives={folder}", *state, *install)
+    fetch(directory, "-o", f"Dir::Cache::archives={directory}", *state, *install)
 
 
-def unpack(folder: Path, target: Path) -> None:
-    """Extract every package in `folder` into `target`, and delete the package files."""
-    for package in sorted(folder.glob("*.deb")):
+def unpack(directory: Path, target: Path) -> None:
+    """Extract every package in `directory` into `target`, and delete the package files."""
+    for package in sorted(directory.glob("*.deb")):
         subprocess.run(["dpkg-deb", "-x", package, target], check=True)
         package.unlink()
 
 
-def _run(command: Sequence[str], folder: Path) -> str:
+def _run(command: Sequence[str], directory: Path) -> str:
     """Run a command and return its error message, or an empty string on success."""
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
     return (done.stderr.strip() or f"it ended with {done.returncode}") if done.returncode else ""

@@ -21,7 +21,7 @@ import pytest
 
 from tests.support.debian import fetch_with_needs, require_packages, unpack
 from tests.support.loop_disk import require_privileges
-from tests.support.memory_folder import new_folder
+from tests.support.memory_directory import new_directory
 from tests.support.netns import inside
 
 START_SECONDS = 60.0
@@ -66,15 +66,15 @@ class DockerEngine:
     """
 
     def __init__(self) -> None:
-        self.folder = new_folder("flyq-docker-")
-        self._root = self.folder / "root"
-        self._group = self.folder.name
+        self.directory = new_directory("flyq-docker-")
+        self._root = self.directory / "root"
+        self._group = self.directory.name
         self._process: subprocess.Popen[bytes] | None = None
-        programs = [self.folder / "bin", self._root / "usr" / "bin", "/usr/sbin", "/usr/bin"]
+        programs = [self.directory / "bin", self._root / "usr" / "bin", "/usr/sbin", "/usr/bin"]
         self.environment = {
             "PATH": os.pathsep.join([*map(str, programs), os.environ["PATH"]]),
-            "DOCKER_HOST": f"unix://{self.folder}/docker.sock",
-            "DOCKER_CONFIG": str(self.folder / "client"),
+            "DOCKER_HOST": f"unix://{self.directory}/docker.sock",
+            "DOCKER_CONFIG": str(self.directory / "client"),
             "DOCKER_BUILDKIT": "1",
             "TESTCONTAINERS_RYUK_DISABLED": "true",
         }
@@ -94,27 +94,27 @@ class DockerEngine:
         self.close()
 
     def _unpack(self) -> None:
-        fetch_with_needs(self.folder / "packages", _PACKAGES)
-        unpack(self.folder / "packages", self._root)
+        fetch_with_needs(self.directory / "packages", _PACKAGES)
+        unpack(self.directory / "packages", self._root)
         program = shutil.which("docker-compose", path=self.environment["PATH"])
-        compose = self.folder / "bin" / "docker-compose"
+        compose = self.directory / "bin" / "docker-compose"
         compose.parent.mkdir()
         compose.write_text(_COMPOSE.format(root=self._root, program=program))
         compose.chmod(0o755)
         (compose.parent / "iptables").symlink_to("/usr/sbin/iptables-nft")  # Normally created at installation.
 
     def _start(self) -> None:
-        folder = self.folder
-        (folder / "data").mkdir()
-        with (folder / "log").open("wb") as log:
+        directory = self.directory
+        (directory / "data").mkdir()
+        with (directory / "log").open("wb") as log:
             self._process = subprocess.Popen(
                 ["setpriv", "--pdeathsig=KILL", "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child",
-                 "--mount-proc", "sh", "-c", _BEGIN, "sh", folder, self._group],
+                 "--mount-proc", "sh", "-c", _BEGIN, "sh", directory, self._group],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, env={**os.environ, **self.environment},
             )  # fmt: skip
         deadline = time.monotonic() + START_SECONDS
         while self.docker("version", check=False).returncode:
-            said = (folder / "log").read_text()[-2000:]
+            said = (directory / "log").read_text()[-2000:]
             assert self._process.poll() is None, f"the Docker engine ended\n{said}"
             assert time.monotonic() < deadline, f"no Docker engine within {START_SECONDS:g} s\n{said}"
             time.sleep(0.05)
@@ -145,6 +145,6 @@ class DockerEngine:
                 os.kill(int(child), signal.SIGKILL)  # Killing a PID namespace's init kills all its processes.
             self._process.wait()
         for group in [*Path("/sys/fs/cgroup").glob(f"*/{self._group}"), Path("/sys/fs/cgroup", self._group)]:
-            for folder, _, _ in os.walk(group, topdown=False):
-                os.rmdir(folder)
-        shutil.rmtree(self.folder)
+            for directory, _, _ in os.walk(group, topdown=False):
+                os.rmdir(directory)
+        shutil.rmtree(self.directory)

@@ -16,7 +16,7 @@ from pathlib import Path
 from tests.support.commands import ROOT
 from tests.support.debian import fetch_with_needs, unpack
 from tests.support.docker_engine import DockerEngine
-from tests.support.memory_folder import new_folder
+from tests.support.memory_directory import new_directory
 
 IMAGE, BASE = "flyq", "debian-with-python"
 _BASE_PACKAGES = ("python3-venv", "base-files", "coreutils", "dash", "sed")
@@ -30,7 +30,7 @@ class ImageParts:
     """A context manager that prepares the base image and wheels in the background while the engine starts."""
 
     def __enter__(self) -> ImageParts:
-        self._folder = new_folder("flyq-image-")
+        self._directory = new_directory("flyq-image-")
         self._workers = ThreadPoolExecutor(2)
         self._base = self._workers.submit(self._unpack_base)
         self._wheels = self._workers.submit(lambda: fill_wheels(self._base.result()))
@@ -38,12 +38,12 @@ class ImageParts:
 
     def __exit__(self, *_: object) -> None:
         self._workers.shutdown()
-        shutil.rmtree(self._folder)
+        shutil.rmtree(self._directory)
 
     def _unpack_base(self) -> Path:
-        fetch_with_needs(self._folder / "packages", _BASE_PACKAGES, whole=True)
-        unpack(self._folder / "packages", self._folder / "base")
-        return self._folder / "base"
+        fetch_with_needs(self._directory / "packages", _BASE_PACKAGES, whole=True)
+        unpack(self._directory / "packages", self._directory / "base")
+        return self._directory / "base"
 
     def build(self, engine: DockerEngine) -> None:
         """Build the `flyq` image in `engine`."""
@@ -51,7 +51,7 @@ class ImageParts:
         with subprocess.Popen(tar, cwd=self._base.result(), stdout=subprocess.PIPE) as packed:
             engine.docker("import", "-", BASE, stdin=packed.stdout)
         self._wheels.result()
-        context = self._folder / "context"
+        context = self._directory / "context"
         for name in ("flyq", "deploy", "tools"):
             shutil.copytree(ROOT / name, context / name, ignore=_NOT_SENT)
         shutil.copytree(WHEELS, context / "wheels")
@@ -68,11 +68,11 @@ def fill_wheels(base: Path) -> None:
     mark = WHEELS / "made-of"
     if mark.exists() and mark.read_text() == wanted:
         return
-    with tempfile.TemporaryDirectory(dir=WHEELS.parent) as folder:
+    with tempfile.TemporaryDirectory(dir=WHEELS.parent) as directory:
         command = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--python-version", version]
         listed = [part for path in _REQUIREMENTS for part in ("-r", str(path))]
         compiled = {**os.environ, "PYTHONPYCACHEPREFIX": ""}  # Use the bytecode installed with pip.
-        subprocess.run([*command, "-d", folder, *listed], env=compiled, check=True)
-        Path(folder, mark.name).write_text(wanted)
+        subprocess.run([*command, "-d", directory, *listed], env=compiled, check=True)
+        Path(directory, mark.name).write_text(wanted)
         shutil.rmtree(WHEELS, ignore_errors=True)
-        shutil.copytree(folder, WHEELS)
+        shutil.copytree(directory, WHEELS)

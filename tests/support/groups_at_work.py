@@ -105,9 +105,9 @@ class GroupAtWork:
         new = []
         for _ in range(count):
             number = next(self._numbers)
-            path = Path(self.cluster.folder) / f"member-{number}.txt"
+            path = Path(self.cluster.directory) / f"member-{number}.txt"
             command = ["tests.support.group_process", ",".join(self._bootstrap()), "work", "crew", str(path), mode]
-            log = Path(self.cluster.folder) / f"member-{number}.log"
+            log = Path(self.cluster.directory) / f"member-{number}.log"
             new.append(MemberProcess(path, WarmProcess(command, environment(), log)))
         self.members += new
         return new

@@ -37,7 +37,7 @@ def kafka_broker(directory: Path, **sections: Any) -> Broker:
 class KafkaCluster(ProcessCluster):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        planned = "".join((node.folder / "flyq.toml").read_text() for node in self.nodes.values())
+        planned = "".join((node.directory / "flyq.toml").read_text() for node in self.nodes.values())
         unused = [port for port in free_ports(4 * len(self.nodes)) if str(port) not in planned]
         for node, port in zip(self.nodes.values(), unused, strict=False):
             node.settings |= {"FLYQ_KAFKA__ENABLED": "true", "FLYQ_KAFKA__PORT": str(port)}

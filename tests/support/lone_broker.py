@@ -1,4 +1,4 @@
-"""A single broker in its own process: `python -m tests.support.lone_broker FOLDER LOOP`.
+"""A single broker in its own process: `python -m tests.support.lone_broker DIRECTORY LOOP`.
 
 LOOP is `uvloop` or `asyncio`. The broker prints its port, and stops cleanly on SIGTERM.
 """
@@ -15,25 +15,25 @@ from flyq.model import limits
 from tests.support.timeouts import LONG_MS
 
 
-async def _serve(folder: str) -> None:
+async def _serve(directory: str) -> None:
     ended = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ended.set)
-    section = BrokerSection(data_dir=folder, shutdown_timeout_ms=100)
+    section = BrokerSection(data_dir=directory, shutdown_timeout_ms=100)
     async with Broker(BrokerConfig(broker=section, listen=ListenSection(port=0))) as broker:
         print(broker.port, flush=True)
         await ended.wait()
 
 
 def main() -> None:
-    folder, loop_name = sys.argv[1:]
+    directory, loop_name = sys.argv[1:]
     # Well-behaved clients must be served without waiting for stalled ones to time out.
     limits.HELLO_TIMEOUT_MS = limits.STALL_TIMEOUT_MS = limits.MEMORY_TIMEOUT_MS = limits.FRAME_TIMEOUT_MS = LONG_MS
     if loop_name == "uvloop":
         import uvloop
 
-        uvloop.run(_serve(folder))
+        uvloop.run(_serve(directory))
     else:
-        asyncio.run(_serve(folder))
+        asyncio.run(_serve(directory))
 
 
 if __name__ == "__main__":

@@ -30,12 +30,12 @@ def require_privileges(*programs: str) -> None:
 
 
 class LoopDisk:
-    """A disk image that is mounted at `folder` between `mount` and `unmount`."""
+    """A disk image that is mounted at `directory` between `mount` and `unmount`."""
 
     def __init__(self, place: Path, mib: int, *mkfs_options: str) -> None:
         self.image = place / "disk.img"
-        self.folder = place / "disk"
-        self.folder.mkdir()
+        self.directory = place / "disk"
+        self.directory.mkdir()
         with self.image.open("wb") as file:
             file.truncate(mib << 20)
         subprocess.run(
@@ -52,7 +52,7 @@ class LoopDisk:
                 copy.replace(self.image)
             device = _run("losetup", "--find", "--show", str(self.image)).strip()
             try:
-                _run("mount", device, str(self.folder))
+                _run("mount", device, str(self.directory))
             finally:
                 _run("losetup", "--detach", device)  # Takes effect once the device is unused.
         except subprocess.CalledProcessError as error:
@@ -60,14 +60,14 @@ class LoopDisk:
 
     def remount(self, options: str) -> None:
         """Change the mount options while the disk is in use."""
-        subprocess.run(["mount", "-o", f"remount,{options}", str(self.folder)], check=True)
+        subprocess.run(["mount", "-o", f"remount,{options}", str(self.directory)], check=True)
 
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
         """Block every change to the file system, as `fsfreeze` does."""
-        if not os.path.ismount(self.folder):  # The call would freeze the parent file system.
-            raise OSError(f"{self.folder} is not mounted")
-        fd = os.open(self.folder, os.O_RDONLY)
+        if not os.path.ismount(self.directory):  # The call would freeze the parent file system.
+            raise OSError(f"{self.directory} is not mounted")
+        fd = os.open(self.directory, os.O_RDONLY)
         try:
             fcntl.ioctl(fd, _FIFREEZE, 0)
             try:
@@ -79,18 +79,18 @@ class LoopDisk:
 
     def unmount(self) -> None:
         """Unmount the disk if it is mounted."""
-        if os.path.ismount(self.folder):
+        if os.path.ismount(self.directory):
             self._end(_FLUSH)  # Stop writes from processes that still hold the mount.
-            subprocess.run(["umount", str(self.folder)], capture_output=True, check=False)
+            subprocess.run(["umount", str(self.directory)], capture_output=True, check=False)
 
     def cut_power(self) -> None:
         """Simulate a power failure: writes stop, and unflushed data is gone after the next mount."""
         self._end(_NO_LOG_FLUSH)
 
     def _end(self, how: int) -> None:
-        if not os.path.ismount(self.folder):  # The call would shut down the parent file system.
-            raise OSError(f"{self.folder} is not mounted")
-        fd = os.open(self.folder, os.O_RDONLY)
+        if not os.path.ismount(self.directory):  # The call would shut down the parent file system.
+            raise OSError(f"{self.directory} is not mounted")
+        fd = os.open(self.directory, os.O_RDONLY)
         try:
             fcntl.ioctl(fd, _EXT4_IOC_SHUTDOWN, struct.pack("I", how))
         finally:

@@ -148,9 +148,9 @@ class NetnsCluster(ProcessCluster):
     """A cluster with each broker in its own namespace of a `Network`."""
 
     def __init__(
-        self, folder: Path, network: Network, settings: dict[str, str] | None = None, *, kafka: bool = False
+        self, directory: Path, network: Network, settings: dict[str, str] | None = None, *, kafka: bool = False
     ) -> None:
-        super().__init__(folder, len(network.hosts), settings, hosts=[*network.hosts.values()], kafka=kafka)
+        super().__init__(directory, len(network.hosts), settings, hosts=[*network.hosts.values()], kafka=kafka)
         self.network = network
         for node in self.nodes.values():
             node.network = f"/run/netns/{network.names[node.node_id]}"

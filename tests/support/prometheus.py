@@ -30,16 +30,16 @@ class Programs(NamedTuple):
     promtool: str
 
 
-def programs(folder: Path) -> Programs:
+def programs(directory: Path) -> Programs:
     """Find or unpack Prometheus. Skips the test if FLYQ_TEST_PRIVILEGED is not 1 or Prometheus is unavailable."""
     if os.environ.get("FLYQ_TEST_PRIVILEGED") != "1":
         pytest.skip("runs Prometheus, out of Debian's package if need be: set FLYQ_TEST_PRIVILEGED=1 to allow that")
     if shutil.which("prometheus") and shutil.which("promtool"):
         return Programs("prometheus", "promtool")
     require_packages("Prometheus")
-    fetch(folder, "download", "prometheus")
-    unpack(folder, folder)
-    return Programs(str(folder / "usr/bin/prometheus"), str(folder / "usr/bin/promtool"))
+    fetch(directory, "download", "prometheus")
+    unpack(directory, directory)
+    return Programs(str(directory / "usr/bin/prometheus"), str(directory / "usr/bin/promtool"))
 
 
 class Prometheus:

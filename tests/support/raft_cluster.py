@@ -33,8 +33,8 @@ class NodeProcess:
 
     def __init__(self, cluster: RaftCluster, node_id: int) -> None:
         self.cluster, self.node_id = cluster, node_id
-        self.folder = cluster.folder / f"node-{node_id}"
-        self.log = cluster.folder / f"node-{node_id}.log"
+        self.directory = cluster.directory / f"node-{node_id}"
+        self.log = cluster.directory / f"node-{node_id}.log"
         self.process: WarmProcess | None = None
         self._output = asyncio.StreamReader()
         self._reader: asyncio.StreamReader | None = None
@@ -55,7 +55,7 @@ class NodeProcess:
         await self.ready()
 
     async def launch(self, **options: Any) -> None:
-        self.folder.mkdir(exist_ok=True)
+        self.directory.mkdir(exist_ok=True)
         self.incarnation += 1
         self.paused = False
         settings = {**self.cluster.options_of(self.node_id), "incarnation": self.incarnation, **options}
@@ -121,7 +121,7 @@ class NodeProcess:
 
     def wipe(self) -> None:
         """Delete the node's directory, as if the disk had been replaced."""
-        shutil.rmtree(self.folder)
+        shutil.rmtree(self.directory)
 
     def _drop(self) -> None:
         if self._writer is not None:
@@ -168,11 +168,11 @@ class NodeProcess:
 class RaftCluster:
     """`size` nodes with certificates, each on its own loopback address."""
 
-    def __init__(self, folder: Path, size: int = 3, **options: Any) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, size: int = 3, **options: Any) -> None:
+        self.directory = directory
         self.size = size
         self.options = options
-        self.authority = TestAuthority(folder / "tls", CLUSTER)
+        self.authority = TestAuthority(directory / "tls", CLUSTER)
         self._files = {n: self.authority.files(n) for n in range(size)}
         net = f"127.{random.randrange(1, 250)}.{random.randrange(1, 250)}"
         self.addresses = {n: (f"{net}.{n + 1}", 7173) for n in range(size)}
@@ -187,7 +187,7 @@ class RaftCluster:
         return {
             "node_id": node_id,
             "cluster_id": CLUSTER,
-            "folder": str(self.folder / f"node-{node_id}" / "raft"),
+            "directory": str(self.directory / f"node-{node_id}" / "raft"),
             "listen": self.addresses[node_id],
             "peers": peers,
             "tls": self._files[node_id],

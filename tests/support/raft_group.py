@@ -135,7 +135,7 @@ class Group:
     def __init__(
         self,
         fs: FileSystem,
-        folder: str,
+        directory: str,
         machine: StateMachine,
         on_failure: Callable[[FlyqError], None],
         companions: Companions,
@@ -144,8 +144,8 @@ class Group:
         **options: Any,
     ) -> None:
         self.node_id = 0
-        if not fs.exists(f"{folder}/marker"):
-            MemberStore(fs, folder, CLUSTER, 0).initialise()
+        if not fs.exists(f"{directory}/marker"):
+            MemberStore(fs, directory, CLUSTER, 0).initialise()
         hub = Hub()
         self._companions = companions
         self._clock = HurriedClock()
@@ -156,7 +156,7 @@ class Group:
         pending = {} if max_pending_bytes is None else {"max_pending_bytes": max_pending_bytes}
         self.node = ClusterNode(
             fs,
-            folder,
+            directory,
             machine,
             hub.port(0),
             cluster_id=CLUSTER,

@@ -47,7 +47,7 @@ class NodeOptions(msgspec.Struct, kw_only=True):
 
     node_id: int
     cluster_id: str
-    folder: str
+    directory: str
     listen: tuple[str, int]
     peers: dict[int, tuple[str, int]]
     tls: tuple[str, str, str]
@@ -123,7 +123,7 @@ class Program:
         voters = tuple(sorted([options.node_id, *options.peers]))
         self.node = ClusterNode(
             OsFileSystem() if options.kill is None else KillingFileSystem(options.kill),
-            options.folder,
+            options.directory,
             self.machine,
             transport,
             cluster_id=options.cluster_id,
@@ -239,7 +239,7 @@ def main() -> int:
     options = msgspec.json.decode(sys.argv[1], type=NodeOptions, strict=False)
     try:
         if options.initialise:
-            MemberStore(OsFileSystem(), options.folder, options.cluster_id, options.node_id).initialise()
+            MemberStore(OsFileSystem(), options.directory, options.cluster_id, options.node_id).initialise()
         if options.uvloop:
             import uvloop
 

@@ -15,16 +15,16 @@ def now() -> datetime.datetime:
 
 
 class TestAuthority:
-    """A certificate authority that writes its files to `folder`."""
+    """A certificate authority that writes its files to `directory`."""
 
     __test__ = False
 
-    def __init__(self, folder: Path, cluster_id: str = "cluster-1") -> None:
-        folder.mkdir(parents=True, exist_ok=True)
-        self.folder = folder
+    def __init__(self, directory: Path, cluster_id: str = "cluster-1") -> None:
+        directory.mkdir(parents=True, exist_ok=True)
+        self.directory = directory
         self.cluster_id = cluster_id
         self.pair: KeyPair = create_authority(cluster_id, now())
-        self.file = folder / f"authority-{cluster_id}.pem"
+        self.file = directory / f"authority-{cluster_id}.pem"
         self.file.write_bytes(self.pair.certificate)
 
     def files(self, node_id: int, cluster_id: str | None = None, authority: Path | None = None) -> PeerTlsFiles:
@@ -32,7 +32,7 @@ class TestAuthority:
         identity = Identity(cluster_id or self.cluster_id, node_id)
         pair = issue_node(self.pair, identity, now())
         stem = f"{identity.cluster_id}-{node_id}-by-{self.cluster_id}"
-        certificate, key = self.folder / f"{stem}.pem", self.folder / f"{stem}.key"
+        certificate, key = self.directory / f"{stem}.pem", self.directory / f"{stem}.key"
         certificate.write_bytes(pair.certificate)
         key.touch(mode=0o600)
         key.write_bytes(pair.key)

@@ -19,25 +19,25 @@ Log = dict[int, bytes]
 """Maps each batch's base offset to the digest of its bytes, in log order."""
 
 
-def read_log(folder: Path) -> Log:
+def read_log(directory: Path) -> Log:
     """Digest a partition directory by batch, since segment boundaries differ between replicas. Raises `Damage`."""
     found: Log = {}
-    for segment in find_segments(_FS, str(folder)):
+    for segment in find_segments(_FS, str(directory)):
         for batch in iter_batches(_FS, segment):
             found[batch.header.base_offset] = hashlib.sha256(batch.data).digest()
     return found
 
 
-def read_live(folder: Path) -> Log:
+def read_live(directory: Path) -> Log:
     """Return the newest record of each key by offset, omitting deleted keys. Raises `Damage`."""
     newest: dict[bytes | None, tuple[int, bytes | None]] = {}
-    for segment in find_segments(_FS, str(folder)):
+    for segment in find_segments(_FS, str(directory)):
         for batch in iter_batches(_FS, segment):
             newest.update((record.key, (record.offset, record.value)) for record in iter_records(batch))
     return {offset: repr((key, value)).encode() for key, (offset, value) in newest.items() if value is not None}
 
 
-def folders(data: Path) -> dict[str, Path]:
+def directories(data: Path) -> dict[str, Path]:
     """Return the partition directories of a data directory by name. The names are the same on every broker."""
     return {name: data / name for name in partition_directories(_FS, str(data))}
 
@@ -49,7 +49,7 @@ def difference(datas: Mapping[int, Path], replicas: Mapping[str, Sequence[int]] 
     compared from the highest start offset. For the offsets topic only the newest record of each key is compared,
     because a broker may rebuild that log from the metadata (O5).
     """
-    everywhere = {node: folders(data) for node, data in datas.items()}
+    everywhere = {node: directories(data) for node, data in datas.items()}
     names = set().union(*everywhere.values())
     for name in sorted(names):
         of_groups = name.startswith(OFFSETS_TOPIC)
@@ -87,4 +87,6 @@ def _difference(name: str, logs: Mapping[int, list[tuple[int, bytes]]]) -> str:
 
 def batch_count(data: Path) -> int:
     """Count the batches outside the offsets topic, to show that a comparison was not vacuous."""
-    return sum(len(read_log(folder)) for name, folder in folders(data).items() if not name.startswith(OFFSETS_TOPIC))
+    return sum(
+        len(read_log(directory)) for name, directory in directories(data).items() if not name.startswith(OFFSETS_TOPIC)
+    )

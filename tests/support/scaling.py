@@ -26,8 +26,8 @@ async def shell(cluster: ProcessCluster, script: str, code: int = 0) -> str:
     done = await asyncio.to_thread(
         subprocess.run,
         ["bash", "-ec", f'flyq() {{ "{sys.executable}" -m flyq "$@"; }}\n{script}'],
-        cwd=cluster.folder.parent,
-        env=environment(FLYQ_CONFIG=str(cluster.folder / "client.toml")),
+        cwd=cluster.directory.parent,
+        env=environment(FLYQ_CONFIG=str(cluster.directory / "client.toml")),
         capture_output=True,
         text=True,
         timeout=120,
@@ -38,7 +38,7 @@ async def shell(cluster: ProcessCluster, script: str, code: int = 0) -> str:
 
 def adopt(cluster: ProcessCluster, broker_id: int) -> Node:
     """Add the broker whose directory a command has written."""
-    listen = load_config(f"{cluster.folder}/{broker_id}/flyq.toml", {}, {})[0].listen
+    listen = load_config(f"{cluster.directory}/{broker_id}/flyq.toml", {}, {})[0].listen
     node = cluster.nodes[broker_id] = Node(cluster, broker_id, listen.host, listen.port)
     return node
 

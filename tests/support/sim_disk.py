@@ -135,9 +135,9 @@ class NameChange(NamedTuple):
 
     names: tuple[tuple[DirNode, str, Node | None], ...]
 
-    def folders(self) -> set[int]:
+    def directories(self) -> set[int]:
         """Return the `id` of each affected directory."""
-        return {id(folder) for folder, _, _ in self.names}
+        return {id(directory) for directory, _, _ in self.names}
 
 
 class SimDisk:
@@ -149,17 +149,17 @@ class SimDisk:
 
     def change(self, *names: tuple[DirNode, str, Node | None]) -> None:
         """Make a name change visible; `sync_dir` makes it durable."""
-        for folder, name, node in names:
-            _set(folder.live, name, node)
+        for directory, name, node in names:
+            _set(directory.live, name, node)
         self.journal.append(NameChange(names))
 
-    def sync_dir(self, folder: DirNode) -> None:
+    def sync_dir(self, directory: DirNode) -> None:
         """Make the directory's entries durable, along with the earlier changes that they depend on."""
-        needed = {id(folder)}
+        needed = {id(directory)}
         chosen: list[NameChange] = []
         for change in reversed(self.journal):
-            if change.folders() & needed:
-                needed |= change.folders()
+            if change.directories() & needed:
+                needed |= change.directories()
                 chosen.append(change)
         for change in reversed(chosen):
             self._settle(change)
@@ -187,9 +187,9 @@ class SimDisk:
         luck = {"lose": 0.0, "keep": 1.0}.get(fate, rng.choice((0.0, 0.5, 0.8, 0.95, 1.0)))
         stopped: set[int] = set()
         for change in self.journal:
-            folders = change.folders()
-            if folders & stopped or rng.random() >= luck:
-                stopped |= folders
+            directories = change.directories()
+            if directories & stopped or rng.random() >= luck:
+                stopped |= directories
             else:
                 self._settle(change)
         self.journal.clear()
@@ -197,8 +197,8 @@ class SimDisk:
 
     @staticmethod
     def _settle(change: NameChange) -> None:
-        for folder, name, node in change.names:
-            _set(folder.durable, name, node)
+        for directory, name, node in change.names:
+            _set(directory.durable, name, node)
 
 
 def _set(names: dict[str, Node], name: str, node: Node | None) -> None:
@@ -231,19 +231,19 @@ def _zero_a_sector(rng: random.Random, found: bytearray, start: int) -> None:
     found[at:end] = bytes(end - at)
 
 
-def _walk(path: str, folder: DirNode) -> Iterator[tuple[str, FileNode]]:
-    for name in sorted(folder.live):
-        node = folder.live[name]
+def _walk(path: str, directory: DirNode) -> Iterator[tuple[str, FileNode]]:
+    for name in sorted(directory.live):
+        node = directory.live[name]
         if isinstance(node, FileNode):
             yield f"{path}/{name}", node
         else:
             yield from _walk(f"{path}/{name}", node)
 
 
-def _come_back(folder: DirNode, rng: random.Random, fate: Fate) -> None:
-    folder.live = dict(folder.durable)
-    for name in sorted(folder.live):
-        node = folder.live[name]
+def _come_back(directory: DirNode, rng: random.Random, fate: Fate) -> None:
+    directory.live = dict(directory.durable)
+    for name in sorted(directory.live):
+        node = directory.live[name]
         if isinstance(node, DirNode):
             _come_back(node, rng, fate)
             continue

@@ -103,11 +103,11 @@ class SimMappedFile:
 class SimDirectoryLock:
     """See `filesystem.DirectoryLock`."""
 
-    def __init__(self, holders: dict[int, object], folder: DirNode) -> None:
+    def __init__(self, holders: dict[int, object], directory: DirNode) -> None:
         self._holders = holders
-        self._folder = folder
-        holders[id(folder)] = self
+        self._directory = directory
+        holders[id(directory)] = self
 
     def release(self) -> None:
-        if self._holders.get(id(self._folder)) is self:
-            del self._holders[id(self._folder)]
+        if self._holders.get(id(self._directory)) is self:
+            del self._holders[id(self._directory)]

@@ -45,10 +45,10 @@ class SimFileSystem(SimMachine):
 
     def open_append(self, path: str, *, exclusive: bool = False) -> File:
         with self._lock:
-            folder, name = self.parent(path)
-            node = folder.live.get(name)
+            directory, name = self.parent(path)
+            node = directory.live.get(name)
             if node is None:
-                return SimFile(self, path, self._create(folder, name, path), writable=True)
+                return SimFile(self, path, self._create(directory, name, path), writable=True)
             elif exclusive:
                 raise OSError(errno.EEXIST, os.strerror(errno.EEXIST), path)
             else:
@@ -59,11 +59,11 @@ class SimFileSystem(SimMachine):
                 raise OSError(errno.EISDIR, os.strerror(errno.EISDIR), path)
             return SimFile(self, path, node, writable=True)
 
-    def _create(self, folder: DirNode, name: str, path: str) -> FileNode:
+    def _create(self, directory: DirNode, name: str, path: str) -> FileNode:
         if not self.room(1):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
         node = FileNode()
-        self.step("create", path, lambda: self._disk.change((folder, name, node)))
+        self.step("create", path, lambda: self._disk.change((directory, name, node)))
         return node
 
     def open_read(self, path: str) -> File:
@@ -98,7 +98,7 @@ class SimFileSystem(SimMachine):
     def list_dir(self, path: str) -> list[str]:
         with self._lock:
             self.read_step("list", path)
-            return sorted(self.folder(path).live)
+            return sorted(self.directory(path).live)
 
     def is_dir(self, path: str) -> bool:
         self.check_alive()
@@ -110,66 +110,66 @@ class SimFileSystem(SimMachine):
         with self._lock:
             parts = split_path(path)
             for depth in range(1, len(parts) + 1):
-                folder = self.folder("/".join(parts[: depth - 1]))
+                directory = self.directory("/".join(parts[: depth - 1]))
                 name = parts[depth - 1]
-                node = folder.live.get(name)
+                node = directory.live.get(name)
                 if isinstance(node, FileNode):
                     raise OSError(errno.EEXIST, os.strerror(errno.EEXIST), path)
                 if node is None:
-                    self._make_dir(folder, name, "/" + "/".join(parts[:depth]))
+                    self._make_dir(directory, name, "/" + "/".join(parts[:depth]))
 
-    def _make_dir(self, folder: DirNode, name: str, path: str) -> None:
+    def _make_dir(self, directory: DirNode, name: str, path: str) -> None:
         if not self.room(1):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
-        self.step("mkdir", path, lambda: self._disk.change((folder, name, DirNode())))
-        self.step("sync_dir", path.rpartition("/")[0] or "/", lambda: self._disk.sync_dir(folder))
+        self.step("mkdir", path, lambda: self._disk.change((directory, name, DirNode())))
+        self.step("sync_dir", path.rpartition("/")[0] or "/", lambda: self._disk.sync_dir(directory))
 
     def rename(self, source: str, target: str) -> None:
         with self._lock:
-            from_folder, from_name = self.parent(source)
-            to_folder, to_name = self.parent(target)
+            from_directory, from_name = self.parent(source)
+            to_directory, to_name = self.parent(target)
             node = self.node(source)
-            replaced = to_folder.live.get(to_name)
+            replaced = to_directory.live.get(to_name)
             if replaced is not None:
                 _check_replace(node, replaced, target)
-            change = (to_folder, to_name, node)
-            self.step("rename", source, lambda: self._disk.change((from_folder, from_name, None), change))
+            change = (to_directory, to_name, node)
+            self.step("rename", source, lambda: self._disk.change((from_directory, from_name, None), change))
 
     def unlink(self, path: str) -> None:
         with self._lock:
             self.check_alive()
             try:
-                folder, name = self.parent(path)
-                node = folder.live[name]
+                directory, name = self.parent(path)
+                node = directory.live[name]
             except (FileNotFoundError, KeyError):
                 return
             if isinstance(node, DirNode):
                 raise OSError(errno.EISDIR, os.strerror(errno.EISDIR), path)
-            self.step("unlink", path, lambda: self._disk.change((folder, name, None)))
+            self.step("unlink", path, lambda: self._disk.change((directory, name, None)))
 
     def remove_tree(self, path: str) -> None:
         with self._lock:
             if not self.is_dir(path):
                 return
-            for name, node in sorted(self.folder(path).live.items()):
+            for name, node in sorted(self.directory(path).live.items()):
                 if isinstance(node, DirNode):
                     self.remove_tree(f"{path}/{name}")
                 else:
                     self.unlink(f"{path}/{name}")
-            folder, name = self.parent(path)
-            self.step("unlink", path, lambda: self._disk.change((folder, name, None)))
+            directory, name = self.parent(path)
+            self.step("unlink", path, lambda: self._disk.change((directory, name, None)))
 
     def sync_dir(self, path: str) -> None:
         with self._lock:
-            folder = self.folder(path)
-        self.step("sync_dir", path, lambda: self._disk.sync_dir(folder))
+            directory = self.directory(path)
+        self.step("sync_dir", path, lambda: self._disk.sync_dir(directory))
 
     def write_back(self, path: str) -> None:
         self.step("write_back", path, lambda: None)  # the worst case: reports success and writes nothing
 
     def sync_all(self, path: str) -> None:
         with self._lock:
-            self.folder(path)
+            self.directory(path)
         try:
             self.step("sync_all", path, self._disk.sync_all)
         except OSError:
@@ -198,11 +198,11 @@ class SimFileSystem(SimMachine):
 
     def lock_directory(self, path: str) -> DirectoryLock:
         with self._lock:
-            folder = self.folder(path)
-            if id(folder) in self._locks:
+            directory = self.directory(path)
+            if id(directory) in self._locks:
                 raise DataFolderLocked(f"data folder {path} is in use by another broker (simulated)")
             self.open_append(f"{path}/.lock").close()
-            return SimDirectoryLock(self._locks, folder)
+            return SimDirectoryLock(self._locks, directory)
 
     def boot_identity(self, path: str) -> str:
         self.node(path)

@@ -224,7 +224,7 @@ class SimMachine:
             node = found
         return node
 
-    def folder(self, path: str) -> DirNode:
+    def directory(self, path: str) -> DirNode:
         """Return the directory at `path`."""
         node = self.node(path)
         if isinstance(node, FileNode):
@@ -243,7 +243,7 @@ class SimMachine:
         parts = split_path(path)
         if not parts:
             raise OSError(errno.EINVAL, os.strerror(errno.EINVAL), path)
-        return self.folder("/".join(parts[:-1])), parts[-1]
+        return self.directory("/".join(parts[:-1])), parts[-1]
 
 
 def split_path(path: str) -> list[str]:

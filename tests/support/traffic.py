@@ -57,7 +57,7 @@ class Traffic:
         """Number of records received by each reader."""
         self.errors: list[FlyqError] = []
         """Errors of the sends that were not acknowledged."""
-        self.history = History(Path(cluster.folder) / f"history-{next(_NAMES)}.jsonl")
+        self.history = History(Path(cluster.directory) / f"history-{next(_NAMES)}.jsonl")
         self._senders, self._rate = senders, rate
         self._configs, self._settings = configs or {}, settings
         self._client = flyq.connect(cluster.bootstrap, client_id="traffic", **(client or {}))

@@ -16,7 +16,7 @@ from flyq.host.clock import SystemClock
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import UsageError
 from flyq.model.times import EXAMPLES, format_time_ms, parse_time_ms
-from flyq.security.audit.files import FOLDER, contents
+from flyq.security.audit.files import DIRECTORY, contents
 from flyq.security.audit.log import EVENTS, read_line, verify
 
 FS = OsFileSystem()
@@ -89,7 +89,7 @@ def verify_log(path: str, head: str | None, form: str) -> int:
     it as --head later to detect truncation.
     """
     verdict = verify(_files(path))
-    log = f"{path}/{FOLDER}"
+    log = f"{path}/{DIRECTORY}"
     faults: list[dict[str, Any]] = [{**fault._asdict(), "file": fault.file or log} for fault in verdict.faults]
     if head is not None and not _knows(_files(path), head, verdict.head):
         faults.append({"file": log, "line": 0, "what": f"no line has the hash {head[:64]}"})

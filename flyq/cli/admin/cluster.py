@@ -158,7 +158,7 @@ def _of_brokers(told: Mapping[int, list[tuple[str, str]]], fenced: set[int]) -> 
     help="The voters: 1, 3 or 5.  [default ports: 7171, 7172, 7173]",
 )
 @click.option(
-    "--dir", "folder", required=True, metavar="DIR", help="Output directory; gets one subdirectory per broker."
+    "--dir", "directory", required=True, metavar="DIR", help="Output directory; gets one subdirectory per broker."
 )
 @click.option("--cluster-id", default="", metavar="NAME", help="Cluster ID.  [default: random]")
 @click.option(
@@ -184,7 +184,7 @@ def _of_brokers(told: Mapping[int, list[tuple[str, str]]], fenced: set[int]) -> 
 @format_option
 def init(
     brokers: str,
-    folder: str,
+    directory: str,
     cluster_id: str,
     names: tuple[str, ...],
     no_security: bool,
@@ -222,7 +222,7 @@ def init(
         names=names,
         kafka_ports=kafka_ports or [KAFKA_PORT] * kafka,
     )
-    path, fs = os.path.abspath(folder), OsFileSystem()
+    path, fs = os.path.abspath(directory), OsFileSystem()
     check_free(fs, path, plan)
     if not dry_run:
         now = datetime.datetime.fromtimestamp(SystemClock().wall_ms() / 1000, datetime.UTC)

@@ -159,8 +159,8 @@ async def run(root: str) -> int:
     say(f"{len(files):,} files, {size / 1e6:,.1f} MB of Python below {root}")
     clock = SystemClock()
     began = clock.monotonic()
-    with temporary_directory("flyq-demo-") as folder:
-        cluster = LocalCluster(folder, REPLICAS)
+    with temporary_directory("flyq-demo-") as directory:
+        cluster = LocalCluster(directory, REPLICAS)
         try:
             async with cluster:
                 say(f"{REPLICAS} brokers serve at {cluster.bootstrap} after {clock.monotonic() - began:.1f} s")

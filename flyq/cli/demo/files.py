@@ -30,10 +30,10 @@ class SourceFile(NamedTuple):
 
 def source_files(root: str) -> Iterator[SourceFile]:
     """Yield every readable `.py` file below `root`, except installed packages."""
-    for folder, folders, names in os.walk(root):
-        folders[:] = sorted(set(folders) - _FOREIGN)
+    for directory, directories, names in os.walk(root):
+        directories[:] = sorted(set(directories) - _FOREIGN)
         for name in sorted(names):
-            path = Path(folder) / name
+            path = Path(directory) / name
             if name.endswith(".py") and path.is_file():
                 try:
                     yield SourceFile(os.fsencode(path.relative_to(root)), path.read_bytes())

@@ -83,8 +83,8 @@ def _print_batch(row: dict[str, Any], form: str) -> None:
 
 def _batches(path: str, from_offset: int) -> Iterator[offline.FoundBatch]:
     """Yield the batches that end at or after `from_offset`. Raises `CorruptLog` at the first corruption."""
-    for folder in _folders(path):
-        for segment in offline.find_segments(FS, folder):
+    for directory in _directories(path):
+        for segment in offline.find_segments(FS, directory):
             try:
                 for batch in offline.iter_batches(FS, segment):
                     if batch.header.last_offset >= from_offset:
@@ -108,8 +108,8 @@ def verify(path: str, deep: bool, form: str) -> int:
     """
     rows = [
         msgspec.structs.asdict(problem)
-        for folder in _folders(path)
-        for problem in [*offline_verify.verify(FS, folder, deep=deep), *_secondary_problems(folder)]
+        for directory in _directories(path)
+        for problem in [*offline_verify.verify(FS, directory, deep=deep), *_secondary_problems(directory)]
     ]
     columns = (
         Column("KIND", "kind"),
@@ -126,9 +126,9 @@ def verify(path: str, deep: bool, form: str) -> int:
     return OK if healthy else UNHEALTHY
 
 
-def _secondary_problems(folder: str) -> list[offline_verify.Problem]:
+def _secondary_problems(directory: str) -> list[offline_verify.Problem]:
     """List corrupt secondary index files. A broker rebuilds them automatically when it detects the corruption."""
-    files = find_files(FS, folder, verify=True)
+    files = find_files(FS, directory, verify=True)
     return [
         offline_verify.Problem(kind="secondary", path=file.path, position=-1, offset=-1, reason=file.damage)
         for file in files
@@ -144,10 +144,13 @@ def stat(path: str, form: str) -> None:
 
     Includes records, bytes, codecs, index density and secondary index files.
     """
-    folders = [stat_document(folder, offline.stat(FS, folder), find_files(FS, folder)) for folder in _folders(path)]
-    rows = [segment for folder in folders for segment in folder["segments"]]
-    emit(form, {"folders": folders}, rows, SEGMENT_COLUMNS)
-    files = [file for folder in folders for file in folder["secondary"]]
+    directories = [
+        stat_document(directory, offline.stat(FS, directory), find_files(FS, directory))
+        for directory in _directories(path)
+    ]
+    rows = [segment for directory in directories for segment in directory["segments"]]
+    emit(form, {"folders": directories}, rows, SEGMENT_COLUMNS)
+    files = [file for directory in directories for file in directory["secondary"]]
     if files and form != JSON:
         print()
         emit_table(files, SECONDARY_COLUMNS)
@@ -171,39 +174,39 @@ def reindex(path: str, index_strategy: str, dry_run: bool, form: str, **distance
     config = parse_topic_config(normalize_config(configs))
     rows = []
     with _locked(path):
-        for folder in _folders(path):
+        for directory in _directories(path):
             if dry_run:
-                found = ((segment, None) for segment in offline.find_segments(FS, folder))
+                found = ((segment, None) for segment in offline.find_segments(FS, directory))
             else:
-                found = offline.reindex(FS, folder, config)  # type: ignore[assignment]
+                found = offline.reindex(FS, directory, config)  # type: ignore[assignment]
             rows += [{"path": segment.path, "entries": entries} for segment, entries in found]
     emit(form, {"reindexed": rows}, rows, (Column("SEGMENT", "path"), Column("ENTRIES", "entries", number=True)))
 
 
-def _folders(path: str) -> list[str]:
+def _directories(path: str) -> list[str]:
     """Expand a data directory to its partition directories; keep any other path. Raises `UnknownPartition`."""
     path = path.rstrip("/") or "/"
     if not FS.exists(path):
         raise UnknownPartition(f"{path} does not exist; specify a data directory, a partition directory or a .log file")
     if not FS.exists(f"{path}/{DIRECTORY_META}"):
         return [path]
-    folders = [f"{path}/{name}" for name in sorted(partition_directories(FS, path))]
-    if not folders:
+    directories = [f"{path}/{name}" for name in sorted(partition_directories(FS, path))]
+    if not directories:
         raise UnknownPartition(f"{path} contains no partitions")
-    return folders
+    return directories
 
 
 @contextlib.contextmanager
 def _locked(path: str) -> Iterator[None]:
     """Lock the data directory that contains `path`, if any. Raises `DataFolderLocked` if a broker is using it."""
-    folder = path.rstrip("/")
+    directory = path.rstrip("/")
     for _ in range(3):  # log file, partition directory, data directory
-        if FS.exists(f"{folder}/{DIRECTORY_META}"):
-            lock = FS.lock_directory(folder)
+        if FS.exists(f"{directory}/{DIRECTORY_META}"):
+            lock = FS.lock_directory(directory)
             try:
                 yield
             finally:
                 lock.release()
             return
-        folder = folder.rpartition("/")[0] or "."
+        directory = directory.rpartition("/")[0] or "."
     yield

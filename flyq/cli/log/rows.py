@@ -105,9 +105,9 @@ SECONDARY_COLUMNS = (
 )
 
 
-def stat_document(folder: str, stat: DirectoryStat, secondary: Sequence[FoundFile]) -> dict[str, Any]:
+def stat_document(directory: str, stat: DirectoryStat, secondary: Sequence[FoundFile]) -> dict[str, Any]:
     return {
-        "folder": folder,
+        "folder": directory,
         "identity": None if stat.identity is None else msgspec.to_builtins(stat.identity),
         "state": None if stat.state is None else msgspec.to_builtins(stat.state),
         "epochs": [[epoch, start] for epoch, start in stat.epochs],

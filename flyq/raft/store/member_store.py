@@ -43,16 +43,16 @@ class MemberStore(RaftStore):
     def __init__(
         self,
         fs: FileSystem,
-        folder: str,
+        directory: str,
         cluster_id: str,
         node_id: int,
         *,
         random_bytes: RandomBytes = secrets.token_bytes,
         has_peers: bool = True,
     ) -> None:
-        super().__init__(fs, folder, cluster_id, node_id, random_bytes=random_bytes)
-        self._term_path = f"{folder}/term"
-        self._copied_path = f"{folder}/{COPIED_FILE}"
+        super().__init__(fs, directory, cluster_id, node_id, random_bytes=random_bytes)
+        self._term_path = f"{directory}/term"
+        self._copied_path = f"{directory}/{COPIED_FILE}"
         self._whole_files.append(self._term_path)
         self._has_peers = has_peers
 
@@ -65,12 +65,12 @@ class MemberStore(RaftStore):
         """
         with self._translated():
             if self._fs.exists(self._marker_path):
-                raise InvalidRequest(f"{self._folder} already belongs to a cluster; nothing was changed")
+                raise InvalidRequest(f"{self._directory} already belongs to a cluster; nothing was changed")
             if self._has_state():
-                raise InvalidRequest(f"{self._folder} already contains Raft state; nothing was changed")
+                raise InvalidRequest(f"{self._directory} already contains Raft state; nothing was changed")
             self._make_missing()
             replace(self._fs, self._marker_path, encode_marker(self._identity))
-            self._fs.sync_dir(self._folder.rpartition("/")[0])
+            self._fs.sync_dir(self._directory.rpartition("/")[0])
 
     def load_member(self) -> LoadedState:
         """Read and validate the files, and make them durable (RF3, RF3a).
@@ -103,11 +103,11 @@ class MemberStore(RaftStore):
 
     def _take_acceptance(self) -> bool:
         """Remove the accept-loss file and return whether it existed. It must not also apply to a later incident."""
-        path = f"{self._folder}/{ACCEPT_LOSS_FILE}"
+        path = f"{self._directory}/{ACCEPT_LOSS_FILE}"
         if not self._fs.exists(path):
             return False
         self._fs.unlink(path)
-        self._fs.sync_dir(self._folder)
+        self._fs.sync_dir(self._directory)
         return True
 
     def _make_missing(self) -> None:
@@ -157,7 +157,7 @@ class MemberStore(RaftStore):
             replace(self._fs, self._marker_path, data)
         else:
             self._fs.unlink(self._marker_path)
-            self._fs.sync_dir(self._folder)
+            self._fs.sync_dir(self._directory)
 
     @contextlib.contextmanager
     def _advised(self) -> Iterator[None]:
@@ -167,4 +167,4 @@ class MemberStore(RaftStore):
         except CorruptState as error:
             if not self._has_peers:
                 raise
-            raise CorruptState(error.message.replace(RESTORE, rejoin_advice(self._folder))) from error
+            raise CorruptState(error.message.replace(RESTORE, rejoin_advice(self._directory))) from error

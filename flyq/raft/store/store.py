@@ -49,8 +49,8 @@ def check_mode(fs: FileSystem, data_dir: str, *, standalone: bool) -> None:
         ConfigError: The directory was written in the other mode.
         OSError: It cannot be read.
     """
-    folder = f"{data_dir}/raft"
-    member = fs.exists(f"{folder}/term")
+    directory = f"{data_dir}/raft"
+    member = fs.exists(f"{directory}/term")
     if standalone and member:
         raise ConfigError(
             f"{data_dir} belongs to a member of a cluster and cannot be started standalone; nothing was changed. "
@@ -63,33 +63,33 @@ def check_mode(fs: FileSystem, data_dir: str, *, standalone: bool) -> None:
             f"{data_dir} belongs to a standalone broker and cannot join a cluster; nothing was changed. Start it "
             "without cluster.brokers, or convert it with `flyq admin cluster grow`; see docs/operations/scaling.md"
         )
-    if not member and _written_standalone(fs, folder):
+    if not member and _written_standalone(fs, directory):
         raise ConfigError(
             f"{data_dir} either belongs to a standalone broker and cannot join a cluster, or to a cluster member that "
-            f"lost {folder}/term; nothing was changed. For a standalone broker, start it without cluster.brokers, or "
-            f"convert it with `flyq admin cluster grow`. For a cluster member only: {rejoin_advice(folder)}"
+            f"lost {directory}/term; nothing was changed. For a standalone broker, start it without cluster.brokers, "
+            f"or convert it with `flyq admin cluster grow`. For a cluster member only: {rejoin_advice(directory)}"
         )
 
 
-def rejoin_advice(folder: str) -> str:
+def rejoin_advice(directory: str) -> str:
     """How an operator replaces a cluster member's damaged Raft directory."""
     return (
-        f"if all other brokers of the cluster are running with their metadata intact, move {folder} away (keep it) and "
-        "start this broker again: it then copies the metadata from them. Do this on one broker at a time, and do not "
-        "restore one member's directory from a backup"
+        f"if all other brokers of the cluster are running with their metadata intact, move {directory} away (keep it) "
+        "and start this broker again: it then copies the metadata from them. Do this on one broker at a time, and "
+        "do not restore one member's directory from a backup"
     )
 
 
-def _written_standalone(fs: FileSystem, folder: str) -> bool:
+def _written_standalone(fs: FileSystem, directory: str) -> bool:
     """Guess whether a directory without a term file is a standalone broker's.
 
     A journal that ends in a term above `STANDALONE_TERM` proves that it is a cluster member's.
     """
     try:
-        term = _last_term(fs, f"{folder}/journal")
+        term = _last_term(fs, f"{directory}/journal")
     except CorruptState:
         return True
-    return term == STANDALONE_TERM if term else fs.exists(f"{folder}/marker") or fs.exists(f"{folder}/snapshot")
+    return term == STANDALONE_TERM if term else fs.exists(f"{directory}/marker") or fs.exists(f"{directory}/snapshot")
 
 
 def _last_term(fs: FileSystem, path: str) -> int:
@@ -106,7 +106,7 @@ class RaftStore(ABC):
     def __init__(
         self,
         fs: FileSystem,
-        folder: str,
+        directory: str,
         cluster_id: str,
         node_id: int,
         *,
@@ -115,14 +115,14 @@ class RaftStore(ABC):
         if not 0 < len(cluster_id.encode()) <= MAX_CLUSTER_ID:
             raise ValueError(f"a cluster id must have 1 to {MAX_CLUSTER_ID} bytes; got {cluster_id!r}")
         self._fs = fs
-        self._folder = folder
+        self._directory = directory
         self._identity = Marker(cluster_id, node_id)
         self._random_bytes = random_bytes
-        self._marker_path = f"{folder}/marker"
-        self._snapshot_path = f"{folder}/snapshot"
-        self._journal_path = f"{folder}/journal"
+        self._marker_path = f"{directory}/marker"
+        self._snapshot_path = f"{directory}/snapshot"
+        self._journal_path = f"{directory}/journal"
         self._whole_files = [self._marker_path, self._snapshot_path]
-        self._hints = Hints(fs, f"{folder}/hints", cluster_id)
+        self._hints = Hints(fs, f"{directory}/hints", cluster_id)
         self._journal: Journal | None = None
         self._snapshot_index = 0
 
@@ -172,7 +172,7 @@ class RaftStore(ABC):
             raise CorruptState(f"{path} is missing from an initialized Raft directory; {RESTORE}")
 
     def _create_journal(self) -> None:
-        self._fs.make_dirs(self._folder)
+        self._fs.make_dirs(self._directory)
         header = JournalHeader(self._identity.cluster_id, 0, 0, self._random_bytes(SALT_SIZE))
         Journal.create(self._fs, self._journal_path, header).close()
 
@@ -199,8 +199,8 @@ class RaftStore(ABC):
         marker = decode_marker(self._fs.read_bytes(self._marker_path, limit=MAX_MARKER_BYTES), self._marker_path)
         if marker != self._identity:
             raise ForeignFolder(
-                f"{self._folder} belongs to node {marker.node_id} of cluster {marker.cluster_id!r}, but this is node "
-                f"{self._identity.node_id} of {self._identity.cluster_id!r}; use the correct data directory"
+                f"{self._directory} belongs to node {marker.node_id} of cluster {marker.cluster_id!r}, but this is "
+                f"node {self._identity.node_id} of {self._identity.cluster_id!r}; use the correct data directory"
             )
 
     def _check_journal(self, covered: int, hint: int, header: JournalHeader, end: int) -> None:
@@ -244,18 +244,18 @@ class RaftStore(ABC):
                     file.sync()
                 finally:
                     file.close()
-        for name in self._fs.list_dir(self._folder):
+        for name in self._fs.list_dir(self._directory):
             if name.endswith(".tmp"):
-                self._fs.unlink(f"{self._folder}/{name}")
-        self._fs.sync_dir(self._folder)
-        self._fs.sync_dir(self._folder.rpartition("/")[0])  # after a crash, the directory's entry may not be durable
+                self._fs.unlink(f"{self._directory}/{name}")
+        self._fs.sync_dir(self._directory)
+        self._fs.sync_dir(self._directory.rpartition("/")[0])  # after a crash, the directory's entry may not be durable
 
     @contextlib.contextmanager
     def _translated(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
-            path = error.filename or self._folder
+            path = error.filename or self._directory
             if error.errno in (errno.EROFS, errno.EACCES, errno.EPERM):
                 raise ReadOnlyFolder(
                     f"{path} cannot be written: {error.strerror}; check its owner and mount"
@@ -281,7 +281,7 @@ class StandaloneStore(RaftStore):
             if not self._fs.exists(self._marker_path) and not self._has_state():
                 if not create:
                     raise CorruptState(
-                        f"{self._folder} is empty although this broker has run before. If it is a member of a "
+                        f"{self._directory} is empty although this broker has run before. If it is a member of a "
                         f"cluster, start it with the cluster's configuration; otherwise {RESTORE}"
                     )
                 self._create_journal()
@@ -292,7 +292,9 @@ class StandaloneStore(RaftStore):
             hint = self._hints.load()
             snapshot, entries = self._load(hint)
             if self.journal.end_term > STANDALONE_TERM:
-                raise ForeignFolder(f"{self._folder} belongs to a member of a cluster and cannot be started standalone")
+                raise ForeignFolder(
+                    f"{self._directory} belongs to a member of a cluster and cannot be started standalone"
+                )
             if hint != self.journal.end_index:
                 self._hints.replace(self.journal.end_index)
             return LoadedState(snapshot=snapshot, entries=entries, commit=self.journal.end_index)

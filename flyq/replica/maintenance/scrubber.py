@@ -146,7 +146,7 @@ class Scrubber:
     def _written_ms(self, log: Log, base_offset: int) -> int:
         """Return a segment's modification time, or 0 if unknown. A new segment counts as verified when written."""
         try:
-            return max(0, self._fs.file_times(stem_of(log.folder, base_offset) + LOG_SUFFIX).modified_ms)
+            return max(0, self._fs.file_times(stem_of(log.directory, base_offset) + LOG_SUFFIX).modified_ms)
         except OSError:
             return 0  # makes the segment due, so that verification reports the error
 

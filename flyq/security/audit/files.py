@@ -17,7 +17,7 @@ from flyq.security.audit.log import LOST, STARTED, STOPPED, Chain, Event, EventD
 
 _log = logging.getLogger("flyq.audit")
 
-FOLDER = "audit"
+DIRECTORY = "audit"
 FILE_BYTES = 8 * MIB
 FILES = 16
 """Enough for about 500,000 events."""
@@ -30,8 +30,8 @@ _NAME = re.compile(r"\d{20}\.jsonl\Z")
 
 def files_of(fs: FileSystem, data_dir: str) -> list[str]:
     """Return the paths of the audit files, oldest first. Raises `OSError`."""
-    folder = f"{data_dir}/{FOLDER}"
-    return [f"{folder}/{name}" for name in sorted(fs.list_dir(folder)) if _NAME.match(name)]
+    directory = f"{data_dir}/{DIRECTORY}"
+    return [f"{directory}/{name}" for name in sorted(fs.list_dir(directory)) if _NAME.match(name)]
 
 
 def contents(fs: FileSystem, data_dir: str) -> Iterator[tuple[str, bytes]]:
@@ -136,7 +136,7 @@ class AuditLog:
 
     def _open(self) -> Chain:
         """Resume the chain after the last complete line, truncating any partial line left by a crash."""
-        self._fs.make_dirs(f"{self._data_dir}/{FOLDER}")
+        self._fs.make_dirs(f"{self._data_dir}/{DIRECTORY}")
         paths = files_of(self._fs, self._data_dir)
         self._chain = Chain()
         while paths:
@@ -157,10 +157,10 @@ class AuditLog:
 
     def _rotate(self, first: int) -> None:
         self._close_file()
-        folder = f"{self._data_dir}/{FOLDER}"
-        self._file = self._fs.open_append(f"{folder}/{first:020}.jsonl", exclusive=True)
+        directory = f"{self._data_dir}/{DIRECTORY}"
+        self._file = self._fs.open_append(f"{directory}/{first:020}.jsonl", exclusive=True)
         self._size = 0
-        self._fs.sync_dir(folder)
+        self._fs.sync_dir(directory)
         for path in files_of(self._fs, self._data_dir)[:-FILES]:
             self._fs.unlink(path)
 

@@ -22,9 +22,9 @@ START_SECONDS = 10.0
 
 
 class ValidationSettings(msgspec.Struct, frozen=True):
-    """`folder` is the directory of schemas and Python validators. The limits apply to each call of `check`."""
+    """`directory` is the directory of schemas and Python validators. The limits apply to each call of `check`."""
 
-    folder: str = ""
+    directory: str = ""
     timeout_ms: int = 1_000
     memory: int = 256 * MIB
 
@@ -90,7 +90,7 @@ class Isolation:
     def _start(self) -> Helper:
         settings = self._settings
         limits = (str(settings.timeout_ms / 1000 + START_SECONDS), str(settings.memory))
-        return Helper("flyq.security.validation.worker", (settings.folder, *limits))
+        return Helper("flyq.security.validation.worker", (settings.directory, *limits))
 
     def _keep(self, helper: Helper) -> None:
         with self._lock:

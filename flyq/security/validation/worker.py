@@ -44,10 +44,10 @@ class _Loaded(NamedTuple):
 
 
 class Library:
-    """Loads and caches validators of every kind. `folder` holds the validator files, and is empty if not set."""
+    """Loads and caches validators of every kind. `directory` holds the validator files, and is empty if not set."""
 
-    def __init__(self, folder: str, fs: FileSystem | None = None) -> None:
-        self._folder = folder
+    def __init__(self, directory: str, fs: FileSystem | None = None) -> None:
+        self._directory = directory
         self._fs = fs or OsFileSystem()
         self._files: dict[str, _Loaded] = {}
         self._plug_ins: dict[str, Validator] = {}
@@ -68,9 +68,9 @@ class Library:
         return self._plug_ins[rule]
 
     def _file(self, rule: str, file: str, load: Callable[[str, str, bytes], Validator]) -> Validator:
-        if not self._folder:
+        if not self._directory:
             raise InvalidConfig("validation.folder is not set on this broker")
-        path = f"{self._folder}/{file}"
+        path = f"{self._directory}/{file}"
         try:
             version = self._fs.file_times(path).modified_ms, self._fs.file_size(path)
             known = self._files.get(rule)
@@ -160,8 +160,8 @@ def judge(library: Library, data: bytes) -> bytes:
     return msgspec.msgpack.encode(ValidationResponse())
 
 
-def main(folder: str, seconds: str, memory: str) -> None:
-    answer(partial(judge, Library(folder)), float(seconds), int(memory))
+def main(directory: str, seconds: str, memory: str) -> None:
+    answer(partial(judge, Library(directory)), float(seconds), int(memory))
 
 
 if __name__ == "__main__":

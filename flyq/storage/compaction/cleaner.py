@@ -46,7 +46,7 @@ class PassSource(msgspec.Struct, frozen=True):
     """
 
     fs: FileSystem
-    folder: str
+    directory: str
     segments: tuple[Segment, ...]
     generation: int
     epochs: LeaderEpochCache
@@ -175,7 +175,7 @@ class CompactionPass:
         thinner = CompactionFilter(
             self._map, self.below, source.expired, source.protected, source.log_start, source.evicted_producers
         )
-        writer = SwapWriter(source.fs, source.folder, left[0], source.new_segment(left[0].base_offset), self._wrote)
+        writer = SwapWriter(source.fs, source.directory, left[0], source.new_segment(left[0].base_offset), self._wrote)
         with self._writing(writer, left[0]):
             while True:
                 self._check_room(sources[-1].size)
@@ -205,7 +205,7 @@ class CompactionPass:
         """
         source, segment = self.source, self.source.segments[0]
         self._check_room(kept_bytes)
-        writer = SwapWriter(source.fs, source.folder, segment, source.new_segment(segment.base_offset), self._wrote)
+        writer = SwapWriter(source.fs, source.directory, segment, source.new_segment(segment.base_offset), self._wrote)
         with self._writing(writer, segment):
             for header, batch in self._batches(segment, segment.base_offset):
                 keep = header.next_offset > source.log_start or not header.record_count
@@ -226,17 +226,17 @@ class CompactionPass:
                 writer.abandon()
             if first.retired:  # the partition and its directory may have been deleted
                 raise Abandoned from None
-            raise storage_error(error, f"compacting {self.source.folder}") from error
+            raise storage_error(error, f"compacting {self.source.directory}") from error
         except BaseException:
             writer.abandon()
             raise
 
     def _check_room(self, wanted: int) -> None:
         """Raise `StorageFull` unless the new segment fits. The old segments use their space until the swap."""
-        free = self.source.fs.disk_usage(self.source.folder).free
+        free = self.source.fs.disk_usage(self.source.directory).free
         if free < wanted + self.source.free_bytes:
             raise StorageFull(
-                f"compacting {self.source.folder} needs {wanted} bytes plus a reserve of {self.source.free_bytes}; "
+                f"compacting {self.source.directory} needs {wanted} bytes plus a reserve of {self.source.free_bytes}; "
                 f"only {free} are free"
             )
 

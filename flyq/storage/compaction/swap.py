@@ -30,28 +30,28 @@ def drop_swap_files(fs: FileSystem, stem: str) -> None:
         fs.unlink(stem + suffix + SWAP_SUFFIX)
 
 
-def put_in_place(fs: FileSystem, folder: str, base: int, end: int) -> None:
+def put_in_place(fs: FileSystem, directory: str, base: int, end: int) -> None:
     """Complete a swap durably. Raises `OSError`.
 
     Renames the `.swap` files, then deletes the segments and producer snapshots strictly between `base` and `end`.
     """
-    stem = stem_of(folder, base)
+    stem = stem_of(directory, base)
     if fs.exists(stem + LOG_SUFFIX + SWAP_SUFFIX):
         for suffix in reversed(SEGMENT_SUFFIXES):  # log file last: once it is renamed, the indexes are too
             if fs.exists(stem + suffix + SWAP_SUFFIX):
                 fs.rename(stem + suffix + SWAP_SUFFIX, stem + suffix)
-        fs.sync_dir(folder)
-    names = fs.list_dir(folder)
+        fs.sync_dir(directory)
+    names = fs.list_dir(directory)
     for name in names:
         if name.endswith(SEGMENT_SUFFIXES) and base < _offset_of(name) < end:
-            fs.unlink(f"{folder}/{name}")
+            fs.unlink(f"{directory}/{name}")
     for offset in snapshot_offsets(names):
         if base < offset < end:
-            fs.unlink(snapshot_path(folder, offset))
-    fs.sync_dir(folder)
+            fs.unlink(snapshot_path(directory, offset))
+    fs.sync_dir(directory)
 
 
-def compacted_end(fs: FileSystem, folder: str, bases: Iterable[int]) -> int:
+def compacted_end(fs: FileSystem, directory: str, bases: Iterable[int]) -> int:
     """Infer the end of the compacted range from the sealed segments, when the state file is lost.
 
     Returns the offset after the last batch that has fewer records than offsets; the lost value may have been higher.
@@ -59,7 +59,7 @@ def compacted_end(fs: FileSystem, folder: str, bases: Iterable[int]) -> int:
     """
     end = 0
     for base in bases:
-        file = fs.open_read(stem_of(folder, base) + LOG_SUFFIX)
+        file = fs.open_read(stem_of(directory, base) + LOG_SUFFIX)
         try:
             for _, fields, _ in scan(file, 0, file.size(), base, verify=False):
                 if fields[COUNT] <= fields[DELTA]:

@@ -29,13 +29,13 @@ class SwapWriter:
     def __init__(
         self,
         fs: FileSystem,
-        folder: str,
+        directory: str,
         source: Segment,
         fresh: Segment,
         wrote: Callable[[int], None],
     ) -> None:
         self._fs = fs
-        self._folder = folder
+        self._directory = directory
         self._source: Segment | None = source
         """The source segment while the output is still identical to it, then None."""
         self._segment = fresh
@@ -112,7 +112,7 @@ class SwapWriter:
         index = segment.index
         assert isinstance(index, ActiveIndex)
         write_indexes(self._fs, segment.stem, index.sealed(segment.footer(index)))
-        self._fs.sync_dir(self._folder)
+        self._fs.sync_dir(self._directory)
         segment.suffix = LOG_SUFFIX + SWAP_SUFFIX
         segment.mark_synced()
         segment.sealed_with(index)

@@ -128,13 +128,13 @@ def partition_directories(fs: FileSystem, data_dir: str) -> list[str]:
     return [name for name in names if fs.is_dir(f"{data_dir}/{name}")]
 
 
-def discard_directories(fs: FileSystem, data_dir: str, folders: Iterable[tuple[str, int]]) -> None:
+def discard_directories(fs: FileSystem, data_dir: str, directories: Iterable[tuple[str, int]]) -> None:
     """Delete partition directories, given as (name, topic id), ignoring missing ones. Raises `OSError`.
 
     They are durably renamed first, so a partly deleted one is never opened. `purge_removed` cleans up after a crash.
     """
     doomed = []
-    for name, topic_id in folders:
+    for name, topic_id in directories:
         target = f"{data_dir}/{removed_name(name, topic_id)}"
         fs.remove_tree(target)
         with contextlib.suppress(FileNotFoundError):  # already deleted
@@ -167,10 +167,10 @@ def purge_removed(fs: FileSystem, data_dir: str) -> int:
     return count
 
 
-def holds_records(fs: FileSystem, folder: str) -> bool:
+def holds_records(fs: FileSystem, directory: str) -> bool:
     """Return whether a partition directory has a non-empty log file, or a truncated tail that recovery saved."""
-    names = [name for name in fs.list_dir(folder) if name.endswith(".log") or CUT_SUFFIX in name]
-    return any(fs.file_size(f"{folder}/{name}") for name in names)
+    names = [name for name in fs.list_dir(directory) if name.endswith(".log") or CUT_SUFFIX in name]
+    return any(fs.file_size(f"{directory}/{name}") for name in names)
 
 
 def set_directory_aside(fs: FileSystem, data_dir: str, name: str) -> str:

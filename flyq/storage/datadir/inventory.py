@@ -22,7 +22,7 @@ from flyq.storage.files.identity import PartitionIdentity, read_identity
 class ForeignReport(NamedTuple):
     """A directory that was set aside, with the reason and its new path."""
 
-    folder: str
+    directory: str
     reason: str
     moved_to: str
 
@@ -30,7 +30,7 @@ class ForeignReport(NamedTuple):
 class Inventory(NamedTuple):
     """The path and identity of each of this cluster's partition directories, and those that were set aside."""
 
-    folders: dict[PartitionId, str]
+    directories: dict[PartitionId, str]
     identities: list[PartitionIdentity]
     foreign: list[ForeignReport]
 
@@ -43,19 +43,19 @@ def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
     """
     found = Inventory({}, [], [])
     for name in partition_directories(fs, data_dir):
-        folder = f"{data_dir}/{name}"
+        directory = f"{data_dir}/{name}"
         try:
-            identity = _checked(read_identity(fs, folder), name, cluster_id)
+            identity = _checked(read_identity(fs, directory), name, cluster_id)
         except ForeignFolder as error:
             moved_to = set_directory_aside(fs, data_dir, name)
-            found.foreign.append(ForeignReport(folder, error.message, moved_to))
+            found.foreign.append(ForeignReport(directory, error.message, moved_to))
             continue
-        if other := found.folders.get(identity.partition_id):
+        if other := found.directories.get(identity.partition_id):
             raise CorruptState(
-                f"{other} and {folder} both have partition id {identity.partition_id}: move the one that should not "
+                f"{other} and {directory} both have partition id {identity.partition_id}: move the one that should not "
                 "be served out of the data directory, and keep it"
             )
-        found.folders[identity.partition_id] = folder
+        found.directories[identity.partition_id] = directory
         found.identities.append(identity)
     return found
 

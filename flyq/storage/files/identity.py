@@ -44,29 +44,29 @@ def encode_identity(identity: PartitionIdentity) -> bytes:
     return encode_checked(_KIND, msgspec.to_builtins(identity))
 
 
-def write_identity(fs: FileSystem, folder: str, identity: PartitionIdentity) -> None:
+def write_identity(fs: FileSystem, directory: str, identity: PartitionIdentity) -> None:
     """Write `partition.meta` durably. Raises `OSError`."""
-    write_checked(fs, f"{folder}/{META_FILE}", _KIND, msgspec.to_builtins(identity))
+    write_checked(fs, f"{directory}/{META_FILE}", _KIND, msgspec.to_builtins(identity))
 
 
-def read_identity(fs: FileSystem, folder: str) -> PartitionIdentity:
+def read_identity(fs: FileSystem, directory: str) -> PartitionIdentity:
     """Read `partition.meta`. Raises `ForeignFolder` if it is missing or damaged."""
-    path = f"{folder}/{META_FILE}"
+    path = f"{directory}/{META_FILE}"
     try:
         return msgspec.convert(read_checked(fs, path, _KIND), PartitionIdentity)
     except FileNotFoundError:
-        raise ForeignFolder(f"{folder} has no {META_FILE}, so its partition is unknown") from None
+        raise ForeignFolder(f"{directory} has no {META_FILE}, so its partition is unknown") from None
     except (CorruptState, msgspec.ValidationError) as error:
-        raise ForeignFolder(f"{folder} cannot be identified: {error}") from None
+        raise ForeignFolder(f"{directory} cannot be identified: {error}") from None
 
 
-def check_identity(fs: FileSystem, folder: str, wanted: PartitionIdentity) -> None:
+def check_identity(fs: FileSystem, directory: str, wanted: PartitionIdentity) -> None:
     """Raise `ForeignFolder` unless the directory belongs to `wanted`."""
-    found = read_identity(fs, folder)
+    found = read_identity(fs, directory)
     if found != wanted:
         raise ForeignFolder(
-            f"{folder} belongs to cluster {found.cluster_id}, topic {found.topic} (id {found.topic_id}), partition "
+            f"{directory} belongs to cluster {found.cluster_id}, topic {found.topic} (id {found.topic_id}), partition "
             f"{found.partition}; expected cluster {wanted.cluster_id}, topic {wanted.topic} (id {wanted.topic_id}), "
             f"partition {wanted.partition}",
-            {"folder": folder},
+            {"folder": directory},
         )

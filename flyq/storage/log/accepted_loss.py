@@ -21,7 +21,7 @@ from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
 from flyq.storage.segment.torn_tail import CUT_SUFFIX
 
 
-def open_whole_part(fs: FileSystem, folder: str, open_log: Callable[[], Log]) -> Log:
+def open_whole_part(fs: FileSystem, directory: str, open_log: Callable[[], Log]) -> Log:
     """Open the log with `open_log`, discarding everything from the first corrupt batch on.
 
     Raises `OSError`, or `CorruptLog` if nothing is intact; all records are then still in the directory.
@@ -32,7 +32,7 @@ def open_whole_part(fs: FileSystem, folder: str, open_log: Callable[[], Log]) ->
             log = open_log()
             _read_all(log)
         except CorruptLog as damage:
-            changed, behind = _give_up(fs, folder, damage.details["offset"])
+            changed, behind = _give_up(fs, directory, damage.details["offset"])
             if not changed:
                 raise
             kept = behind or kept
@@ -54,16 +54,16 @@ def _read_all(log: Log) -> None:
         raise CorruptLog(damage.message, {"offset": offset, **damage.details}) from None
 
 
-def _give_up(fs: FileSystem, folder: str, offset: int) -> tuple[bool, str]:
+def _give_up(fs: FileSystem, directory: str, offset: int) -> tuple[bool, str]:
     """Remove the segments made unusable by damage at `offset` from the log, keeping their files under another name.
 
     Returns whether anything changed, and the path of the first renamed file or "".
     """
-    bases = segment_bases(fs.list_dir(folder))
+    bases = segment_bases(fs.list_dir(directory))
     if not bases:
         return False, ""
     try:
-        state = read_state(fs, folder)
+        state = read_state(fs, directory)
     except (FileNotFoundError, CorruptState):
         state = None  # recovery rebuilds the state
     before = [base for base in bases if base <= offset]
@@ -74,15 +74,15 @@ def _give_up(fs: FileSystem, folder: str, offset: int) -> tuple[bool, str]:
     else:
         wanted = before
     gone = [base for base in bases if base not in wanted]
-    kept = [f"{stem_of(folder, base)}{CUT_SUFFIX}{base}" for base in gone]
+    kept = [f"{stem_of(directory, base)}{CUT_SUFFIX}{base}" for base in gone]
     for base, path in zip(gone, kept, strict=True):
-        fs.rename(stem_of(folder, base) + LOG_SUFFIX, path)
-    fs.sync_dir(folder)  # sync the renames first: recovery keeps rejecting the log until the new state is written
-    changed = state is not None and _lower_recovery_point(fs, folder, state, wanted)
+        fs.rename(stem_of(directory, base) + LOG_SUFFIX, path)
+    fs.sync_dir(directory)  # sync the renames first: recovery keeps rejecting the log until the new state is written
+    changed = state is not None and _lower_recovery_point(fs, directory, state, wanted)
     return changed or bool(gone), kept[0] if kept else ""
 
 
-def _lower_recovery_point(fs: FileSystem, folder: str, state: LogState, bases: list[int]) -> bool:
+def _lower_recovery_point(fs: FileSystem, directory: str, state: LogState, bases: list[int]) -> bool:
     """Update the state file so that the log consists of the segments at `bases`, and recovery scans the last one fully.
 
     Returns False if the state needed no change.
@@ -100,5 +100,5 @@ def _lower_recovery_point(fs: FileSystem, folder: str, state: LogState, bases: l
     if lowered == state:
         return False
     # A new generation invalidates the old recovery point in the broker's checkpoint.
-    write_state(fs, folder, msgspec.structs.replace(lowered, generation=state.generation + 1))
+    write_state(fs, directory, msgspec.structs.replace(lowered, generation=state.generation + 1))
     return True

@@ -126,14 +126,14 @@ class Log:
     def __init__(
         self,
         fs: FileSystem,
-        folder: str,
+        directory: str,
         identity: PartitionIdentity,
         config: TopicConfig,
         clock: Clock,
         cache: FileCache,
         recovered: Recovered,
     ) -> None:
-        self.folder = folder
+        self.directory = directory
         self.identity = identity
         self.config = config
         self.leader_epochs = recovered.epochs
@@ -153,7 +153,7 @@ class Log:
         self._high_watermark = state.high_watermark
         self._high_watermark_epoch = state.high_watermark_epoch
         self._lock = threading.RLock()
-        self._status = LogStatus(folder, identity)
+        self._status = LogStatus(directory, identity)
         self._segments = LogSegments(fs, recovered.segments)
         self._reader = LogReader(self._segments, self._range, self.leader_epochs, self._status)
         choice = choice_of_log(config, identity.partition)
@@ -165,7 +165,7 @@ class Log:
     def create(
         cls,
         fs: FileSystem,
-        folder: str,
+        directory: str,
         identity: PartitionIdentity,
         config: TopicConfig,
         clock: Clock,
@@ -176,9 +176,9 @@ class Log:
 
         Raises `ForeignFolder` if the directory exists, `StorageFull` or `StorageFailed`.
         """
-        if fs.exists(folder):
-            raise ForeignFolder(f"{folder} already exists and was left unchanged", {"folder": folder})
-        draft = folder + NEW_SUFFIX
+        if fs.exists(directory):
+            raise ForeignFolder(f"{directory} already exists and was left unchanged", {"folder": directory})
+        draft = directory + NEW_SUFFIX
         try:
             fs.remove_tree(draft)
             fs.make_dirs(draft)
@@ -193,17 +193,17 @@ class Log:
                 finally:
                     file.close()
             fs.sync_dir(draft)
-            fs.rename(draft, folder)
-            fs.sync_dir(folder.rpartition("/")[0] or ".")
+            fs.rename(draft, directory)
+            fs.sync_dir(directory.rpartition("/")[0] or ".")
         except OSError as error:
-            raise storage_error(error, f"creating {folder}") from error
-        return cls.open(fs, folder, identity, config, clock, recovery=RecoveryPoint(), cache=cache)
+            raise storage_error(error, f"creating {directory}") from error
+        return cls.open(fs, directory, identity, config, clock, recovery=RecoveryPoint(), cache=cache)
 
     @classmethod
     def open(
         cls,
         fs: FileSystem,
-        folder: str,
+        directory: str,
         identity: PartitionIdentity,
         config: TopicConfig,
         clock: Clock,
@@ -220,14 +220,14 @@ class Log:
         """
         cache = FileCache() if cache is None else cache
         try:
-            check_identity(fs, folder, identity)
+            check_identity(fs, directory, identity)
             opening = Recovery(
-                fs, folder, identity.partition, config, clock, cache, recovery, names_durable=names_durable
+                fs, directory, identity.partition, config, clock, cache, recovery, names_durable=names_durable
             )
             found = opening.run()
         except OSError as error:
-            raise storage_error(error, f"opening {folder}") from error
-        return cls(fs, folder, identity, config, clock, cache, found)
+            raise storage_error(error, f"opening {directory}") from error
+        return cls(fs, directory, identity, config, clock, cache, found)
 
     def close(self, clean: bool) -> None:
         """Close the files. Runs in a worker and is idempotent.
@@ -260,10 +260,10 @@ class Log:
             self._status.closed = True
             self._segments.retire_all()
             try:
-                parent, slash, name = self.folder.rpartition("/")
+                parent, slash, name = self.directory.rpartition("/")
                 removed = parent + slash + removed_name(name, self.identity.topic_id)
                 self._fs.remove_tree(removed)
-                self._fs.rename(self.folder, removed)
+                self._fs.rename(self.directory, removed)
                 self._fs.sync_dir(parent or ".")
                 self._fs.remove_tree(removed)
             except OSError as error:
@@ -271,7 +271,7 @@ class Log:
 
     def _save_producers(self) -> None:
         """Snapshot the producer state, so that the next startup need not replay the log. A full disk is ignored."""
-        if self._fs.exists(snapshot_path(self.folder, self._range.end)):
+        if self._fs.exists(snapshot_path(self.directory, self._range.end)):
             return
         try:
             self._write_producers()
@@ -379,12 +379,12 @@ class Log:
         with self._lock:
             self._status.check_usable()
             try:
-                found = restore(self._fs, self.folder, self._segments.all, start_offset, now_ms, [])
+                found = restore(self._fs, self.directory, self._segments.all, start_offset, now_ms, [])
             except OSError as error:
                 self._status.fail(error, "reading producer snapshots")
         return self.producers.rows_then(found, now_ms)
 
-    def subfolder(self, name: str) -> str:
+    def subdirectory(self, name: str) -> str:
         """Return the path of a subdirectory for files that are not part of the log, creating it if needed.
 
         Runs in a worker. Raises `LogClosed` after a close or deletion, because another log may own the path by then;
@@ -392,7 +392,7 @@ class Log:
         """
         with self._lock:
             self._status.check_usable()
-            path = f"{self.folder}/{name}"
+            path = f"{self.directory}/{name}"
             if not self._fs.is_dir(path):
                 self._fs.make_dirs(path)
             return path
@@ -429,7 +429,7 @@ class Log:
 
     def _save(self, state: LogState) -> None:
         """Make `state` durable, then current. Raises `OSError`."""
-        write_state(self._fs, self.folder, state)
+        write_state(self._fs, self.directory, state)
         self._state = state
 
     def _present_state(self) -> LogState:
@@ -444,7 +444,7 @@ class Log:
         )
 
     def _new_segment(self, base_offset: int) -> Segment:
-        return Segment.new_active(self._fs, self._cache, self.folder, base_offset, self._indexes.choice)
+        return Segment.new_active(self._fs, self._cache, self.directory, base_offset, self._indexes.choice)
 
     # -- Append, roll and flush -----------------------------------------------------------------------------------
 
@@ -523,7 +523,7 @@ class Log:
         new = self._new_segment(old.next_offset)
         new.create_file()
         try:
-            self._fs.sync_dir(self.folder)
+            self._fs.sync_dir(self.directory)
         except OSError as error:
             self._status.fail(error, "rolling a segment", fatal=True)
         self._flushed = max(self._flushed, self._range.end)
@@ -536,13 +536,16 @@ class Log:
                 raise
         first = self._segments.all[0].base_offset
         if first != self._snapshots_from:  # avoid listing the directory at every roll
-            drop_snapshots(self._fs, self.folder, below=first)
+            drop_snapshots(self._fs, self.directory, below=first)
             self._snapshots_from = first
 
     def _write_producers(self) -> None:
         """Snapshot the producers at the log end offset, which must be flushed (P2). Raises `OSError`."""
         write_snapshot(
-            self._fs, snapshot_path(self.folder, self._range.end), self._range.end, self.producers.rows(self._now_ms())
+            self._fs,
+            snapshot_path(self.directory, self._range.end),
+            self._range.end,
+            self.producers.rows(self._now_ms()),
         )
 
     def check_sequences(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool = False) -> list[int] | None:
@@ -715,7 +718,8 @@ class Log:
             except OSError as error:
                 self._status.read_failed(error)
         raise CorruptLog(
-            f"cannot read {self.folder} at offset {offset}: its segments were replaced repeatedly", {"offset": offset}
+            f"cannot read {self.directory} at offset {offset}: its segments were replaced repeatedly",
+            {"offset": offset},
         )
 
     def stream_from_offset(self, offset: int, up_to: int | None = None, chunk_bytes: int = MIB) -> Iterator[memoryview]:
@@ -808,7 +812,7 @@ class Log:
                         f"truncation to {fresh.next_offset} is below the high watermark {self._high_watermark} (I8)"
                     )
                 now_ms = self._now_ms()
-                producers = restore(self._fs, self.folder, (*kept, dropped[0]), fresh.next_offset, now_ms, [])
+                producers = restore(self._fs, self.directory, (*kept, dropped[0]), fresh.next_offset, now_ms, [])
                 self._truncate(kept, dropped, fresh, producers)
             except OSError as error:
                 self._status.fail(error, "truncating", fatal=True)
@@ -848,8 +852,8 @@ class Log:
         for segment in dropped:
             segment.retire()
         self._reader.clear_hints()
-        drop_snapshots(self._fs, self.folder, above=offset)
-        drop_files(self._fs, self.folder, [segment.stem for segment in dropped[1:]], [fresh.stem])
+        drop_snapshots(self._fs, self.directory, above=offset)
+        drop_files(self._fs, self.directory, [segment.stem for segment in dropped[1:]], [fresh.stem])
         file = fresh.open_after_cut(fresh.size)
         file.sync()
         fresh.mark_synced()
@@ -900,7 +904,7 @@ class Log:
             table.load(producers, self._now_ms())
             try:
                 self._finish_truncation()  # an earlier reset may need the file that `prepare_reset` overwrites
-                prepare_reset(self._fs, self.folder, offset, producers)
+                prepare_reset(self._fs, self.directory, offset, producers)
             except OSError as error:
                 self._status.fail(error, "resetting")
             self._commit_truncation(state, offset, "resetting")
@@ -917,7 +921,7 @@ class Log:
         self._segments.replace((self._new_segment(offset),))
         self._reader.clear_hints()
         self.producers = producers
-        finish_reset(self._fs, self.folder)
+        finish_reset(self._fs, self.directory)
         with _ignore_disk_full():
             self.leader_epochs.replace(reset_epochs(state))
         with _ignore_disk_full():
@@ -945,7 +949,7 @@ class Log:
         anyway: after startup, the high watermark in memory comes from the broker's checkpoint.
         """
         try:
-            return read_state(self._fs, self.folder).generation == self._state.generation
+            return read_state(self._fs, self.directory).generation == self._state.generation
         except (OSError, CorruptState):
             return False
 
@@ -961,11 +965,11 @@ class Log:
         if pending == RESET:
             if not self._fs.exists(active.path):
                 active.create_file()
-            finish_reset_snapshot(self._fs, self.folder, active.base_offset, self._now_ms())
-            self._fs.sync_dir(self.folder)
+            finish_reset_snapshot(self._fs, self.directory, active.base_offset, self._now_ms())
+            self._fs.sync_dir(self.directory)
         self._save(msgspec.structs.replace(self._present_state(), pending=NOTHING))
         if pending == RESET:
-            self._fs.unlink(f"{self.folder}/{RESET_FILE}")
+            self._fs.unlink(f"{self.directory}/{RESET_FILE}")
 
     # -- Retention ------------------------------------------------------------------------------------------------
 
@@ -1036,7 +1040,7 @@ class Log:
                 if kept[0].base_offset > self._range.start:
                     self._raise_start(kept[0].base_offset, max(self.leader_epochs.latest, 0))
                 self._segments.delete_oldest(count, self._clock.wall_ms())
-                self._fs.sync_dir(self.folder)
+                self._fs.sync_dir(self.directory)
             except OSError as error:
                 self._status.fail(error, "deleting segments")
             return DeletedSegments(count, sum(segment.size for segment in gone), self._range.start)
@@ -1188,7 +1192,7 @@ class Log:
     ) -> PassSource:
         return PassSource(
             self._fs,
-            self.folder,
+            self.directory,
             segments,
             state.generation,
             self.leader_epochs,
@@ -1225,7 +1229,7 @@ class Log:
         now_ms = self._now_ms()
         table: ProducerTable
         try:
-            table = restore(self._fs, self.folder, segments, segments[-1].next_offset, now_ms, [])
+            table = restore(self._fs, self.directory, segments, segments[-1].next_offset, now_ms, [])
         except OSError as error:
             self._status.check_usable()  # the partition may have been deleted
             self._status.fail(error, "reading producer snapshots")
@@ -1253,7 +1257,7 @@ class Log:
                 segment.retire()
             self._reader.clear_hints()
             try:
-                put_in_place(self._fs, self.folder, fresh.base_offset, fresh.next_offset)
+                put_in_place(self._fs, self.directory, fresh.base_offset, fresh.next_offset)
                 fresh.swapped_in()
                 self._swap_is_done()
             except OSError as error:
@@ -1295,7 +1299,7 @@ class Log:
     def _swap_may_be_saved(self) -> bool:
         """Return whether the state file records a swap, or cannot be read."""
         try:
-            return read_state(self._fs, self.folder).pending == SWAP
+            return read_state(self._fs, self.directory).pending == SWAP
         except (OSError, CorruptState):
             return True
 

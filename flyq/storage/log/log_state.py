@@ -67,14 +67,14 @@ def encode_state(state: LogState) -> bytes:
     return encode_checked(_KIND, msgspec.to_builtins(state))
 
 
-def write_state(fs: FileSystem, folder: str, state: LogState) -> None:
+def write_state(fs: FileSystem, directory: str, state: LogState) -> None:
     """Replace the file durably. Raises `OSError`."""
-    write_checked(fs, f"{folder}/{STATE_FILE}", _KIND, msgspec.to_builtins(state))
+    write_checked(fs, f"{directory}/{STATE_FILE}", _KIND, msgspec.to_builtins(state))
 
 
-def read_state(fs: FileSystem, folder: str) -> LogState:
+def read_state(fs: FileSystem, directory: str) -> LogState:
     """Read `log.state`. Raises `FileNotFoundError`, `OSError`, `CorruptState`."""
-    path = f"{folder}/{STATE_FILE}"
+    path = f"{directory}/{STATE_FILE}"
     content = read_checked(fs, path, _KIND)
     try:
         state = msgspec.convert(content, LogState)

@@ -175,7 +175,7 @@ class LogReader:
                 changed += 1
                 if changed == READ_ATTEMPTS:
                     raise CorruptLog(
-                        f"cannot read {self._status.folder}: its segments were replaced repeatedly", {"offset": end}
+                        f"cannot read {self._status.directory}: its segments were replaced repeatedly", {"offset": end}
                     ) from None
 
     def read_backwards(self, before: int, max_bytes: int, up_to: int) -> list[Buffer]:
@@ -227,7 +227,8 @@ class LogReader:
             except SegmentChanged:
                 continue
         raise CorruptLog(
-            f"cannot search {self._status.folder}: its segments were replaced repeatedly", {"offset": self._range.start}
+            f"cannot search {self._status.directory}: its segments were replaced repeatedly",
+            {"offset": self._range.start},
         )
 
     def _first_since(self, timestamp_ms: int, end: int) -> tuple[int, int] | None:

@@ -49,7 +49,7 @@ class Recovery:
     def __init__(
         self,
         fs: FileSystem,
-        folder: str,
+        directory: str,
         partition: int,
         config: TopicConfig,
         clock: Clock,
@@ -59,7 +59,7 @@ class Recovery:
         names_durable: bool = False,
     ) -> None:
         self._fs = fs
-        self._folder = folder
+        self._directory = directory
         self._clock = clock
         self._cache = cache
         self._point = point
@@ -73,14 +73,14 @@ class Recovery:
         """Recover the log. Raises `CorruptLog` (details: folder, offset, reason) or `OSError`."""
         # After a process crash, directory entries may be only in the page cache. Sync them before relying on them.
         if not self._names_durable:
-            self._fs.sync_dir(self._folder)
-        self._names = self._fs.list_dir(self._folder)
+            self._fs.sync_dir(self._directory)
+        self._names = self._fs.list_dir(self._directory)
         state = self._load_state()
         if state.pending == RESET:
             return self._finish_reset(state)
         if state.pending == SWAP:
-            put_in_place(self._fs, self._folder, state.swap_base, state.pending_offset)
-            self._names = self._fs.list_dir(self._folder)
+            put_in_place(self._fs, self._directory, state.swap_base, state.pending_offset)
+            self._names = self._fs.list_dir(self._directory)
             self._report.removed.append(f"segments compacted into segment {state.swap_base}")
         bases = self._bases(state)
         point = state.flushed_to(self._point)
@@ -109,7 +109,7 @@ class Recovery:
 
     def _load_state(self) -> LogState:
         try:
-            return read_state(self._fs, self._folder)
+            return read_state(self._fs, self._directory)
         except (FileNotFoundError, CorruptState) as error:
             self._state_lost = True
             bases = segment_bases(self._names)
@@ -117,7 +117,7 @@ class Recovery:
                 raise self._corrupt(0, f"no segments and no valid state file: {error}") from None
             self._report.rebuilt.append(f"state file: {error}")
             point = self._point
-            compacted = compacted_end(self._fs, self._folder, bases[:-1])
+            compacted = compacted_end(self._fs, self._directory, bases[:-1])
             return LogState(
                 log_start_offset=bases[0],
                 recovery_offset=max(point.offset, bases[0]),
@@ -138,10 +138,10 @@ class Recovery:
             raise self._corrupt(start, f"the segment containing log start offset {start} is missing")
         first = max(i for i, base in enumerate(bases) if base <= start)
         for base in bases[:first]:
-            mark_deleted(self._fs, stem_of(self._folder, base))
+            mark_deleted(self._fs, stem_of(self._directory, base))
             self._report.removed.append(f"segment {base}, below the log start offset")
         if first:
-            self._fs.sync_dir(self._folder)
+            self._fs.sync_dir(self._directory)
         return bases[first:]
 
     def _drop_above(self, bases: list[int], offset: int) -> list[int]:
@@ -149,22 +149,22 @@ class Recovery:
         kept = [base for base in bases if base <= offset]
         if not kept:
             raise self._corrupt(offset, f"the segment containing offset {offset} is missing")
-        gone = [stem_of(self._folder, base) for base in bases[len(kept) :]]
-        drop_files(self._fs, self._folder, gone, [stem_of(self._folder, kept[-1])])
+        gone = [stem_of(self._directory, base) for base in bases[len(kept) :]]
+        drop_files(self._fs, self._directory, gone, [stem_of(self._directory, kept[-1])])
         self._report.removed.append(f"records from offset {offset}, to complete an interrupted truncation")
         return kept
 
     def _finish_reset(self, state: LogState) -> Recovered:
-        finish_reset(self._fs, self._folder)
-        segment = Segment.new_active(self._fs, self._cache, self._folder, state.pending_offset, self._choice)
+        finish_reset(self._fs, self._directory)
+        segment = Segment.new_active(self._fs, self._cache, self._directory, state.pending_offset, self._choice)
         segment.create_file()
         segment.close_append()
-        producers = finish_reset_snapshot(self._fs, self._folder, state.pending_offset, self._now_ms())
-        self._fs.sync_dir(self._folder)
-        epochs = LeaderEpochCache(self._fs, self._folder)
+        producers = finish_reset_snapshot(self._fs, self._directory, state.pending_offset, self._now_ms())
+        self._fs.sync_dir(self._directory)
+        epochs = LeaderEpochCache(self._fs, self._directory)
         epochs.replace(reset_epochs(state))
         state = msgspec.structs.replace(state, pending=NOTHING)
-        write_state(self._fs, self._folder, state)
+        write_state(self._fs, self._directory, state)
         self._report.recovery_offset = state.recovery_offset
         self._report.removed.append(f"all records, to complete an interrupted reset to offset {state.pending_offset}")
         return Recovered(state, epochs, (segment,), self._report, producers)
@@ -173,7 +173,7 @@ class Recovery:
 
     def _sealed(self, base: int, following: int, point: int) -> Segment:
         """Load a sealed segment, without a scan if it is below the recovery point and matches its index footer."""
-        stem = stem_of(self._folder, base)
+        stem = stem_of(self._directory, base)
         size = self._fs.file_size(stem + LOG_SUFFIX)
         footer = read_footer(self._fs, stem, OFFSETS)
         fits = footer is not None and (footer.base_offset, footer.next_offset, footer.log_size) == (
@@ -182,8 +182,8 @@ class Recovery:
             size,
         )
         if footer is not None and fits and following <= point:
-            return Segment.from_footer(self._fs, self._cache, self._folder, footer, self._choice)
-        segment = Segment.new_active(self._fs, self._cache, self._folder, base, self._choice)
+            return Segment.from_footer(self._fs, self._cache, self._directory, footer, self._choice)
+        segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._choice)
         segment.next_offset, segment.size = following, size
         segment.mark_synced()
         segment.sealed_with(segment.index)
@@ -194,7 +194,7 @@ class Recovery:
 
     def _active(self, base: int, point: int, ceiling: int, epochs: LeaderEpochCache, state: LogState) -> Segment:
         """Scan the last segment from the recovery point, and truncate a torn tail."""
-        segment = Segment.new_active(self._fs, self._cache, self._folder, base, self._choice)
+        segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._choice)
         assert isinstance(segment.index, ActiveIndex) and segment.journal is not None
         size = self._fs.file_size(segment.path)
         journal = segment.journal.read()
@@ -213,7 +213,7 @@ class Recovery:
             self._report.cut_bytes = size - segment.size
             self._report.cut_reason = str(damage) if damage else "a truncation was interrupted"
             if damage is not None and good_behind(segment, size):
-                self._report.cut_kept = keep_tail(self._fs, self._folder, segment, size)
+                self._report.cut_kept = keep_tail(self._fs, self._directory, segment, size)
             segment.open_after_cut(segment.size).sync()
         elif segment.next_offset > point or state.pending:
             segment.sync(always=True)  # after a process crash, appends or a truncation may be only in the page cache
@@ -222,7 +222,7 @@ class Recovery:
         assert isinstance(segment.index, ActiveIndex)
         if not segment.journal.matches(segment.index, *journal):
             segment.journal.reset()
-            drop_files(self._fs, self._folder, [], [segment.stem])
+            drop_files(self._fs, self._directory, [], [segment.stem])
         if segment.size:
             known = state.active_since_ms if state.active_base == base else 0
             segment.since_ms = known or self._clock.wall_ms()
@@ -238,12 +238,12 @@ class Recovery:
 
     def _load_epochs(self, sealed: list[Segment], last_base: int) -> LeaderEpochCache:
         """Load the leader epoch file, or rebuild it from the batches if it is missing or corrupt."""
-        stem = stem_of(self._folder, last_base)
+        stem = stem_of(self._directory, last_base)
         try:
-            epochs = LeaderEpochCache.load(self._fs, self._folder)
+            epochs = LeaderEpochCache.load(self._fs, self._directory)
             reason = "the file is missing"
         except CorruptState as error:
-            epochs, reason = LeaderEpochCache(self._fs, self._folder), error.message
+            epochs, reason = LeaderEpochCache(self._fs, self._directory), error.message
         if epochs.entries or not (sealed or self._fs.file_size(stem + LOG_SUFFIX)):
             return epochs
         found: list[EpochEntry] = []
@@ -278,10 +278,10 @@ class Recovery:
         """
         first, found = segments[0].base_offset, snapshot_offsets(self._names)
         if found and (found[0] < first or found[-1] > end):
-            drop_snapshots(self._fs, self._folder, above=end)
-            drop_snapshots(self._fs, self._folder, below=first)
-            self._fs.sync_dir(self._folder)
-        return restore(self._fs, self._folder, segments, end, self._now_ms(), self._report.rebuilt)
+            drop_snapshots(self._fs, self._directory, above=end)
+            drop_snapshots(self._fs, self._directory, below=first)
+            self._fs.sync_dir(self._directory)
+        return restore(self._fs, self._directory, segments, end, self._now_ms(), self._report.rebuilt)
 
     def _now_ms(self) -> int:
         return int(self._clock.monotonic() * 1000)
@@ -291,10 +291,10 @@ class Recovery:
     def _remove_leftovers(self, bases: list[int]) -> None:
         """Unlink the leftovers of interrupted operations: temporary files, deleted segments and orphaned indexes."""
         stems = {stem_of("", base)[1:] for base in bases}
-        for name in self._fs.list_dir(self._folder):
+        for name in self._fs.list_dir(self._directory):
             orphan = name.endswith(SEGMENT_SUFFIXES[1:]) and name.partition(".")[0] not in stems
             if name.endswith((".tmp", DELETED_SUFFIX, SWAP_SUFFIX)) or orphan or name == RESET_FILE:
-                self._fs.unlink(f"{self._folder}/{name}")
+                self._fs.unlink(f"{self._directory}/{name}")
                 self._report.removed.append(name)
 
     def _settled(self, state: LogState, active: Segment) -> LogState:
@@ -318,7 +318,7 @@ class Recovery:
         )
         # Overwrite a saved high watermark above the log end offset, or it would later cover new, uncommitted records.
         if state.pending or self._state_lost or state.high_watermark > end:
-            write_state(self._fs, self._folder, settled)
+            write_state(self._fs, self._directory, settled)
             return settled
         return msgspec.structs.replace(
             state, high_watermark=settled.high_watermark, high_watermark_epoch=settled.high_watermark_epoch
@@ -326,6 +326,6 @@ class Recovery:
 
     def _corrupt(self, offset: int, reason: str) -> CorruptLog:
         return CorruptLog(
-            f"the log in {self._folder} is damaged: {reason}",
-            {"folder": self._folder, "offset": offset, "reason": reason},
+            f"the log in {self._directory} is damaged: {reason}",
+            {"folder": self._directory, "offset": offset, "reason": reason},
         )

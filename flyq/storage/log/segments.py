@@ -90,7 +90,7 @@ def mark_deleted(fs: FileSystem, stem: str) -> None:
             fs.unlink(stem + suffix)  # no space for the longer name, so delete the file now
 
 
-def drop_files(fs: FileSystem, folder: str, segments: list[str], indexes: list[str]) -> None:
+def drop_files(fs: FileSystem, directory: str, segments: list[str], indexes: list[str]) -> None:
     """Durably unlink all files of `segments` and only the index files of `indexes`. Both list paths without suffix."""
     for stem in segments:
         for suffix in SEGMENT_SUFFIXES:
@@ -98,17 +98,17 @@ def drop_files(fs: FileSystem, folder: str, segments: list[str], indexes: list[s
     for stem in indexes:
         for suffix in SEGMENT_SUFFIXES[1:]:
             fs.unlink(stem + suffix)
-    fs.sync_dir(folder)
+    fs.sync_dir(directory)
 
 
-def finish_reset(fs: FileSystem, folder: str) -> None:
+def finish_reset(fs: FileSystem, directory: str) -> None:
     """Remove every file of every segment, deleted ones included, and the producer snapshots, durably."""
     suffixes = (*SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX)
     endings = tuple(suffix + end for suffix in suffixes for end in ("", DELETED_SUFFIX, ".tmp", SWAP_SUFFIX))
-    for name in fs.list_dir(folder):
+    for name in fs.list_dir(directory):
         if name.endswith(endings) and name != RESET_FILE:
-            fs.unlink(f"{folder}/{name}")
-    fs.sync_dir(folder)
+            fs.unlink(f"{directory}/{name}")
+    fs.sync_dir(directory)
 
 
 def segment_bases(names: Iterable[str]) -> list[int]:

@@ -17,8 +17,8 @@ from flyq.storage.files.identity import PartitionIdentity
 class LogStatus:
     """Shared by a log and its components, so that a failure in any of them stops all writes."""
 
-    def __init__(self, folder: str, identity: PartitionIdentity) -> None:
-        self.folder = folder
+    def __init__(self, directory: str, identity: PartitionIdentity) -> None:
+        self.directory = directory
         self.topic_partition = identity.topic_partition
         self.closed = False
         self.failure: StorageFailed | None = None
@@ -44,6 +44,6 @@ class LogStatus:
         if error.errno == errno.EIO:
             reason = f"disk read error: {error}"
             raise CorruptLog(
-                f"the log in {self.folder} is damaged: {reason}", {"folder": self.folder, "reason": reason}
+                f"the log in {self.directory} is damaged: {reason}", {"folder": self.directory, "reason": reason}
             ) from error
         raise StorageFailed(f"reading {self.topic_partition} failed: {error}") from error

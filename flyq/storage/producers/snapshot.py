@@ -37,9 +37,9 @@ class _Content(msgspec.Struct, forbid_unknown_fields=True):
     producers: list[tuple[int, int, int, bytes]]
 
 
-def snapshot_path(folder: str, offset: int) -> str:
+def snapshot_path(directory: str, offset: int) -> str:
     """Path of the snapshot at `offset`."""
-    return f"{folder}/{offset:0{_DIGITS}d}{SNAPSHOT_SUFFIX}"
+    return f"{directory}/{offset:0{_DIGITS}d}{SNAPSHOT_SUFFIX}"
 
 
 def snapshot_offsets(names: Iterable[str]) -> list[int]:
@@ -76,17 +76,17 @@ def decode_snapshot(data: bytes, path: str, offset: int) -> Rows:
 
 
 def restore(
-    fs: FileSystem, folder: str, segments: Sequence[Segment], end: int, now_ms: int, notes: list[str]
+    fs: FileSystem, directory: str, segments: Sequence[Segment], end: int, now_ms: int, notes: list[str]
 ) -> ProducerTable:
     """Return the producer state at the batch boundary `end`, from the latest usable snapshot and the later batches.
 
     Damaged snapshots are skipped and reported in `notes`. Raises `OSError`, or `CorruptLog` for a corrupt batch.
     """
     first = segments[0].base_offset
-    for offset in reversed(snapshot_offsets(fs.list_dir(folder))):
+    for offset in reversed(snapshot_offsets(fs.list_dir(directory))):
         if not first <= offset <= end:
             continue
-        table, path = ProducerTable(), snapshot_path(folder, offset)
+        table, path = ProducerTable(), snapshot_path(directory, offset)
         try:
             table.load(read_snapshot(fs, path, offset), now_ms)
         except (CorruptState, ValueError) as error:
@@ -118,37 +118,37 @@ def fold(table: ProducerTable, segments: Sequence[Segment], start: int, end: int
             raise corrupt(segment, damage.offset, str(damage)) from None
 
 
-def drop_snapshots(fs: FileSystem, folder: str, *, above: int = -1, below: int = 0) -> bool:
+def drop_snapshots(fs: FileSystem, directory: str, *, above: int = -1, below: int = 0) -> bool:
     """Delete the snapshots above or below an offset, and return whether there were any. Raises `OSError`.
 
     The caller must sync the directory to make this durable. A crash that restores snapshots below `below` is harmless.
     """
-    found = [o for o in snapshot_offsets(fs.list_dir(folder)) if (o > above if above >= 0 else o < below)]
+    found = [o for o in snapshot_offsets(fs.list_dir(directory)) if (o > above if above >= 0 else o < below)]
     for offset in found:
-        fs.unlink(snapshot_path(folder, offset))
+        fs.unlink(snapshot_path(directory, offset))
     return bool(found)
 
 
-def prepare_reset(fs: FileSystem, folder: str, offset: int, rows: Rows) -> None:
+def prepare_reset(fs: FileSystem, directory: str, offset: int, rows: Rows) -> None:
     """Save the producer state for a reset to `offset`, before the reset is recorded. Raises `OSError`."""
-    path = f"{folder}/{RESET_FILE}"
+    path = f"{directory}/{RESET_FILE}"
     if rows:
         write_snapshot(fs, path, offset, rows)
     elif fs.exists(path):
         fs.unlink(path)
-        fs.sync_dir(folder)
+        fs.sync_dir(directory)
 
 
-def finish_reset_snapshot(fs: FileSystem, folder: str, offset: int, now_ms: int) -> ProducerTable:
+def finish_reset_snapshot(fs: FileSystem, directory: str, offset: int, now_ms: int) -> ProducerTable:
     """Install and return the state saved by `prepare_reset`, after the reset has deleted the old snapshots.
 
     Idempotent. A damaged `reset.psnap` is treated as missing. Raises `OSError`.
     """
     table = ProducerTable()
     try:
-        rows = read_snapshot(fs, f"{folder}/{RESET_FILE}", offset)
+        rows = read_snapshot(fs, f"{directory}/{RESET_FILE}", offset)
         table.load(rows, now_ms)
     except (FileNotFoundError, CorruptState, ValueError):
         return ProducerTable()
-    write_snapshot(fs, snapshot_path(folder, offset), offset, rows)
+    write_snapshot(fs, snapshot_path(directory, offset), offset, rows)
     return table

@@ -37,21 +37,21 @@ class LeaderEpochCache:
     Methods that write raise `OSError`, and then leave the entries unchanged unless stated otherwise.
     """
 
-    def __init__(self, fs: FileSystem, folder: str, entries: tuple[EpochEntry, ...] = ()) -> None:
+    def __init__(self, fs: FileSystem, directory: str, entries: tuple[EpochEntry, ...] = ()) -> None:
         self._fs = fs
-        self._path = f"{folder}/{EPOCH_FILE}"
+        self._path = f"{directory}/{EPOCH_FILE}"
         self._state = _freeze(entries)
         self.in_doubt = False
         """Set after a failed write, when the file may differ from memory. Appends wait for a successful rewrite."""
 
     @classmethod
-    def load(cls, fs: FileSystem, folder: str) -> LeaderEpochCache:
+    def load(cls, fs: FileSystem, directory: str) -> LeaderEpochCache:
         """Read the file; a missing one is an empty cache. Raises `CorruptState`."""
-        path = f"{folder}/{EPOCH_FILE}"
+        path = f"{directory}/{EPOCH_FILE}"
         try:
             content = read_checked(fs, path, _KIND)
         except FileNotFoundError:
-            return cls(fs, folder)
+            return cls(fs, directory)
         try:
             entries = tuple(EpochEntry(epoch, start) for epoch, start in content)
         except (TypeError, ValueError):
@@ -60,7 +60,7 @@ class LeaderEpochCache:
             raise CorruptState(f"{path} does not contain (epoch, offset) pairs")
         if any(a.epoch >= b.epoch or a.start >= b.start for a, b in pairwise(entries)):
             raise CorruptState(f"the entries of {path} are out of order")
-        return cls(fs, folder, entries)
+        return cls(fs, directory, entries)
 
     @property
     def entries(self) -> tuple[EpochEntry, ...]:

@@ -153,7 +153,7 @@ def read_footer(fs: FileSystem, stem: str, kind: IndexKind) -> Footer | None:
         file.close()
 
 
-def write_sealed(fs: FileSystem, folder: str, stem: str, files: tuple[bytes, bytes]) -> None:
+def write_sealed(fs: FileSystem, directory: str, stem: str, files: tuple[bytes, bytes]) -> None:
     """Durably replace the offset and time index files, each by rename. Raises `OSError`."""
     temporary = [f"{stem}{kind.suffix}.tmp" for kind in (OFFSETS, TIMES)]
     try:
@@ -166,4 +166,4 @@ def write_sealed(fs: FileSystem, folder: str, stem: str, files: tuple[bytes, byt
             with contextlib.suppress(OSError):
                 fs.unlink(path)
         raise
-    fs.sync_dir(folder)
+    fs.sync_dir(directory)

@@ -36,9 +36,9 @@ class TruncationFailed(OSError):
     """Truncating after a failed write also failed, so the file may end in a partial batch."""
 
 
-def stem_of(folder: str, base_offset: int) -> str:
+def stem_of(directory: str, base_offset: int) -> str:
     """Path of a segment's files without their suffix."""
-    return f"{folder}/{base_offset:020d}"
+    return f"{directory}/{base_offset:020d}"
 
 
 class Segment:
@@ -49,11 +49,11 @@ class Segment:
     """
 
     def __init__(
-        self, fs: FileSystem, cache: FileCache, folder: str, base_offset: int, choice: tuple[str, Wants]
+        self, fs: FileSystem, cache: FileCache, directory: str, base_offset: int, choice: tuple[str, Wants]
     ) -> None:
         self._fs = fs
         self._cache = cache
-        self._folder = folder
+        self._directory = directory
         self._choice = choice
         self._token = Token()
         self._append_file: File | None = None
@@ -61,7 +61,7 @@ class Segment:
         self._syncing = threading.Lock()
         self._eviction_error: OSError | None = None
         self._rebuilding = threading.RLock()
-        self.stem = stem_of(folder, base_offset)
+        self.stem = stem_of(directory, base_offset)
         self.suffix = LOG_SUFFIX
         self.base_offset = base_offset
         self.next_offset = base_offset
@@ -79,10 +79,10 @@ class Segment:
 
     @classmethod
     def new_active(
-        cls, fs: FileSystem, cache: FileCache, folder: str, base_offset: int, choice: tuple[str, Wants]
+        cls, fs: FileSystem, cache: FileCache, directory: str, base_offset: int, choice: tuple[str, Wants]
     ) -> Segment:
         """Return an empty active segment without touching the disk. Call `create_file` unless the file exists."""
-        segment = cls(fs, cache, folder, base_offset, choice)
+        segment = cls(fs, cache, directory, base_offset, choice)
         segment.begin_index(choice)
         return segment
 
@@ -94,10 +94,10 @@ class Segment:
 
     @classmethod
     def from_footer(
-        cls, fs: FileSystem, cache: FileCache, folder: str, footer: Footer, choice: tuple[str, Wants]
+        cls, fs: FileSystem, cache: FileCache, directory: str, footer: Footer, choice: tuple[str, Wants]
     ) -> Segment:
         """Return the sealed segment that an index footer describes. `choice` is used if the index must be rebuilt."""
-        segment = cls(fs, cache, folder, footer.base_offset, choice)
+        segment = cls(fs, cache, directory, footer.base_offset, choice)
         segment.next_offset = footer.next_offset
         segment.size = segment._synced_size = footer.log_size
         segment.max_timestamp = footer.max_timestamp
@@ -156,7 +156,7 @@ class Segment:
                 file.close()
                 raise CorruptLog(
                     f"{self.path} has {found} bytes, expected {self.size}: another process may be writing to it",
-                    {"folder": self._folder, "offset": self.next_offset},
+                    {"folder": self._directory, "offset": self.next_offset},
                 )
             self._append_file = file
             self._cache.opened_for_append(self._token, self)
@@ -298,7 +298,7 @@ class Segment:
         footer = self.footer(self.index)
         if self.journal is not None:
             self.journal.reset()  # the sealed index replaces the journal's files
-        write_sealed(self._fs, self._folder, self.stem, self.index.sealed(footer))
+        write_sealed(self._fs, self._directory, self.stem, self.index.sealed(footer))
         return SealedIndex(self._fs, self._cache, self.stem, footer)
 
     def sealed_with(self, index: SealedIndex | ActiveIndex) -> None:
@@ -397,7 +397,7 @@ class Segment:
                 return
             footer = self.footer(fresh)
             try:
-                write_sealed(self._fs, self._folder, self.stem, fresh.sealed(footer))
+                write_sealed(self._fs, self._directory, self.stem, fresh.sealed(footer))
             except OSError as error:
                 if not cannot_write(error):
                     raise storage_error(error, f"rebuilding the index of {self.path}") from error

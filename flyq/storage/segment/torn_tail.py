@@ -31,7 +31,7 @@ def good_behind(segment: Segment, size: int) -> bool:
         return False
 
 
-def keep_tail(fs: FileSystem, folder: str, segment: Segment, size: int) -> str:
+def keep_tail(fs: FileSystem, directory: str, segment: Segment, size: int) -> str:
     """Durably copy the tail that is about to be truncated to a file next to the segment, and return its path.
 
     On `OSError`, including a full disk, the partial copy is removed. The caller must then not truncate, so that the
@@ -41,7 +41,7 @@ def keep_tail(fs: FileSystem, folder: str, segment: Segment, size: int) -> str:
     fs.unlink(path)
     try:
         _copy(segment.file(), segment.size, size, fs, path)
-        fs.sync_dir(folder)
+        fs.sync_dir(directory)
     except OSError as error:
         with contextlib.suppress(OSError):
             fs.unlink(path)

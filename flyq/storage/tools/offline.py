@@ -105,14 +105,14 @@ class DirectoryStat(msgspec.Struct, frozen=True):
 def find_segments(fs: FileSystem, path: str) -> list[SegmentFile]:
     """Return the log files at `path`, oldest first. Raises `OSError`, or `UnknownPartition` if there are none."""
     path = path.rstrip("/") or "/"
-    folder, _, wanted = path.rpartition("/") if path.endswith(LOG_SUFFIX) else (path, "", "")
-    folder = folder or ("/" if path.startswith("/") else ".")
-    names = fs.list_dir(folder) if fs.is_dir(folder) else []
+    directory, _, wanted = path.rpartition("/") if path.endswith(LOG_SUFFIX) else (path, "", "")
+    directory = directory or ("/" if path.startswith("/") else ".")
+    names = fs.list_dir(directory) if fs.is_dir(directory) else []
     bases = sorted(int(stem) for name in names if (stem := _stem(name)) is not None)
     found = [
         SegmentFile(file, base, fs.file_size(file), base == bases[-1])
         for base in bases
-        for file in [stem_of(folder, base) + LOG_SUFFIX]
+        for file in [stem_of(directory, base) + LOG_SUFFIX]
         if wanted in ("", file.rpartition("/")[2])
     ]
     if not found:
@@ -141,15 +141,15 @@ def iter_records(batch: FoundBatch) -> list[StoredRecord]:
 def stat(fs: FileSystem, path: str) -> DirectoryStat:
     """Return statistics of `path`, up to each segment's first invalid batch. Raises as `find_segments` does."""
     segments = find_segments(fs, path)
-    folder = segments[0].path.rpartition("/")[0]
+    directory = segments[0].path.rpartition("/")[0]
     try:
-        identity: PartitionIdentity | None = read_identity(fs, folder)
+        identity: PartitionIdentity | None = read_identity(fs, directory)
     except ForeignFolder:
         identity = None
-    epochs = load_epochs(fs, folder)
+    epochs = load_epochs(fs, directory)
     entries = tuple((e.epoch, e.start) for e in epochs.entries) if epochs is not None else ()
     return DirectoryStat(
-        identity, load_state(fs, folder), entries, tuple(stat_segment(fs, segment) for segment in segments)
+        identity, load_state(fs, directory), entries, tuple(stat_segment(fs, segment) for segment in segments)
     )
 
 
@@ -224,23 +224,23 @@ def reindex(fs: FileSystem, path: str, config: TopicConfig) -> Iterator[tuple[Se
     choice = index_choice(config, NO_PARTITION)
     for segment in find_segments(fs, path):
         stem = segment.path.removesuffix(LOG_SUFFIX)
-        folder = segment.path.rpartition("/")[0]
+        directory = segment.path.rpartition("/")[0]
         if segment.last:
             for kind in (OFFSETS, TIMES):
                 fs.unlink(stem + kind.suffix)
-            fs.sync_dir(folder)
+            fs.sync_dir(directory)
             yield segment, 0
             continue
-        yield segment, _reindex(fs, folder, segment, choice)
+        yield segment, _reindex(fs, directory, segment, choice)
 
 
-def _reindex(fs: FileSystem, folder: str, segment: SegmentFile, choice: tuple[str, Wants]) -> int:
-    following = [other.base_offset for other in find_segments(fs, folder) if other.base_offset > segment.base_offset]
-    scratch = Segment.new_active(fs, FileCache(), folder, segment.base_offset, choice)
+def _reindex(fs: FileSystem, directory: str, segment: SegmentFile, choice: tuple[str, Wants]) -> int:
+    following = [other.base_offset for other in find_segments(fs, directory) if other.base_offset > segment.base_offset]
+    scratch = Segment.new_active(fs, FileCache(), directory, segment.base_offset, choice)
     scratch.size, scratch.next_offset = segment.size, following[0]
     index = scratch.built_index(choice)
     footer = Footer(segment.base_offset, scratch.next_offset, segment.size, scratch.max_timestamp, 0, 0, choice[0])
-    write_sealed(fs, folder, scratch.stem, index.sealed(footer))
+    write_sealed(fs, directory, scratch.stem, index.sealed(footer))
     return index.entries
 
 
@@ -267,18 +267,18 @@ def read_index(fs: FileSystem, stem: str) -> tuple[Footer, list[tuple[int, int]]
     return found[0][0], found[0][1], found[1][1]
 
 
-def load_epochs(fs: FileSystem, folder: str) -> LeaderEpochCache | None:
+def load_epochs(fs: FileSystem, directory: str) -> LeaderEpochCache | None:
     """Load the leader epoch file, or return None if it is damaged."""
     try:
-        return LeaderEpochCache.load(fs, folder)
+        return LeaderEpochCache.load(fs, directory)
     except CorruptState:
         return None
 
 
-def load_state(fs: FileSystem, folder: str) -> LogState | None:
+def load_state(fs: FileSystem, directory: str) -> LogState | None:
     """Load the log state, or return None if its file is missing or damaged."""
     try:
-        return read_state(fs, folder)
+        return read_state(fs, directory)
     except (FileNotFoundError, CorruptState):
         return None
 

@@ -48,13 +48,13 @@ def verify(fs: FileSystem, path: str, *, deep: bool = False) -> Iterator[Problem
     against the log. With `deep`, also decodes every batch body.
     """
     segments = find_segments(fs, path)
-    folder = segments[0].path.rpartition("/")[0]
+    directory = segments[0].path.rpartition("/")[0]
     whole = not path.endswith(LOG_SUFFIX)
     if whole:
-        yield from _verify_state(fs, folder, segments)
-    epochs = load_epochs(fs, folder)
+        yield from _verify_state(fs, directory, segments)
+    epochs = load_epochs(fs, directory)
     if epochs is None:
-        yield Problem("epoch", folder, -1, -1, "the leader epoch file is damaged")
+        yield Problem("epoch", directory, -1, -1, "the leader epoch file is damaged")
     expected = -1
     for segment in segments:
         if whole and expected not in (-1, segment.base_offset):
@@ -95,15 +95,15 @@ def _verify_segment(
 
 def _flushed_to(fs: FileSystem, segment: SegmentFile) -> int:
     """Return the recovery point that the broker would use at startup (S4)."""
-    folder = segment.path.rpartition("/")[0]
-    state = load_state(fs, folder)
+    directory = segment.path.rpartition("/")[0]
+    state = load_state(fs, directory)
     if state is None:
         return 0
     try:
-        partition = read_identity(fs, folder).partition_id
+        partition = read_identity(fs, directory).partition_id
     except ForeignFolder:
         return state.recovery_offset
-    points = read_checkpoint(fs, folder.rpartition("/")[0]).points
+    points = read_checkpoint(fs, directory.rpartition("/")[0]).points
     return state.flushed_to(points.get(partition, RecoveryPoint()))
 
 
@@ -153,14 +153,14 @@ def _verify_index(
         yield Problem("index", stem + OFFSETS.suffix, -1, segment.base_offset, reason)
 
 
-def _verify_state(fs: FileSystem, folder: str, segments: list[SegmentFile]) -> Iterator[Problem]:
+def _verify_state(fs: FileSystem, directory: str, segments: list[SegmentFile]) -> Iterator[Problem]:
     try:
-        read_identity(fs, folder)
+        read_identity(fs, directory)
     except ForeignFolder as error:
-        yield Problem("state", folder, -1, -1, error.message)
-    state = load_state(fs, folder)
+        yield Problem("state", directory, -1, -1, error.message)
+    state = load_state(fs, directory)
     if state is None:
-        yield Problem("state", folder, -1, -1, "the state file is missing or damaged")
+        yield Problem("state", directory, -1, -1, "the state file is missing or damaged")
     elif segments[0].base_offset > state.log_start_offset:
         reason = f"the segment containing log start offset {state.log_start_offset} is missing"
-        yield Problem("gap", folder, -1, state.log_start_offset, reason)
+        yield Problem("gap", directory, -1, state.log_start_offset, reason)

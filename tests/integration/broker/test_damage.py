@@ -97,7 +97,7 @@ async def test_a_damaged_record_is_not_cut_by_a_later_start_but_by_an_operator(r
     assert (await rig.http("/healthz"))[0] == 200
 
 
-async def test_damaged_metadata_refuses_to_start_and_leaves_the_folder_free(rig: Any) -> None:
+async def test_damaged_metadata_refuses_to_start_and_leaves_the_directory_free(rig: Any) -> None:
     await fill(rig)
     changed = 0
     for path in (Path(rig.config.broker.data_dir) / "raft").iterdir():
@@ -112,7 +112,7 @@ async def test_damaged_metadata_refuses_to_start_and_leaves_the_folder_free(rig:
             await rig.start()
 
 
-async def test_an_emptied_raft_folder_is_not_a_new_broker(rig: Any) -> None:
+async def test_an_emptied_raft_directory_is_not_a_new_broker(rig: Any) -> None:
     """RF18: partitions are owned, so metadata has been there."""
     await fill(rig)
     for path in (Path(rig.config.broker.data_dir) / "raft").iterdir():

@@ -233,7 +233,7 @@ async def test_whole_batches_behind_a_bad_one_are_never_cut_silently() -> None:
         assert any("were truncated" in reason for reason in health[1])
 
 
-async def test_a_folder_that_somebody_removed_can_be_deleted() -> None:
+async def test_a_directory_that_somebody_removed_can_be_deleted() -> None:
     fs = SimFileSystem(1)
     async with broker_on(fs) as broker, flyq.connect(broker.address) as client:
         await client.admin.create_topics(["t", "other"])

@@ -348,34 +348,34 @@ async def test_clients_read_it_and_change_nothing(rig: Any) -> None:
     assert sum(result.offset for result in listed.partitions) == 1
 
 
-def harm_nothing(folder: Path) -> None:
+def harm_nothing(directory: Path) -> None:
     """A clean log."""
 
 
-def harm_missing(folder: Path) -> None:
-    shutil.rmtree(folder)
+def harm_missing(directory: Path) -> None:
+    shutil.rmtree(directory)
 
 
-def harm_emptied(folder: Path) -> None:
-    for path in folder.glob("*.log"):
+def harm_emptied(directory: Path) -> None:
+    for path in directory.glob("*.log"):
         path.write_bytes(b"")
 
 
-def harm_cut(folder: Path) -> None:
-    for path in folder.glob("*.log"):
+def harm_cut(directory: Path) -> None:
+    for path in directory.glob("*.log"):
         path.write_bytes(path.read_bytes()[:-7])
 
 
-def harm_flipped(folder: Path) -> None:
-    for path in folder.glob("*.log"):
+def harm_flipped(directory: Path) -> None:
+    for path in directory.glob("*.log"):
         data = bytearray(path.read_bytes())
         if data:
             data[len(data) // 2] ^= 0x40
             path.write_bytes(data)
 
 
-def harm_folder(folder: Path) -> None:
-    for path in folder.iterdir():
+def harm_directory(directory: Path) -> None:
+    for path in directory.iterdir():
         if path.is_file():
             path.unlink()
 
@@ -384,7 +384,7 @@ def harm_folder(folder: Path) -> None:
     ("harm", "clean"),
     [
         (harm_nothing, False), (harm_missing, True), (harm_emptied, True), (harm_cut, True), (harm_cut, False),
-        (harm_flipped, True), (harm_folder, True),
+        (harm_flipped, True), (harm_directory, True),
     ],
 )  # fmt: skip
 async def test_a_log_that_was_harmed_is_written_anew(rig: Any, harm: Any, clean: bool) -> None:

@@ -49,24 +49,24 @@ async def test_records_and_topics_survive_a_restart(rig: Any, clean: bool) -> No
 
 
 async def test_only_a_clean_stop_leaves_the_clean_file(rig: Any) -> None:
-    folder = Path(rig.config.broker.data_dir)
-    assert not (folder / "clean-shutdown").exists()
+    directory = Path(rig.config.broker.data_dir)
+    assert not (directory / "clean-shutdown").exists()
     await rig.restart(clean=True)
-    assert not (folder / "clean-shutdown").exists()
+    assert not (directory / "clean-shutdown").exists()
     await rig.broker.stop(clean=False)
-    assert not (folder / "clean-shutdown").exists()
+    assert not (directory / "clean-shutdown").exists()
     await rig.start()
     await rig.broker.stop()
-    assert (folder / "clean-shutdown").exists()
+    assert (directory / "clean-shutdown").exists()
 
 
-async def test_a_second_broker_on_the_folder_is_refused(rig: Any) -> None:
+async def test_a_second_broker_on_the_directory_is_refused(rig: Any) -> None:
     with pytest.raises(DataFolderLocked, match=str(os.getpid())):
         await Broker(rig.config).start()
     assert (await rig.http("/readyz"))[0] == 200
 
 
-async def test_a_used_port_is_told_and_the_folder_is_free_again(rig: Any, tmp_path: Path) -> None:
+async def test_a_used_port_is_told_and_the_directory_is_free_again(rig: Any, tmp_path: Path) -> None:
     section = BrokerSection(data_dir=str(tmp_path / "other"))
     other = Broker(BrokerConfig(broker=section, listen=ListenSection(port=rig.port)))
     with pytest.raises(BrokerUnreachable, match=f"127.0.0.1:{rig.port}"):
@@ -75,14 +75,14 @@ async def test_a_used_port_is_told_and_the_folder_is_free_again(rig: Any, tmp_pa
         pass
 
 
-async def test_a_folder_of_another_cluster_is_refused(rig: Any) -> None:
+async def test_a_directory_of_another_cluster_is_refused(rig: Any) -> None:
     await rig.broker.stop()
     section = msgspec.structs.replace(rig.config.broker, cluster_id="another")
     with pytest.raises(ForeignFolder, match="another"):
         await Broker(msgspec.structs.replace(rig.config, broker=section)).start()
 
 
-async def test_a_folder_that_cannot_be_written_is_refused(tmp_path: Path) -> None:
+async def test_a_directory_that_cannot_be_written_is_refused(tmp_path: Path) -> None:
     class ReadOnly(OsFileSystem):
         def make_dirs(self, path: str) -> None:
             raise OSError(30, "Read-only file system", path)

@@ -58,10 +58,10 @@ class Victim:
 
 
 @asynccontextmanager
-async def attackable(folder: Path, loop_name: str) -> AsyncIterator[Victim]:
+async def attackable(directory: Path, loop_name: str) -> AsyncIterator[Victim]:
     told, output = multiprocessing.Pipe(duplex=False)
-    command = ("tests.support.lone_broker", str(folder), loop_name)
-    process = WarmProcess(command, os.environ, folder.with_suffix(".log"), output=output)
+    command = ("tests.support.lone_broker", str(directory), loop_name)
+    process = WarmProcess(command, os.environ, directory.with_suffix(".log"), output=output)
     output.close()
     port = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(port), told)

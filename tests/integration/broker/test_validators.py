@@ -21,14 +21,14 @@ FILES = {
 
 @pytest.fixture
 async def broker(tmp_path: Path) -> Any:
-    folder = tmp_path / "validation"
-    folder.mkdir()
+    directory = tmp_path / "validation"
+    directory.mkdir()
     for name, content in FILES.items():
-        (folder / name).write_text(content)
+        (directory / name).write_text(content)
     env = {
         "FLYQ_BROKER__DATA_DIR": str(tmp_path / "data"),
         "FLYQ_LISTEN__PORT": "0",
-        "FLYQ_VALIDATION__FOLDER": str(folder),
+        "FLYQ_VALIDATION__FOLDER": str(directory),
     }
     config, _ = load_config(None, env, {})
     async with Broker(config) as broker:

@@ -25,11 +25,11 @@ def address_of(process: subprocess.Popen[bytes]) -> str:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_dev_says_how_to_use_it_and_takes_its_folder_along(spawn: Spawn, flyq: Flyq, number: int) -> None:
+def test_dev_says_how_to_use_it_and_takes_its_directory_along(spawn: Spawn, flyq: Flyq, number: int) -> None:
     process = spawn("dev", "--port", "0", "-t", "orders:3", "-t", "users")
     address = address_of(process)
-    folder = Path(read_line(process.stdout).split(b",")[0].removeprefix(b"Data lies in ").decode())
-    assert folder.is_dir()
+    directory = Path(read_line(process.stdout).split(b",")[0].removeprefix(b"Data lies in ").decode())
+    assert directory.is_dir()
     read_line(process.stdout)
     tries = [read_line(process.stdout).decode().strip() for _ in range(3)]
     assert tries == [
@@ -41,43 +41,43 @@ def test_dev_says_how_to_use_it_and_takes_its_folder_along(spawn: Spawn, flyq: F
     assert [(topic["name"], topic["partitions"]) for topic in listed] == [("orders", 3), ("users", 1)]
     code, _, err = stop(process, number)
     assert (code, err) == (0, b"")
-    assert not folder.exists()
+    assert not directory.exists()
 
 
-def test_data_is_kept_in_a_folder_and_reset_on_demand(spawn: Spawn, flyq: Flyq, tmp_path: Path) -> None:
-    folder = str(tmp_path / "data")
-    process = spawn("dev", "--port", "0", "--data-dir", folder, "-t", "orders")
+def test_data_is_kept_in_a_directory_and_reset_on_demand(spawn: Spawn, flyq: Flyq, tmp_path: Path) -> None:
+    directory = str(tmp_path / "data")
+    process = spawn("dev", "--port", "0", "--data-dir", directory, "-t", "orders")
     assert flyq("produce", "orders", "kept", "-b", address_of(process)).code == 0
-    second = one("dev", "--port", "0", "--data-dir", folder)
+    second = one("dev", "--port", "0", "--data-dir", directory)
     assert second.returncode == 1
     assert b"in use by another broker (pid" in second.stderr
-    assert one("dev", "--port", "0", "--data-dir", folder, "--reset", "-y").returncode == 1
+    assert one("dev", "--port", "0", "--data-dir", directory, "--reset", "-y").returncode == 1
     assert stop(process)[0] == 0
 
-    process = spawn("dev", "--port", "0", "--data-dir", folder, "-t", "orders")
+    process = spawn("dev", "--port", "0", "--data-dir", directory, "-t", "orders")
     address = address_of(process)
     assert flyq("consume", "orders", "-o", "start", "-e", "-b", address).out == b"kept\n"
     assert stop(process)[0] == 0
-    assert flyq("log", "verify", folder, "--deep").code == 0
-    assert b"orders-0" in flyq("log", "stat", folder).out
+    assert flyq("log", "verify", directory, "--deep").code == 0
+    assert b"orders-0" in flyq("log", "stat", directory).out
 
-    unasked = one("dev", "--port", "0", "--data-dir", folder, "--reset")
+    unasked = one("dev", "--port", "0", "--data-dir", directory, "--reset")
     assert unasked.returncode == 2
     assert b"Pass --yes" in unasked.stderr
-    assert b"orders-0" in flyq("log", "stat", folder).out
-    process = spawn("dev", "--port", "0", "--data-dir", folder, "--reset", "-y")
+    assert b"orders-0" in flyq("log", "stat", directory).out
+    process = spawn("dev", "--port", "0", "--data-dir", directory, "--reset", "-y")
     listed = json.loads(flyq("admin", "topics", "list", "-b", address_of(process), "--format", "json").out)
     assert listed["topics"] == []
     assert stop(process)[0] == 0
 
 
 def test_killed_and_started_again(spawn: Spawn, flyq: Flyq, tmp_path: Path) -> None:
-    folder = str(tmp_path)
-    process = spawn("dev", "--port", "0", "--data-dir", folder, "-t", "orders")
+    directory = str(tmp_path)
+    process = spawn("dev", "--port", "0", "--data-dir", directory, "-t", "orders")
     assert flyq("produce", "orders", "acknowledged", "-b", address_of(process)).code == 0
     process.kill()
     process.communicate(timeout=60)
-    process = spawn("dev", "--port", "0", "--data-dir", folder)
+    process = spawn("dev", "--port", "0", "--data-dir", directory)
     address = address_of(process)
     assert flyq("consume", "orders", "-o", "start", "-e", "-b", address).out == b"acknowledged\n"
     assert stop(process)[0] == 0
@@ -126,7 +126,7 @@ def test_serve_refuses_what_must_not_be(tmp_path: Path) -> None:
     assert b"--insecure" in done.stderr
 
 
-def test_a_folder_that_is_no_folder(tmp_path: Path) -> None:
+def test_a_directory_that_is_no_directory(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     done = one("dev", "--port", "0", "--data-dir", str(tmp_path / "file"))
     assert done.returncode == 1

@@ -14,23 +14,25 @@ BROKERS = "1@127.0.0.1:7171:7172:7173,2@127.0.0.1:7271:7272:7273,3@127.0.0.1:737
 
 
 def test_init(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    folder = tmp_path / "c"
+    directory = tmp_path / "c"
 
     def init(*more: str) -> dict[str, Any]:
         assert (
-            run(["admin", "cluster", "init", "--brokers", BROKERS, "--dir", str(folder), "--format", "json", *more])
+            run(["admin", "cluster", "init", "--brokers", BROKERS, "--dir", str(directory), "--format", "json", *more])
             == 0
         )
         document: dict[str, Any] = json.loads(capsys.readouterr().out)
         return document
 
     tried = init("--dry-run", "--cluster-id", "blue")
-    assert (tried["dry_run"], folder.exists()) == (True, False)
+    assert (tried["dry_run"], directory.exists()) == (True, False)
     made = init("--cluster-id", "blue")
     assert made == {**tried, "dry_run": False}
-    assert [broker["config"] for broker in made["brokers"]] == [str(folder / str(n) / "flyq.toml") for n in (1, 2, 3)]
-    assert run(["serve", "-c", str(folder / "1" / "flyq.toml"), "--check-config"]) == 0
-    assert run(["admin", "cluster", "init", "--brokers", BROKERS, "--dir", str(folder)]) == 2
+    assert [broker["config"] for broker in made["brokers"]] == [
+        str(directory / str(n) / "flyq.toml") for n in (1, 2, 3)
+    ]
+    assert run(["serve", "-c", str(directory / "1" / "flyq.toml"), "--check-config"]) == 0
+    assert run(["admin", "cluster", "init", "--brokers", BROKERS, "--dir", str(directory)]) == 2
     assert "already contains" in (err := capsys.readouterr().err) and "nothing was changed" in err
 
 

@@ -147,6 +147,6 @@ def test_a_newcomer_meets_what_there_is() -> None:
         assert name in beginning
 
 
-def test_every_folder_it_speaks_of_is_there() -> None:
+def test_every_directory_it_speaks_of_is_there() -> None:
     for name in re.findall(r"(?m)(?:`|^)make ([\w-]+)", README):
         assert re.search(rf"^{name}:", (ROOT / "Makefile").read_text(), re.MULTILINE), name

@@ -51,7 +51,7 @@ async def test_backup_and_restore(tmp_path, monkeypatch):
         await source.admin.reset_group_offsets("billing", {TopicPartition("orders", 0): 7})
         await source.admin.alter_acls([everything("operator", allow=False)])
         assert "verified" in await shell(old, recipe("Create a backup", "backup.md"))
-        assert any(b"export metadata" in file.read_bytes() for file in old.folder.glob("*/**/audit/*"))
+        assert any(b"export metadata" in file.read_bytes() for file in old.directory.glob("*/**/audit/*"))
 
         await target.admin.create_user("operator", PASSWORD)
         await target.admin.alter_acls([everything("operator")])

@@ -60,20 +60,20 @@ async def test_a_minority_alone_says_why_and_serves_nothing(cluster: ProcessClus
         await traffic.stop()
 
 
-async def test_a_data_folder_of_an_older_life_is_told_and_brought_up_to_date(
+async def test_a_data_directory_of_an_older_life_is_told_and_brought_up_to_date(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     node = cluster.nodes[3]
     async with Traffic(cluster) as traffic:
         await traffic.acknowledged(50)
         await node.stop()
-        shutil.copytree(node.folder / "data", tmp_path / "copy")
+        shutil.copytree(node.directory / "data", tmp_path / "copy")
         await cluster.start([node])
         await cluster.in_sync()
         await traffic.acknowledged(50)
         await node.stop()
-        shutil.rmtree(node.folder / "data")
-        shutil.copytree(tmp_path / "copy", node.folder / "data")
+        shutil.rmtree(node.directory / "data")
+        shutil.copytree(tmp_path / "copy", node.directory / "data")
         await cluster.start([node])
         await cluster.in_sync()
         await traffic.acknowledged(50)
@@ -104,12 +104,12 @@ async def test_certificates_of_others_are_refused(cluster: ProcessCluster, tmp_p
         (identity, now - datetime.timedelta(days=5000), "expired"),
     ):
         pair = issue_node(authority, wrong, when)
-        (node.folder / "node.pem").write_bytes(pair.certificate)
-        (node.folder / "node.key").write_bytes(pair.key)
+        (node.directory / "node.pem").write_bytes(pair.certificate)
+        (node.directory / "node.key").write_bytes(pair.key)
         assert words in await refused(node, 2)
     pair = issue_node(authority, identity, now)
-    (node.folder / "node.pem").write_bytes(pair.certificate)
-    (node.folder / "node.key").write_bytes(pair.key)
+    (node.directory / "node.pem").write_bytes(pair.certificate)
+    (node.directory / "node.key").write_bytes(pair.key)
     await node.launch()
     async with Traffic(cluster) as traffic:
         await traffic.acknowledged(50)
@@ -121,12 +121,12 @@ async def test_certificates_of_others_are_refused(cluster: ProcessCluster, tmp_p
 
 
 def cluster_identity(cluster: ProcessCluster, node_id: int) -> Identity:
-    text = (cluster.nodes[node_id].folder / "flyq.toml").read_text()
+    text = (cluster.nodes[node_id].directory / "flyq.toml").read_text()
     (line,) = [line for line in text.splitlines() if line.startswith("cluster_id")]
     return Identity(line.split('"')[1], node_id)
 
 
-async def test_a_data_folder_of_another_cluster_is_not_touched(cluster: ProcessCluster, tmp_path: Path) -> None:
+async def test_a_data_directory_of_another_cluster_is_not_touched(cluster: ProcessCluster, tmp_path: Path) -> None:
     node = cluster.nodes[3]
     await node.stop()
     other = ProcessCluster(tmp_path / "other")

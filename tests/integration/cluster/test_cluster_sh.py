@@ -23,9 +23,9 @@ SCRIPT = ROOT / "deploy" / "cluster.sh"
 class Script:
     """The script, on a folder."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.program = folder.parent / "flyq"
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.program = directory.parent / "flyq"
         self.program.write_text(f'#!/bin/sh\nexec {sys.executable} -m flyq "$@"\n')
         self.program.chmod(0o755)
 
@@ -38,17 +38,17 @@ class Script:
 
     def start(self, *arguments: str) -> subprocess.Popen[str]:
         return subprocess.Popen(
-            [str(SCRIPT), *arguments, "--dir", str(self.folder)],
+            [str(SCRIPT), *arguments, "--dir", str(self.directory)],
             env=environment() | {"FLYQ": str(self.program)},
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
         )  # fmt: skip
 
     def pid(self, node: int) -> int:
-        return int((self.folder / str(node) / "broker.pid").read_text().split()[0])
+        return int((self.directory / str(node) / "broker.pid").read_text().split()[0])
 
     def flyq(self, *arguments: str, stdin: str = "") -> str:
         done = subprocess.run(
-            [sys.executable, "-m", "flyq", *arguments, "--config", str(self.folder / "client.toml")],
+            [sys.executable, "-m", "flyq", *arguments, "--config", str(self.directory / "client.toml")],
             env=environment(), input=stdin, capture_output=True, text=True, check=False, timeout=60,
         )  # fmt: skip
         assert done.returncode == 0, done.stderr
@@ -56,14 +56,14 @@ class Script:
 
 
 @contextmanager
-def script_in(folder: Path) -> Iterator[Script]:
+def script_in(directory: Path) -> Iterator[Script]:
     """Nothing that it started is left."""
-    made = Script(folder / "cluster")
+    made = Script(directory / "cluster")
     try:
         yield made
     finally:
-        if (made.folder / "cluster.conf").exists():
-            for file in made.folder.glob("*/broker.pid"):
+        if (made.directory / "cluster.conf").exists():
+            for file in made.directory.glob("*/broker.pid"):
                 made.start("kill", file.parent.name).communicate(timeout=60)
 
 
@@ -86,7 +86,7 @@ def test_a_cluster_from_nothing_to_its_end(script: Script) -> None:
     out = script("up")
     (bootstrap,) = re.findall(r"^bootstrap: (.+)$", out, re.MULTILINE)
     assert re.fullmatch(r"127\.0\.0\.1:\d+(,127\.0\.0\.1:\d+){2}", bootstrap)
-    assert bootstrap in (script.folder / "client.toml").read_text()
+    assert bootstrap in (script.directory / "client.toml").read_text()
     script.flyq("admin", "topics", "create", "orders", "-p", "3", "-r", "3")
     script.flyq("produce", "orders", "one", "two", "three")
     pids = [script.pid(node) for node in (1, 2, 3)]
@@ -107,27 +107,27 @@ def test_a_cluster_from_nothing_to_its_end(script: Script) -> None:
     assert "is not" not in script("down").replace("is not running", "")
     assert "bootstrap" not in script("logs") and "== node 3" in script("logs")
     for node in (1, 2, 3):
-        assert (script.folder / str(node) / "data" / "clean-shutdown").exists()
+        assert (script.directory / str(node) / "data" / "clean-shutdown").exists()
 
 
 def test_half_a_cluster_is_made_again_and_two_at_once_make_one(script: Script) -> None:
-    script.folder.mkdir()
-    (script.folder / "cluster.plan").write_text("1 20001 20002 20003\n")  # what a cut attempt leaves
-    (script.folder / "1").mkdir()
-    (script.folder / "authority.pem").write_text("half")
+    script.directory.mkdir()
+    (script.directory / "cluster.plan").write_text("1 20001 20002 20003\n")  # what a cut attempt leaves
+    (script.directory / "1").mkdir()
+    (script.directory / "authority.pem").write_text("half")
     running = [script.start("up", "--nodes", "1") for _ in range(2)]
     outs = [one.communicate(timeout=120)[0] for one in running]
     assert [one.returncode for one in running] == [0, 0], outs
     assert "was interrupted" in outs[0] + outs[1]
     assert len(set(re.findall(r"bootstrap: (\S+)", outs[0] + outs[1]))) == 1
-    (script.folder / "client.toml").unlink()
+    (script.directory / "client.toml").unlink()
     script("up")
-    assert "bootstrap_servers" in (script.folder / "client.toml").read_text()
+    assert "bootstrap_servers" in (script.directory / "client.toml").read_text()
 
 
 def test_who_only_looks_waits_for_nobody(running: Script) -> None:
     """Another cluster.sh may wait for a minute for what one wants to look at."""
-    with (running.folder / ".lock").open("w") as held:
+    with (running.directory / ".lock").open("w") as held:
         fcntl.flock(held, fcntl.LOCK_EX)
         assert "waiting for it" not in running("status")
         with running.start("logs") as logs:
@@ -137,7 +137,7 @@ def test_who_only_looks_waits_for_nobody(running: Script) -> None:
 
 def test_a_pid_file_that_names_somebody_else_harms_nobody(running: Script) -> None:
     """The number may belong to another process by now, one as old as the file says even."""
-    file = running.folder / "1" / "broker.pid"
+    file = running.directory / "1" / "broker.pid"
     real = file.read_text()
     with subprocess.Popen(["sleep", "1000"]) as bystander:
         try:
@@ -156,7 +156,7 @@ def test_a_pid_file_that_names_somebody_else_harms_nobody(running: Script) -> No
 def test_a_broker_that_ended_by_itself_is_told_with_its_last_words(script: Script) -> None:
     script("up", "--nodes", "1")
     os.kill(script.pid(1), signal.SIGKILL)
-    (script.folder / "1" / "node.pem").write_text("no certificate")
+    (script.directory / "1" / "node.pem").write_text("no certificate")
     out = script("up", code=1)
     assert "node 1 exited" in out and "node.pem" in out
 
@@ -177,11 +177,11 @@ def test_wrong_words(script: Script, arguments: tuple[str, ...], code: int, word
     assert words in script(*arguments, code=code)
 
 
-def test_a_folder_of_somebody_else_is_not_touched(script: Script) -> None:
-    script.folder.mkdir()
-    (script.folder / "thesis.txt").write_text("precious")
+def test_a_directory_of_somebody_else_is_not_touched(script: Script) -> None:
+    script.directory.mkdir()
+    (script.directory / "thesis.txt").write_text("precious")
     assert "not empty" in script("up", code=2)
-    assert (script.folder / "thesis.txt").read_text() == "precious"
+    assert (script.directory / "thesis.txt").read_text() == "precious"
 
 
 def test_a_node_that_there_is_not(running: Script) -> None:
@@ -208,5 +208,5 @@ def test_grow_converts_and_then_adds(script: Script) -> None:
     script("stop", "1")
     assert script.flyq("consume", "orders", "-o", "start", "-n", "1") == "kept\n"
 
-    (script.folder / "1").rename(script.folder / "1.lost")
+    (script.directory / "1").rename(script.directory / "1.lost")
     script("start", "2")  # waits over TLS, although the first node's files are gone

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.loop_disk import LoopDisk, require_privileges
-from tests.support.replica_logs import folders
+from tests.support.replica_logs import directories
 from tests.support.traffic import Traffic
 
 DISK_MIB = 96
@@ -20,8 +20,8 @@ DISK_MIB = 96
 
 def first_segment(node: Node) -> Path:
     """Of the node's one partition."""
-    (folder,) = folders(node.data).values()
-    return min(folder.glob("*.log"))
+    (directory,) = directories(node.data).values()
+    return min(directory.glob("*.log"))
 
 
 def flip_a_byte(file: Path, at: int) -> None:
@@ -147,14 +147,14 @@ async def test_a_full_disk(disk: LoopDisk, tmp_path: Path, leads_raft: bool) -> 
     """L2, S7: its broker stops leading and falls behind, the others go on; with room again it catches up."""
     made = ProcessCluster(tmp_path / "cluster")
     node = made.nodes[2]
-    node.data = Path(disk.folder) / "data"
-    shutil.copytree(node.folder / "data", node.data)
+    node.data = Path(disk.directory) / "data"
+    shutil.copytree(node.directory / "data", node.data)
     node.settings["FLYQ_BROKER__DATA_DIR"] = str(node.data)
     async with made as cluster:
         async with Traffic(cluster) as traffic:
             await cluster.make_raft_leader(node if leads_raft else made.nodes[1])
             await cluster.in_sync()
-            ballast = Path(disk.folder) / "ballast"
+            ballast = Path(disk.directory) / "ballast"
             fill_up(ballast)
 
             async def leads_nothing() -> bool:

@@ -26,7 +26,7 @@ async def test_a_missed_deletion_deletes_and_lost_metadata_quarantines(tmp_path:
     cluster = ProcessCluster(tmp_path)
     nodes = list(cluster.nodes.values())
     for node in nodes:
-        shutil.copytree(node.data / "raft", node.folder / "initial")
+        shutil.copytree(node.data / "raft", node.directory / "initial")
     async with cluster:
         client = await cluster.client()
         await fill(cluster, "orders")
@@ -39,7 +39,7 @@ async def test_a_missed_deletion_deletes_and_lost_metadata_quarantines(tmp_path:
         for node in nodes:
             await node.kill()
             shutil.rmtree(node.data / "raft")
-            (node.folder / "initial").rename(node.data / "raft")
+            (node.directory / "initial").rename(node.data / "raft")
         await cluster.start()
         await client.admin.create_topics({"orders": {"num_partitions": 1}})
         await client.admin.delete_topics(["orders"])
@@ -55,13 +55,13 @@ async def test_old_metadata_on_every_broker(tmp_path: Path, accepted: bool) -> N
         await fill(cluster, "old")
         for node in nodes:
             await node.kill()
-            shutil.copytree(node.data / "raft", node.folder / "copy")
+            shutil.copytree(node.data / "raft", node.directory / "copy")
         await cluster.start()
         await fill(cluster, "new")
         for node in nodes:
             await node.kill()
-            (node.data / "raft").rename(node.folder / "current")
-            (node.folder / "copy").rename(node.data / "raft")
+            (node.data / "raft").rename(node.directory / "current")
+            (node.directory / "copy").rename(node.data / "raft")
             if accepted:
                 (node.data / "metadata.accept-older").touch()
         if not accepted:
@@ -73,7 +73,7 @@ async def test_old_metadata_on_every_broker(tmp_path: Path, accepted: bool) -> N
                 if node.running:
                     await node.kill()
                 shutil.rmtree(node.data / "raft")
-                (node.folder / "current").rename(node.data / "raft")
+                (node.directory / "current").rename(node.data / "raft")
         await cluster.start()
         if not accepted:
             await cluster.in_sync()
@@ -87,13 +87,13 @@ async def test_brokers_without_the_changed_partition_refuse_old_metadata_too(tmp
         nodes = list(cluster.nodes.values())
         client = await cluster.client()
         for node in nodes:
-            shutil.copytree(node.data / "raft", node.folder / "copy")
+            shutil.copytree(node.data / "raft", node.directory / "copy")
         await client.admin.create_topics({"new": {"num_partitions": 1, "replication_factor": 1}})
         await cluster.until(lambda: all((n.data / "metadata-index").exists() for n in nodes), "the index is stored")
         for node in nodes:
             await node.kill()
             shutil.rmtree(node.data / "raft")
-            (node.folder / "copy").rename(node.data / "raft")
+            (node.directory / "copy").rename(node.data / "raft")
         others = [node for node in nodes if not (node.data / "new-0").exists()]
         for node in others:
             await node.launch()

@@ -28,7 +28,7 @@ async def stored_only_on(cluster: ProcessCluster, tp: TopicPartition, brokers: s
         return {number for number, node in cluster.nodes.items() if (node.data / str(tp)).exists()}
 
     await cluster.until(lambda: holders() == brokers, f"only {brokers} store {tp}")
-    assert not [path for name in ("quarantine", "set-aside") for path in cluster.folder.rglob(f"{name}/*")]
+    assert not [path for name in ("quarantine", "set-aside") for path in cluster.directory.rglob(f"{name}/*")]
 
 
 async def test_moves_under_load_survive_restarts(cluster: ProcessCluster) -> None:

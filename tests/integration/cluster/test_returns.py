@@ -6,7 +6,7 @@ import pytest
 
 from flyq.model.ids import TopicPartition
 from tests.support.cluster import ProcessCluster
-from tests.support.replica_logs import folders
+from tests.support.replica_logs import directories
 from tests.support.traffic import Traffic
 
 
@@ -68,9 +68,9 @@ async def test_a_topic_that_was_deleted_meanwhile_is_gone_when_its_broker_return
     await client.admin.create_topics({"doomed": {"num_partitions": 2}, "kept": {"num_partitions": 1}})
     await cluster.in_sync()
     node = cluster.nodes[2]
-    assert len(folders(node.data)) == 3
+    assert len(directories(node.data)) == 3
     await node.kill()
     await client.admin.delete_topics(["doomed"])
     await node.start()
-    await cluster.until(lambda: len(folders(node.data)) == 1, "the folders of the topic are gone")
+    await cluster.until(lambda: len(directories(node.data)) == 1, "the folders of the topic are gone")
     await cluster.in_sync()

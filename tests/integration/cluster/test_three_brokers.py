@@ -30,15 +30,15 @@ SECONDS = 30.0
 class Trio:
     """The brokers of one cluster, and a client of all of them."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
         net = f"127.{random.randrange(1, 250)}.{random.randrange(1, 250)}"
         self.plan = make_plan([f"{n}@{net}.{n}" for n in IDS], security=False)
-        write_cluster(OsFileSystem(), str(folder), self.plan, datetime.datetime.now(datetime.UTC))
+        write_cluster(OsFileSystem(), str(directory), self.plan, datetime.datetime.now(datetime.UTC))
         self.running: dict[int, Broker] = {}
 
     def config(self, broker_id: int) -> BrokerConfig:
-        return load_config(str(self.folder / str(broker_id) / "flyq.toml"), {}, {})[0]
+        return load_config(str(self.directory / str(broker_id) / "flyq.toml"), {}, {})[0]
 
     async def start(self, *ids: int) -> None:
         self.running |= {n: Broker(self.config(n)) for n in ids}
@@ -191,17 +191,17 @@ async def test_a_broker_that_cannot_join_says_why_and_can_be_stopped(trio: Trio)
     await trio.start(*IDS)
 
 
-async def test_whose_data_folder_it_is_not(trio: Trio, tmp_path: Path) -> None:
+async def test_whose_data_directory_it_is_not(trio: Trio, tmp_path: Path) -> None:
     await trio.start(*IDS)
     await trio.stop(*IDS)
     foreign = Trio(tmp_path / "other")
-    shutil.rmtree(foreign.folder / "1" / "data")
-    shutil.copytree(trio.folder / "1" / "data", foreign.folder / "1" / "data")
+    shutil.rmtree(foreign.directory / "1" / "data")
+    shutil.copytree(trio.directory / "1" / "data", foreign.directory / "1" / "data")
     with pytest.raises(ForeignFolder, match="belongs to broker 1 of cluster"):
         await foreign.start(1)
-    text = (trio.folder / "1" / "flyq.toml").read_text()
+    text = (trio.directory / "1" / "flyq.toml").read_text()
     alone = "\n".join(line for line in text.split("\n") if not line.startswith("brokers = "))
-    (trio.folder / "1" / "flyq.toml").write_text(alone)
+    (trio.directory / "1" / "flyq.toml").write_text(alone)
     with pytest.raises(ConfigError, match="cannot be started standalone"):
         await trio.start(1)
 
@@ -210,7 +210,7 @@ async def test_another_clusters_broker_stays_outside(trio: Trio, tmp_path: Path)
     """Its certificates are of another authority: nothing of it is read (R4)."""
     stranger = Trio(tmp_path / "other")
     for name in ("authority.pem", "node.pem", "node.key"):
-        shutil.copy(stranger.folder / "3" / name, trio.folder / "3" / name)
+        shutil.copy(stranger.directory / "3" / name, trio.directory / "3" / name)
     with pytest.raises(ConfigError, match="this broker is flyq://"):
         await trio.start(3)
     await trio.start(1, 2)
@@ -221,7 +221,7 @@ async def test_a_second_process_with_the_same_id_ends_nothing(trio: Trio, tmp_pa
     """A copy of a broker, folder and all: the one that is connected keeps its place (RF19)."""
     await trio.start(*IDS)
     twin = tmp_path / "twin"
-    shutil.copytree(trio.folder / "2", twin)
+    shutil.copytree(trio.directory / "2", twin)
     text = (twin / "flyq.toml").read_text()
     host = trio.address(2).partition(":")[0]
     for section in ("listen", "peer"):

@@ -39,7 +39,7 @@ class Process:
 
     def run(self) -> str:
         port = self.address.rpartition(":")[2] or "0"
-        self.process = start("dev", "--port", port, "--data-dir", f"{self._disk.folder}/data")
+        self.process = start("dev", "--port", port, "--data-dir", f"{self._disk.directory}/data")
         line = read_line(self.process.stdout)
         assert line.startswith(b"FlyQ is ready at "), self.process.communicate(timeout=30)
         self.address = line.split()[-1].decode()
@@ -149,17 +149,17 @@ async def test_a_disk_that_breaks_ends_the_broker_with_the_reason(disk: LoopDisk
     assert b"Traceback" not in err
 
 
-def test_a_folder_that_cannot_be_written_is_named(disk: LoopDisk, broker: Process) -> None:
+def test_a_directory_that_cannot_be_written_is_named(disk: LoopDisk, broker: Process) -> None:
     broker.run()
     assert broker.process is not None
     assert stop(broker.process)[0] == 0
     broker.process = None
     disk.remount("ro")
-    process = start("dev", "--port", "0", "--data-dir", f"{disk.folder}/data")
+    process = start("dev", "--port", "0", "--data-dir", f"{disk.directory}/data")
     out, err = process.communicate(timeout=30)
     assert process.returncode == 1
     assert b"cannot be written" in err
-    assert str(disk.folder).encode() in err
+    assert str(disk.directory).encode() in err
     assert b"Traceback" not in err + out
     disk.remount("rw")
     broker.run()

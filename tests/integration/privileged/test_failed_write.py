@@ -32,7 +32,7 @@ def thin_disk(tmp_path: Path) -> Iterator[LoopDisk]:
         backing.mount()
         stack.callback(backing.unmount)
         # Without a journal, because a failed journal write would make every later call fail.
-        disk = LoopDisk(backing.folder, 64, "-O", "^has_journal", "-b", "4096")
+        disk = LoopDisk(backing.directory, 64, "-O", "^has_journal", "-b", "4096")
         disk.mount()
         stack.callback(disk.unmount)
         yield disk
@@ -40,8 +40,8 @@ def thin_disk(tmp_path: Path) -> Iterator[LoopDisk]:
 
 
 def test_a_failed_write_is_not_acknowledged(thin_disk: LoopDisk) -> None:
-    fs, directory = OsFileSystem(), str(thin_disk.folder)
-    logs = [new_log(thin_disk.folder / str(number)) for number in range(SYNC_ALL_FROM)]
+    fs, directory = OsFileSystem(), str(thin_disk.directory)
+    logs = [new_log(thin_disk.directory / str(number)) for number in range(SYNC_ALL_FROM)]
     results: SimpleQueue[int | StorageFailed] = SimpleQueue()
     flusher, queued = Flusher(fs, directory, 1, results.put), threading.Event()
     try:

@@ -96,16 +96,16 @@ async def exporter(cluster: ProcessCluster) -> AsyncIterator[int]:
         await process.communicate()
 
 
-def configured(cluster: ProcessCluster, exporter_port: int, folder: Path) -> Path:
+def configured(cluster: ProcessCluster, exporter_port: int, directory: Path) -> Path:
     """The shipped files with other addresses, and seconds for minutes."""
     text = (CONFIGURATION / "prometheus.yml").read_text().replace("15s", "1s")
     for port, node in zip((7171, 7271, 7371), cluster.nodes.values(), strict=True):
         text = text.replace(f'"localhost:{port}"', f'"{node.address}"')
     text = text.replace('"localhost:9308"', f'"127.0.0.1:{exporter_port}"')
     assert '"localhost' not in text
-    (folder / "alerts.yml").write_text(ALERTS)
-    (folder / "prometheus.yml").write_text(text)
-    return folder / "prometheus.yml"
+    (directory / "alerts.yml").write_text(ALERTS)
+    (directory / "prometheus.yml").write_text(text)
+    return directory / "prometheus.yml"
 
 
 async def prepare(client: Client) -> None:
@@ -166,20 +166,20 @@ async def secured(
     """One that is to scrape a broker with access control, by the lines of the shipped configuration that are comments,
     as docs/operations/monitoring.md says, and the broker's address. Any Prometheus looks for its targets 5 s after its
     start: this one does while another test waits for its own."""
-    folder = tmp_path_factory.mktemp("secured")
-    secure = Secure(folder)
+    directory = tmp_path_factory.mktemp("secured")
+    secure = Secure(directory)
     await secure.start()
     try:
         await secure.user("scraper", [Acl("User:scraper", Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER)])
         async with secure.connect() as client:
             token = await client.admin.create_token("scraper", scopes=[Operation.DESCRIBE])
-        (folder / "flyq.token").write_text(f"{token}\n")
+        (directory / "flyq.token").write_text(f"{token}\n")
         text = (CONFIGURATION / "prometheus.yml").read_text().replace("15s", "1s")
         text = re.sub("# (scheme|tls_config|authorization):", r"\1:", text)
         address = f"127.0.0.1:{secure.port}"
-        (folder / "prometheus.yml").write_text(text.replace("localhost:7171", address))
-        (folder / "alerts.yml").write_text(ALERTS)
-        async with Prometheus(prometheus.prometheus, folder / "prometheus.yml", folder / "data") as server:
+        (directory / "prometheus.yml").write_text(text.replace("localhost:7171", address))
+        (directory / "alerts.yml").write_text(ALERTS)
+        async with Prometheus(prometheus.prometheus, directory / "prometheus.yml", directory / "data") as server:
             yield server, address
     finally:
         await secure.broker.stop()

@@ -43,15 +43,15 @@ def start_proxy(nginx: Path, node: Node, port: int, certificate: str) -> subproc
         ("listen 8443", f"listen 127.0.0.1:{port}"),
         ("10.0.0.1:7171", node.address),
         ("/node.", f"/{certificate}."),
-        ("/etc/flyq", str(node.folder)),
+        ("/etc/flyq", str(node.directory)),
     ):
         assert example in recipe
         recipe = recipe.replace(example, actual)
     paths = "".join(f"{kind}_temp_path tmp;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-    (node.folder / "nginx.conf").write_text(
+    (node.directory / "nginx.conf").write_text(
         f"daemon off; master_process off; pid nginx.pid; events {{}} http {{ access_log off; {paths}\n{recipe} }}"
     )
-    return subprocess.Popen([nginx, "-p", node.folder, "-c", "nginx.conf", "-e", "stderr"])
+    return subprocess.Popen([nginx, "-p", node.directory, "-c", "nginx.conf", "-e", "stderr"])
 
 
 def is_listening(port: int) -> bool:

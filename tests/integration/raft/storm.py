@@ -100,8 +100,8 @@ class Storm:
 async def run(minutes: float, seed: int) -> dict[str, int]:
     """The whole storm; what happened."""
     rng = random.Random(seed)
-    with tempfile.TemporaryDirectory() as folder:
-        cluster = RaftCluster(Path(folder), raft={**FAST, "tail_bytes": 20_000}, snapshot_bytes=60_000)
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = RaftCluster(Path(directory), raft={**FAST, "tail_bytes": 20_000}, snapshot_bytes=60_000)
         async with Cuts(cluster) as cuts:
             await cluster.start(initialise=True)
             load = Load(cluster, width=16)

@@ -327,7 +327,7 @@ async def test_a_damaged_file_refuses_to_start(cluster_of: ClusterOf, name: str,
     await cluster.equal_states()
     await victim.call("snapshot")
     await victim.stop()
-    file = victim.folder / "raft" / name
+    file = victim.directory / "raft" / name
     if damage == "missing":
         file.unlink()
     else:
@@ -338,12 +338,12 @@ async def test_a_damaged_file_refuses_to_start(cluster_of: ClusterOf, name: str,
         await victim.start()
 
 
-async def test_a_folder_of_another_node_is_refused(cluster_of: ClusterOf) -> None:
+async def test_a_directory_of_another_node_is_refused(cluster_of: ClusterOf) -> None:
     cluster = await cluster_of(raft=FAST)
     await cluster.leader()
     for node in cluster.nodes:
         await node.stop()
-    cluster.nodes[0].folder.rename(cluster.folder / "aside")
-    cluster.nodes[1].folder.rename(cluster.nodes[0].folder)
+    cluster.nodes[0].directory.rename(cluster.directory / "aside")
+    cluster.nodes[1].directory.rename(cluster.nodes[0].directory)
     with pytest.raises(NodeGone, match="belongs to node 1"):
         await cluster.nodes[0].start()

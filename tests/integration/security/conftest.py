@@ -38,19 +38,19 @@ def pytest_asyncio_loop_factories(
 class Secure:
     """The broker, and ways to it."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
         ports = free_ports(3)
         plan = make_plan([f"1@127.0.0.1:{':'.join(map(str, ports))}"])
-        write_cluster(OsFileSystem(), str(folder), plan, datetime.datetime.now(datetime.UTC))
+        write_cluster(OsFileSystem(), str(directory), plan, datetime.datetime.now(datetime.UTC))
         self.port = ports[0]
-        self.client_settings: ClientSection = load_settings(str(folder / "client.toml"), {}, {}).section("client")
+        self.client_settings: ClientSection = load_settings(str(directory / "client.toml"), {}, {}).section("client")
         self.admin_login = Login(self.client_settings.user, self.client_settings.password)
         self.broker: Broker = None  # type: ignore[assignment]
 
     async def start(self, **settings: str) -> None:
         """Settings as `FLYQ_SECTION__KEY`."""
-        config, _ = load_config(str(self.folder / "1" / "flyq.toml"), settings, {})
+        config, _ = load_config(str(self.directory / "1" / "flyq.toml"), settings, {})
         self.broker = Broker(config)
         await self.broker.start()
 

@@ -60,10 +60,10 @@ async def test_a_day_is_told_whole_and_without_secrets(secure: Any, words: io.St
         await client.admin.describe_topics()
     status, _, _ = await secure.http("/v1/topics", f"Authorization: Bearer {token[:-4]}AAAA")
     assert status == 401
-    folder = Path(secure.broker._config.broker.data_dir)
+    directory = Path(secure.broker._config.broker.data_dir)
     await secure.broker.stop()
 
-    files = [(path, content) for path, content in contents(OsFileSystem(), str(folder))]
+    files = [(path, content) for path, content in contents(OsFileSystem(), str(directory))]
     lines = [read_line(data) for _, content in files for data in content.splitlines()]
     assert [lines[0].event, lines[-1].event] == [STARTED, STOPPED]
     found = {(line.event, line.who, line.about, line.outcome) for line in lines}

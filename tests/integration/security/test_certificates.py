@@ -29,20 +29,22 @@ HOSTS = ("127.0.0.1", "localhost")
 async def secure(secure: Any) -> Any:
     """A broker that uses node.pem for clients only. test_renewal.py covers a certificate shared with peers."""
     await secure.broker.stop()
-    certificate, key = (shutil.copy(secure.folder / "1" / name, secure.folder) for name in ("node.pem", "node.key"))
+    certificate, key = (
+        shutil.copy(secure.directory / "1" / name, secure.directory) for name in ("node.pem", "node.key")
+    )
     await secure.start(FLYQ_PEER__CERTIFICATE=certificate, FLYQ_PEER__KEY=key)
     return secure
 
 
 def own_authority(secure: Any) -> KeyPair:
-    folder: Path = secure.folder
-    return KeyPair((folder / "authority.pem").read_bytes(), (folder / "authority.key").read_bytes())
+    directory: Path = secure.directory
+    return KeyPair((directory / "authority.pem").read_bytes(), (directory / "authority.key").read_bytes())
 
 
 def put(secure: Any, pair: KeyPair) -> None:
     """In the place of what the broker shows; it looks now, not in some seconds."""
-    (secure.folder / "1" / "node.key").write_bytes(pair.key)
-    (secure.folder / "1" / "node.pem").write_bytes(pair.certificate)
+    (secure.directory / "1" / "node.key").write_bytes(pair.key)
+    (secure.directory / "1" / "node.pem").write_bytes(pair.certificate)
     assert secure.broker._tls.look()
 
 
@@ -88,7 +90,7 @@ async def test_a_client_refuses_what_is_not_the_brokers(
 
 async def test_files_that_do_not_fit_change_nothing(secure: Any, caplog: pytest.LogCaptureFixture) -> None:
     new = issue_node(own_authority(secure), Identity("c", 1), NOW, HOSTS)
-    (secure.folder / "1" / "node.pem").write_bytes(new.certificate)  # its key has not come yet
+    (secure.directory / "1" / "node.pem").write_bytes(new.certificate)  # its key has not come yet
     for _ in range(2):
         assert not secure.broker._tls.look()
     assert caplog.text.count("keeping the current listener certificate") == 1

@@ -152,13 +152,13 @@ async def test_quotas_apply(secure: Any, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 async def test_a_client_certificate_logs_in(secure: Any) -> None:
-    trusted, folder, errors = secure.client_settings.authority, secure.folder, {}
+    trusted, directory, errors = secure.client_settings.authority, secure.directory, {}
     await secure.broker.stop()
     await secure.start(FLYQ_KAFKA__ENABLED="true", FLYQ_KAFKA__PORT="0", FLYQ_LISTEN__CLIENT_AUTHORITY=trusted)
-    authority = KeyPair(*((folder / f"authority.{suffix}").read_bytes() for suffix in ("pem", "key")))
+    authority = KeyPair(*((directory / f"authority.{suffix}").read_bytes() for suffix in ("pem", "key")))
     for user in ("shop", "nobody"):
-        (folder / user).write_bytes(b"".join(issue_client(authority, user, datetime.datetime.now(datetime.UTC))))
-    address, shop, nobody = secure.broker.kafka_address, str(folder / "shop"), str(folder / "nobody")
+        (directory / user).write_bytes(b"".join(issue_client(authority, user, datetime.datetime.now(datetime.UTC))))
+    address, shop, nobody = secure.broker.kafka_address, str(directory / "shop"), str(directory / "nobody")
 
     def blocking() -> None:
         settings = {"bootstrap.servers": address, "security.protocol": "SSL", "ssl.ca.location": trusted}
@@ -185,6 +185,6 @@ async def test_commands_warn_about_a_password_that_saslprep_changes(secure: Any)
         ("create bob --config client.toml", "pässword"),
     ):
         command = [sys.executable, "-m", "flyq", "admin", "users", *arguments.split()]
-        options = {"cwd": secure.folder, "env": environment(FLYQ_NEW_PASSWORD=password), "timeout": 120}
+        options = {"cwd": secure.directory, "env": environment(FLYQ_NEW_PASSWORD=password), "timeout": 120}
         done = await asyncio.to_thread(subprocess.run, command, capture_output=True, **options)
         assert (done.returncode, b"SASLprep" in done.stderr) == (0, "²" in password), done.stderr

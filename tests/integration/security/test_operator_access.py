@@ -54,13 +54,13 @@ def certificates(*arguments):
 
 async def follow(secure, heading, **variables):
     for command in commands(heading, "security.md"):
-        with start(*command, cwd=secure.folder, env=environment(**variables)) as process:
+        with start(*command, cwd=secure.directory, env=environment(**variables)) as process:
             _, errors = await asyncio.to_thread(process.communicate)
         assert process.returncode == 0, errors
 
 
 def config_of(secure, **variables):
-    return load_config(str(secure.folder / "1/flyq.toml"), variables, {})[0]
+    return load_config(str(secure.directory / "1/flyq.toml"), variables, {})[0]
 
 
 def test_expired_certificates_are_renewed_and_reissued(directory):
@@ -122,7 +122,7 @@ def test_refusals_and_dry_runs_change_nothing(directory, capsys, arguments, mess
 
 
 async def test_every_port_presents_a_renewed_certificate_without_a_restart(secure):
-    peer, node = config_of(secure).peer, secure.folder / "1/node.pem"
+    peer, node = config_of(secure).peer, secure.directory / "1/node.pem"
     context = load_peer_tls(PeerTlsFiles(peer.authority, peer.certificate, peer.key)).client
     context.verify_flags |= ssl.VERIFY_X509_STRICT
 
@@ -134,7 +134,7 @@ async def test_every_port_presents_a_renewed_certificate_without_a_restart(secur
 
     async with secure.connect() as client, asyncio.timeout(60):
         assert await presented(peer.port) == node.read_text()
-        assert certificates("renew", node, "--dir", secure.folder, "--days", 100) == 0
+        assert certificates("renew", node, "--dir", secure.directory, "--days", 100) == 0
         for port in (secure.port, peer.port, peer.raft_port):
             while await presented(port) != node.read_text():  # noqa: ASYNC110
                 await asyncio.sleep(0.02)
@@ -147,7 +147,7 @@ async def test_a_client_certificate_logs_in_but_cannot_identify_a_broker(secure)
     await secure.broker.stop()
     await secure.start(FLYQ_LISTEN__CLIENT_AUTHORITY=secure.client_settings.authority)
     await follow(secure, "Client certificates")
-    files = [str(secure.folder / f"billing/billing.{suffix}") for suffix in ("pem", "key")]
+    files = [str(secure.directory / f"billing/billing.{suffix}") for suffix in ("pem", "key")]
     context = client_tls(secure.client_settings.authority, *files)
     assert [(await secure.http("/v1/topics", context=one))[0] for one in (context, None)] == [200, 401]
     reader, writer = await asyncio.open_connection("127.0.0.1", config_of(secure).peer.raft_port, ssl=context)
@@ -169,8 +169,8 @@ async def test_a_reset_replaces_the_password_and_is_audited(secure, capsys):
         await operator.reset_password(config_of(secure, FLYQ_PEER__KEY=secure.client_settings.authority), "admin", "x")
     (await secure.open(Login("admin", "a new one"))).abort()
     await secure.broker.stop()
-    assert not list(secure.folder.glob("1/data/password*"))
-    assert run(["admin", "audit", "list", str(secure.folder / "1/data"), "--format", "json"]) == 0
+    assert not list(secure.directory.glob("1/data/password*"))
+    assert run(["admin", "audit", "list", str(secure.directory / "1/data"), "--format", "json"]) == 0
     log = capsys.readouterr().out
     assert log.count("reset the password of user admin") == 2 and "not signed" in log and "a new one" not in log
 

@@ -45,18 +45,18 @@ async def presented(secure: Any) -> bytes:
 
 
 async def doctor(secure: Any) -> tuple[int, str]:
-    with start("doctor", "--config", str(secure.folder / "client.toml"), "--format", "json") as process:
+    with start("doctor", "--config", str(secure.directory / "client.toml"), "--format", "json") as process:
         output, _ = await asyncio.to_thread(process.communicate)
     return process.returncode, output.decode()
 
 
 async def test_certificate_without_the_uri_is_reported_and_not_loaded(secure: Any) -> None:
     before = await presented(secure)
-    renew(secure.folder, URI)
+    renew(secure.directory, URI)
     code, report = await doctor(secure)
     assert code == 10 and report.count("subjectAltName URI:flyq://") == 1
     assert await presented(secure) == before
-    renew(secure.folder)
+    renew(secure.directory)
     assert "subjectAltName" not in (await doctor(secure))[1]
     assert await presented(secure) != before
     await secure.broker.stop()
@@ -66,8 +66,8 @@ async def test_certificate_without_the_uri_is_reported_and_not_loaded(secure: An
 
 async def test_peer_certificate_is_checked_when_clients_use_another(secure: Any) -> None:
     await secure.broker.stop()
-    await secure.start(FLYQ_LISTEN__CERTIFICATE=shutil.copy(secure.folder / "1/node.pem", secure.folder))
-    renew(secure.folder, URI)
+    await secure.start(FLYQ_LISTEN__CERTIFICATE=shutil.copy(secure.directory / "1/node.pem", secure.directory))
+    renew(secure.directory, URI)
     assert "subjectAltName URI:flyq://" in (await doctor(secure))[1]
 
 

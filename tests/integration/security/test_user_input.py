@@ -33,9 +33,9 @@ async def test_the_delete_acl_is_enough_for_destructive_commands(secure: Secure)
         for _ in range(3):
             await producer.send_and_wait("t", b"x")
     ann = {"FLYQ_CLIENT__USER": login.user, "FLYQ_CLIENT__PASSWORD": login.password}
-    assert "1 of 3 offsets" in await admin(secure.folder, "partitions delete-records t -p 0 --before 1 -y", **ann)
-    assert "2 of 2 offsets" in await admin(secure.folder, "topics purge t -y", **ann)
-    assert "0 of 0 offsets" in await admin(secure.folder, "topics delete t -y", **ann)
+    assert "1 of 3 offsets" in await admin(secure.directory, "partitions delete-records t -p 0 --before 1 -y", **ann)
+    assert "2 of 2 offsets" in await admin(secure.directory, "topics purge t -y", **ann)
+    assert "0 of 0 offsets" in await admin(secure.directory, "topics delete t -y", **ann)
 
 
 async def test_a_topic_with_an_offline_partition_can_be_deleted(tmp_path: Path) -> None:
@@ -55,8 +55,8 @@ async def test_a_topic_with_an_offline_partition_can_be_deleted(tmp_path: Path) 
 
 async def test_every_cluster_file_can_have_a_byte_order_mark_and_crlf(tmp_path: Path) -> None:
     secure = Secure(tmp_path / "cluster")
-    for path in filter(Path.is_file, secure.folder.rglob("*")):
-        if "data" not in path.relative_to(secure.folder).parts:
+    for path in filter(Path.is_file, secure.directory.rglob("*")):
+        if "data" not in path.relative_to(secure.directory).parts:
             path.write_bytes(codecs.BOM_UTF8 + path.read_bytes().replace(b"\n", b"\r\n"))
     await secure.start()
     try:

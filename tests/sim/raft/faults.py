@@ -8,7 +8,7 @@ from flyq.raft.machine_types import TransferRequest
 from tests.sim.raft.checks import demand
 from tests.sim.raft.cluster import Cluster
 from tests.sim.raft.config import MS, SECOND
-from tests.sim.raft.node import FOLDER, Node
+from tests.sim.raft.node import DIRECTORY, Node
 
 
 class FaultyCluster(Cluster):
@@ -167,7 +167,7 @@ class FaultyCluster(Cluster):
         self.note("wiped", node.number)
         self.count("wiped")
         self.checker.wiped.setdefault(node.number, []).append(node.disk)
-        node.wipe(FOLDER)
+        node.wipe(DIRECTORY)
 
     def do_transfer(self) -> None:
         for node in self.nodes:

@@ -26,7 +26,7 @@ from tests.sim.raft.config import MS
 from tests.sim.raft.machine_model import Chain
 from tests.support.sim_filesystem import SimFileSystem
 
-FOLDER = "/d/raft"
+DIRECTORY = "/d/raft"
 CLUSTER = "simulated"
 
 
@@ -69,7 +69,7 @@ class Node:
         self._new_store().initialise()
 
     def _new_store(self) -> MemberStore:
-        return self.make_store(self.fs, FOLDER, CLUSTER, self.number, random_bytes=self.rng.randbytes)
+        return self.make_store(self.fs, DIRECTORY, CLUSTER, self.number, random_bytes=self.rng.randbytes)
 
     def clock(self, now: int) -> int:
         """The node's own clock: no two agree."""
@@ -147,9 +147,9 @@ class Node:
             if isinstance(step, SetMarker):
                 self.full_on_disk, self.reinstalled = step.full, False
 
-    def wipe(self, folder: str) -> None:
+    def wipe(self, directory: str) -> None:
         """Another, empty disk."""
-        self.fs.remove_tree(folder)
+        self.fs.remove_tree(directory)
         self.fs.sync_all("/d")
         self.disk = Disk()
         self.life = b""

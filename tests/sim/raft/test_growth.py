@@ -11,7 +11,7 @@ from flyq.raft.store.offline import require_rejoin
 from tests.sim.raft.checks import Violation
 from tests.sim.raft.config import SECOND, quiet, swarm
 from tests.sim.raft.faults import FaultyCluster
-from tests.sim.raft.node import FOLDER
+from tests.sim.raft.node import DIRECTORY
 from tests.support.seed import FIRST
 
 
@@ -19,7 +19,7 @@ def grow(cluster: FaultyCluster, *, rejoin: bool = True) -> None:
     for node in cluster.nodes:
         cluster.stop(node, power=True)
     for node in cluster.nodes[3:] if rejoin else ():
-        require_rejoin(node.fs, FOLDER)
+        require_rejoin(node.fs, DIRECTORY)
         node.full_on_disk = False
     cluster.voters, cluster.checker.majority = cluster.nodes, 3
 

@@ -13,7 +13,7 @@ from tests.sim.raft.checks import Violation
 from tests.sim.raft.config import SECOND, quiet
 from tests.sim.raft.faults import FaultyCluster
 from tests.sim.raft.mutants import EDITS
-from tests.sim.raft.node import FOLDER
+from tests.sim.raft.node import DIRECTORY
 from tests.support.mutation import Edit
 
 
@@ -80,7 +80,7 @@ def test_an_operator_can_accept_the_loss_in_a_reinstalled_directory():
     isolate(cluster, cluster.nodes[2], 1000)
     cluster.run_for(3000)
     cluster.reinstall(cluster.nodes[1])
-    cluster.nodes[1].fs.open_append(f"{FOLDER}/{ACCEPT_LOSS_FILE}").close()
+    cluster.nodes[1].fs.open_append(f"{DIRECTORY}/{ACCEPT_LOSS_FILE}").close()
     cluster.run_for(25_000)
     assert not cluster.nodes[1].full_on_disk
     cluster.run_for(15_000)

@@ -266,9 +266,9 @@ class Faults:
         if not found:
             return
         partition, batch = self.rng.choice(found)
-        folder = node.manager.logs[partition].folder
+        directory = node.manager.logs[partition].directory
         for path, data in node.fs.all_files().items():
-            at = data.find(batch.data) if path.startswith(folder + "/") and path.endswith(".log") else -1
+            at = data.find(batch.data) if path.startswith(directory + "/") and path.endswith(".log") else -1
             if at >= 0:
                 world.damaged.add((node.id, partition))
                 world.oracle.shadow(node.id, partition).damaged = True

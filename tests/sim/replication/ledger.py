@@ -29,10 +29,10 @@ class Batch(NamedTuple):
 def log_files(node: Node, topic: str | None, partition: PartitionId) -> list[Any]:
     """The files of a copy as its disk has them (`live`, `durable`), newest first, whether the broker is up or not."""
     try:
-        folder = node.fs._disk.root.live["data"].live[f"{topic}-{partition.partition}"]  # type: ignore[union-attr]
+        directory = node.fs._disk.root.live["data"].live[f"{topic}-{partition.partition}"]  # type: ignore[union-attr]
     except KeyError:
         return []
-    return [file for name, file in reversed(list(folder.live.items())) if ".log" in name]  # type: ignore[union-attr]
+    return [file for name, file in reversed(list(directory.live.items())) if ".log" in name]  # type: ignore[union-attr]
 
 
 class Ledger:

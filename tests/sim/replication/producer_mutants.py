@@ -80,8 +80,8 @@ def p2_a_start_knows_snapshots_alone() -> Patches:
     yield (
         recovery,
         "restore",
-        lambda fs, folder, segments, end, *more: restore(
-            fs, folder, segments[:-1] or segments, min(end, segments[-1].base_offset), *more
+        lambda fs, directory, segments, end, *more: restore(
+            fs, directory, segments[:-1] or segments, min(end, segments[-1].base_offset), *more
         ),
     )
 

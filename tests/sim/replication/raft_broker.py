@@ -28,7 +28,7 @@ from flyq.raft.messages import Append, Message
 from flyq.replica.liveness.disk_state import DiskReporter
 from tests.sim.replication.consensus import CLUSTER
 from tests.sim.replication.node import DOWN, STARTING, Node
-from tests.sim.replication.raft_consensus import FOLDER, US, Member
+from tests.sim.replication.raft_consensus import DIRECTORY, US, Member
 from tests.support.sim_filesystem import SimFileSystem
 
 if TYPE_CHECKING:
@@ -235,7 +235,7 @@ class RaftBroker(Node):
         command = encode_command(offer.command)
         if machine is None or machine.role is not Role.LEADER:
             world.ended(offer, "not leader")
-        elif self.fs.disk_usage(FOLDER).free < RAFT_DISK_MARGIN + len(command):
+        elif self.fs.disk_usage(DIRECTORY).free < RAFT_DISK_MARGIN + len(command):
             world.ended(offer, "disk full")
         else:
             ticket = world.ticket(self.id, offer, command)

@@ -35,7 +35,7 @@ from tests.sim.raft.node import Node as RaftNode
 from tests.sim.replication.consensus import CLUSTER, Consensus
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
-FOLDER = "/data/raft"
+DIRECTORY = "/data/raft"
 US = 1_000_000
 
 
@@ -106,7 +106,7 @@ class Member(RaftNode):
         self._new_store().initialise()
 
     def _new_store(self) -> MemberStore:
-        return self.make_store(self.fs, FOLDER, CLUSTER, self.number, random_bytes=self.rng.randbytes)
+        return self.make_store(self.fs, DIRECTORY, CLUSTER, self.number, random_bytes=self.rng.randbytes)
 
     def begin(self, now: int) -> Machine:
         """A new life. Raises what the store raises."""
@@ -133,11 +133,11 @@ class Member(RaftNode):
                 self.interrupted += writing
         super().stop()
 
-    def lose_folder(self, history: History) -> None:
+    def lose_directory(self, history: History) -> None:
         """RF18. What it held counts for what was agreed before."""
         history.wiped.setdefault(self.number, []).append(self.disk)
-        self.fs.remove_tree(FOLDER)
-        self.fs.sync_dir(FOLDER.rpartition("/")[0])
+        self.fs.remove_tree(DIRECTORY)
+        self.fs.sync_dir(DIRECTORY.rpartition("/")[0])
         self.disk = Disk()
         self.interrupted = []
         self.life = b""

@@ -20,7 +20,7 @@ from tests.sim.replication.faults import Faults
 from tests.sim.replication.network import Message
 from tests.sim.replication.node import DOWN, UP, Node
 from tests.sim.replication.raft_broker import Offer, RaftBroker, with_raft
-from tests.sim.replication.raft_consensus import FOLDER, US, History, Member, RaftConsensus, Settings
+from tests.sim.replication.raft_consensus import DIRECTORY, US, History, Member, RaftConsensus, Settings
 from tests.sim.replication.world import World
 
 LINKS_EVERY = 0.05
@@ -228,7 +228,7 @@ class RaftFaults(Faults):
     def __init__(self, world: RaftWorld) -> None:
         super().__init__(world)
         more = {
-            self.lose_raft_folder: 1.5,
+            self.lose_raft_directory: 1.5,
             self.break_raft: 1.0,
             self.stick_raft: 1.0,
             self.transfer: 1.5,
@@ -250,7 +250,7 @@ class RaftFaults(Faults):
         if leader := self._leader():
             self._cut([p for b in self.world.nodes if b != leader.id for p in ((leader.id, b), (b, leader.id))])
 
-    def lose_raft_folder(self) -> None:
+    def lose_raft_directory(self) -> None:
         """RF18: as many as the rules can bear."""
         world = self.world
         lost = sum(not broker.raft.full_on_disk for broker in world.brokers)
@@ -260,12 +260,12 @@ class RaftFaults(Faults):
         world.die(broker, power=self.rng.random() < 0.3)
         world.trace("raft folder lost", broker.id)
         world.counts["raft folder lost"] += 1
-        broker.raft.lose_folder(world.history)
+        broker.raft.lose_directory(world.history)
 
     def break_raft(self) -> None:
         """RF2."""
         kind = self.rng.choice(("append", "sync", "truncate", "rename", "sync_dir"))
-        self.rng.choice(self.world.brokers).fs.fail(kind, error=errno.EIO, path=FOLDER)
+        self.rng.choice(self.world.brokers).fs.fail(kind, error=errno.EIO, path=DIRECTORY)
 
     def stick_raft(self) -> None:
         """RF1c: the disk hangs, for Raft's writer alone."""

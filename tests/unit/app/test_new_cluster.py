@@ -25,9 +25,9 @@ NOW = datetime.datetime.now(datetime.UTC)
 
 
 def made(tmp_path: Path, plan: Plan) -> Path:
-    folder = tmp_path / "cluster"
-    write_cluster(OsFileSystem(), str(folder), plan, NOW)
-    return folder
+    directory = tmp_path / "cluster"
+    write_cluster(OsFileSystem(), str(directory), plan, NOW)
+    return directory
 
 
 def test_ports_have_defaults() -> None:
@@ -68,10 +68,17 @@ def test_who_wants_no_security_where_others_can_reach_it_has_to_say_so() -> None
 
 def test_each_broker_gets_all_that_it_needs_and_nothing_more(tmp_path: Path) -> None:
     plan = make_plan(LOCAL, "blue")
-    folder = made(tmp_path, plan)
-    assert sorted(p.name for p in folder.iterdir()) == ["1", "2", "3", "authority.key", "authority.pem", "client.toml"]
+    directory = made(tmp_path, plan)
+    assert sorted(p.name for p in directory.iterdir()) == [
+        "1",
+        "2",
+        "3",
+        "authority.key",
+        "authority.pem",
+        "client.toml",
+    ]
     for broker_id in (1, 2, 3):
-        mine = folder / str(broker_id)
+        mine = directory / str(broker_id)
         names = sorted(p.name for p in mine.iterdir())
         assert names == ["authority.pem", "data", "first-user", "flyq.toml", "node.key", "node.pem"]
         config, _ = load_config(str(mine / "flyq.toml"), {}, {})
@@ -82,17 +89,22 @@ def test_each_broker_gets_all_that_it_needs_and_nothing_more(tmp_path: Path) -> 
         assert setup.voters == (1, 2, 3)
         boot = MemberStore(OsFileSystem(), str(mine / "data/raft"), "blue", broker_id).load_member()
         assert boot.full and boot.term == 0
-    for key in (folder / "authority.key", folder / "1/node.key", folder / "1/first-user", folder / "client.toml"):
+    for key in (
+        directory / "authority.key",
+        directory / "1/node.key",
+        directory / "1/first-user",
+        directory / "client.toml",
+    ):
         assert stat.S_IMODE(key.stat().st_mode) == 0o600
-    client = load_settings(str(folder / "client.toml"), {}, {}).section("client")
-    user, credential = read_verifier((folder / "2/first-user").read_text())
-    assert (client.user, client.authority) == (user, str(folder / "authority.pem"))
+    client = load_settings(str(directory / "client.toml"), {}, {}).section("client")
+    user, credential = read_verifier((directory / "2/first-user").read_text())
+    assert (client.user, client.authority) == (user, str(directory / "authority.pem"))
     assert verify_password(credential, b"", user, client.password)
-    assert client.password not in "".join(p.read_text() for p in (folder / "2").iterdir() if p.is_file())
+    assert client.password not in "".join(p.read_text() for p in (directory / "2").iterdir() if p.is_file())
     assert client.bootstrap_servers == "127.0.0.1:7171,127.0.0.1:7271,127.0.0.1:7371"
 
 
-def test_the_folder_of_a_broker_can_be_moved(tmp_path: Path) -> None:
+def test_the_directory_of_a_broker_can_be_moved(tmp_path: Path) -> None:
     moved = made(tmp_path, make_plan(LOCAL)).joinpath("2").rename(tmp_path / "elsewhere")
     config, _ = load_config(str(moved / "flyq.toml"), {}, {})
     assert peer_setup(config, OsFileSystem(), SystemClock()) is not None
@@ -101,11 +113,11 @@ def test_the_folder_of_a_broker_can_be_moved(tmp_path: Path) -> None:
 
 def test_plain_text_is_written_where_it_was_asked_for(tmp_path: Path) -> None:
     brokers = [f"{n}@10.0.0.{n}" for n in (1, 2, 3)]
-    folder = made(tmp_path, make_plan(brokers, peer_tls=False, security=False, insecure=True))
-    config, _ = load_config(str(folder / "1/flyq.toml"), {}, {})
+    directory = made(tmp_path, make_plan(brokers, peer_tls=False, security=False, insecure=True))
+    config, _ = load_config(str(directory / "1/flyq.toml"), {}, {})
     assert (config.listen.insecure, config.peer.tls, config.peer.insecure) == (True, False, True)
-    assert not (folder / "1/node.key").exists() and not (folder / "1/first-user").exists()
-    client = load_settings(str(folder / "client.toml"), {}, {}).section("client")
+    assert not (directory / "1/node.key").exists() and not (directory / "1/first-user").exists()
+    client = load_settings(str(directory / "client.toml"), {}, {}).section("client")
     assert (client.user, client.authority) == ("", "")
 
 
@@ -116,21 +128,21 @@ async def test_health_pages_say_where_anybody_can_be_a_broker(
     tmp_path: Path, host: str, peer_tls: bool, told: int
 ) -> None:
     """Clients that must log in are no use where the peer ports believe everybody."""
-    folder = made(tmp_path, make_plan([f"{n}@{host}.{n}" for n in (1, 2, 3)], peer_tls=peer_tls))
-    config, _ = load_config(str(folder / "1/flyq.toml"), {}, {})
+    directory = made(tmp_path, make_plan([f"{n}@{host}.{n}" for n in (1, 2, 3)], peer_tls=peer_tls))
+    config, _ = load_config(str(directory / "1/flyq.toml"), {}, {})
     fs, clock = OsFileSystem(), SystemClock()
     core = BrokerCore(fs, clock, Broker(config)._settings(peer_setup(config, fs, clock)))
     assert sum("peer.insecure" in warning for warning in core.facts().warnings) == told
 
 
 def test_nothing_is_ever_overwritten(tmp_path: Path) -> None:
-    folder = made(tmp_path, make_plan(LOCAL, "blue"))
-    before = {p: p.read_bytes() for p in folder.rglob("*") if p.is_file()}
+    directory = made(tmp_path, make_plan(LOCAL, "blue"))
+    before = {p: p.read_bytes() for p in directory.rglob("*") if p.is_file()}
     with pytest.raises(UsageError, match=r"authority\.pem, authority\.key, client\.toml, 1, 2, 3; nothing was changed"):
         made(tmp_path, make_plan(LOCAL, "green"))
-    assert {p: p.read_bytes() for p in folder.rglob("*") if p.is_file()} == before
+    assert {p: p.read_bytes() for p in directory.rglob("*") if p.is_file()} == before
     with pytest.raises(UsageError):
-        check_free(OsFileSystem(), str(folder), make_plan(["9@127.0.0.1"]))
+        check_free(OsFileSystem(), str(directory), make_plan(["9@127.0.0.1"]))
 
 
 class FailingFileSystem(OsFileSystem):
@@ -148,15 +160,15 @@ class FailingFileSystem(OsFileSystem):
 
 @pytest.mark.parametrize("after", [1, 4, 10, 14, 16, 18, 20, 22])
 def test_what_an_attempt_leaves_is_no_cluster_and_no_obstacle_unless_it_shows(tmp_path: Path, after: int) -> None:
-    folder = tmp_path / "cluster"
+    directory = tmp_path / "cluster"
     with pytest.raises(StorageFailed, match="the cluster was not created"):
-        write_cluster(FailingFileSystem(after), str(folder), make_plan(LOCAL), NOW)
-    assert not (folder / "client.toml").exists()
-    shown = [p.name for p in folder.iterdir() if p.name != ".new-cluster"]
+        write_cluster(FailingFileSystem(after), str(directory), make_plan(LOCAL), NOW)
+    assert not (directory / "client.toml").exists()
+    shown = [p.name for p in directory.iterdir() if p.name != ".new-cluster"]
     try:
-        write_cluster(OsFileSystem(), str(folder), make_plan(LOCAL), NOW)
+        write_cluster(OsFileSystem(), str(directory), make_plan(LOCAL), NOW)
     except FlyqError as error:
         assert shown and all(name in error.message for name in shown)
     else:
         assert not shown
-        assert sorted(p.name for p in folder.iterdir())[-1] == "client.toml"
+        assert sorted(p.name for p in directory.iterdir())[-1] == "client.toml"

@@ -35,14 +35,14 @@ PEER = Peer(remote="10.0.0.1:5", principal="User:ann")
 class Rig:
     """The guards of a broker whose metadata and health a test makes."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = str(folder)
+    def __init__(self, directory: Path) -> None:
+        self.directory = str(directory)
         self.registry = ConnectionRegistry(lambda _: None)
         self.damaged: list[str] = []
         self.image = MetadataImage("c")
         self.told: Any = None
         clock = ManualClock()
-        settings, metrics = BrokerSettings(self.folder), BrokerMetrics(Metrics())
+        settings, metrics = BrokerSettings(self.directory), BrokerMetrics(Metrics())
         self.guards = SecurityServices(OsFileSystem(), clock, settings, metrics, lambda: self.image.security)
         self.guards.start(self.registry, SimpleNamespace(machine=self, tell=self._tell), self.facts)  # type: ignore[arg-type]
 
@@ -62,7 +62,7 @@ class Rig:
     async def events(self) -> list[tuple[str, str, str, str]]:
         """(event, who, about, outcome) of all but the first and the last."""
         await self.guards.stop()
-        lines = [read_line(data) for _, file in contents(OsFileSystem(), self.folder) for data in file.splitlines()]
+        lines = [read_line(data) for _, file in contents(OsFileSystem(), self.directory) for data in file.splitlines()]
         return [(line.event, line.who, line.about, line.outcome) for line in lines[1:-1]]
 
 

@@ -14,7 +14,7 @@ from flyq.security.audit.log import CHANGE, DENIED, LOGIN, Event
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     log = AuditLog(OsFileSystem(), str(tmp_path), iter(range(1_000_000_000_000, 2_000_000_000_000, 1000)).__next__)
     log.note(Event(LOGIN, "ann", "10.0.0.1:5", outcome="refused"))
     log.note(Event(CHANGE, "User:ann", "10.0.0.1:5", "alter acls + allow User:bob read on topic *"))
@@ -23,12 +23,12 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_list(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["admin", "audit", "list", str(folder)]) == 0
+def test_list(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["admin", "audit", "list", str(directory)]) == 0
     shown = capsys.readouterr().out
     assert "2001-09-09T01:46:40.000Z" in shown
     assert "alter acls + allow User:bob read on topic *" in shown
-    assert run(["admin", "audit", "list", str(folder), "--who", "ann", "--event", "change", "--format", "json"]) == 0
+    assert run(["admin", "audit", "list", str(directory), "--who", "ann", "--event", "change", "--format", "json"]) == 0
     (event,) = json.loads(capsys.readouterr().out)["events"]
     assert (event["n"], event["remote"], event["outcome"]) == (2, "10.0.0.1:5", "done")
 
@@ -43,26 +43,26 @@ def test_a_strangers_long_name_does_not_push_the_rest_away(tmp_path: Path, capsy
     assert "x" * 1_000 in capsys.readouterr().out
 
 
-def test_verify(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["admin", "audit", "verify", str(folder), "--format", "json"]) == 0
+def test_verify(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["admin", "audit", "verify", str(directory), "--format", "json"]) == 0
     found = json.loads(capsys.readouterr().out)
     assert (found["first"], found["last"], found["healthy"]) == (1, 4, True)
-    assert run(["admin", "audit", "verify", str(folder), "--head", found["head"]]) == 0
-    (file,) = (folder / "audit").iterdir()
+    assert run(["admin", "audit", "verify", str(directory), "--head", found["head"]]) == 0
+    (file,) = (directory / "audit").iterdir()
     lines = file.read_text().splitlines(keepends=True)
     file.write_text("".join(lines[:3]))
-    assert run(["admin", "audit", "verify", str(folder)]) == 0
-    assert run(["admin", "audit", "verify", str(folder), "--head", found["head"]]) == 10
+    assert run(["admin", "audit", "verify", str(directory)]) == 0
+    assert run(["admin", "audit", "verify", str(directory), "--head", found["head"]]) == 10
     file.write_text("".join(lines).replace("User:bob read", "User:eve read"))
     capsys.readouterr()
-    assert run(["admin", "audit", "verify", str(folder)]) == 10
+    assert run(["admin", "audit", "verify", str(directory)]) == 10
     assert "line 3: the content before line 3 was changed" in capsys.readouterr().out
     file.write_text("")
-    assert run(["admin", "audit", "verify", str(folder)]) == 10
-    assert f"{folder}/audit, line 0: the log is empty" in capsys.readouterr().out
+    assert run(["admin", "audit", "verify", str(directory)]) == 10
+    assert f"{directory}/audit, line 0: the log is empty" in capsys.readouterr().out
 
 
-def test_a_folder_without_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_directory_without_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for verb in ("list", "verify"):
         assert run(["admin", "audit", verb, str(tmp_path)]) == 2
         assert "has no readable audit log" in capsys.readouterr().err

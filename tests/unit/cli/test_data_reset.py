@@ -21,7 +21,7 @@ from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDE
 from flyq.storage.datadir.scrub_times import SCRUB_FILE
 
 
-def test_a_data_folder_is_emptied(tmp_path: Path) -> None:
+def test_a_data_directory_is_emptied(tmp_path: Path) -> None:
     (tmp_path / DIRECTORY_META).write_text("x")
     (tmp_path / "orders-0").mkdir()
     (tmp_path / "orders-0" / "partition.meta").write_text("x")
@@ -32,7 +32,7 @@ def test_a_data_folder_is_emptied(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == [LOCK]
 
 
-def test_other_folders_are_left_alone(tmp_path: Path) -> None:
+def test_other_directories_are_left_alone(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("ten years")
     with pytest.raises(UsageError, match="is not a FlyQ data directory"):
         empty_data_directory(OsFileSystem(), str(tmp_path))
@@ -41,7 +41,7 @@ def test_other_folders_are_left_alone(tmp_path: Path) -> None:
         empty_data_directory(OsFileSystem(), str(tmp_path / "thesis.txt"))
 
 
-def test_foreign_entries_in_a_data_folder_are_named_and_nothing_is_removed(tmp_path: Path) -> None:
+def test_foreign_entries_in_a_data_directory_are_named_and_nothing_is_removed(tmp_path: Path) -> None:
     (tmp_path / MARK).write_text("x")
     (tmp_path / "orders-0").mkdir()
     (tmp_path / "orders-0" / "partition.meta").write_text("x")

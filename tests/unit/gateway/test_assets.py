@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from flyq.gateway.assets import FOLDER, read_files
+from flyq.gateway.assets import DIRECTORY, read_files
 
-UI = Path(FOLDER)
+UI = Path(DIRECTORY)
 SCRIPTS = sorted(UI.rglob("*.js"))
 
 
@@ -60,7 +60,7 @@ async def test_links_of_other_sites_lead_to_the_page_and_to_nothing_else(door: A
 
 
 def test_every_file_has_a_type_and_every_import_a_file() -> None:
-    files = read_files(FOLDER)
+    files = read_files(DIRECTORY)
     assert set(files) == {str(path.relative_to(UI)) for path in UI.rglob("*") if path.is_file()}
     for script in SCRIPTS:
         for name in re.findall(r'from "([^"]+)"', script.read_text()):

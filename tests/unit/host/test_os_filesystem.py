@@ -118,7 +118,7 @@ def test_a_view_outlives_its_map(tmp_path: Path) -> None:
     assert bytes(part) == b"234"
 
 
-def test_durable_writing_syncs_the_file_before_the_name_and_the_folder_after(
+def test_durable_writing_syncs_the_file_before_the_name_and_the_directory_after(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps: list[str] = []
@@ -137,7 +137,7 @@ def _told(name: str, steps: list[str], real: object) -> object:
     return call
 
 
-def test_new_folders_are_made_durable_in_their_parents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_directories_are_made_durable_in_their_parents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     fs = OsFileSystem()
     synced: list[str] = []
     monkeypatch.setattr(OsFileSystem, "sync_dir", lambda self, path: synced.append(path))

@@ -64,7 +64,7 @@ def test_an_unsynced_truncation_is_kept_or_undone() -> None:
     assert set(outcomes(fs, lambda twin: twin.read_bytes("/d/f"))) == {b"0123"}
 
 
-def test_names_survive_only_a_synced_folder_and_in_order() -> None:
+def test_names_survive_only_a_synced_directory_and_in_order() -> None:
     fs = disk()
     fs.open_append("/d/a").sync()  # the file's own sync does not keep its name
     fs.open_append("/d/b")
@@ -115,7 +115,7 @@ def test_durable_writing_gives_old_or_new_at_every_step() -> None:
     assert fs.read_bytes("/d/state") == b"the new one"  # once it returned, always the new one
 
 
-def test_a_rename_between_folders_is_one_step() -> None:
+def test_a_rename_between_directories_is_one_step() -> None:
     fs = disk()
     durable_file(fs, b"1")
     fs.make_dirs("/aside")
@@ -131,7 +131,7 @@ def test_a_rename_between_folders_is_one_step() -> None:
     assert set(outcomes(fs, lambda t: (t.exists("/d/f"), t.exists("/aside/f")))) == {(False, True)}
 
 
-def test_syncing_one_folder_brings_what_had_to_come_before() -> None:
+def test_syncing_one_directory_brings_what_had_to_come_before() -> None:
     fs = disk()
     fs.make_dirs("/e")
     fs.open_append("/d/f")

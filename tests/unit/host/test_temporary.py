@@ -9,10 +9,10 @@ from flyq.host.temporary import temporary_directory
 
 def test_it_goes_with_all_that_is_in_it() -> None:
     with temporary_directory("flyq-test-") as name:
-        folder = Path(name)
-        assert folder.name.startswith("flyq-test-") and not [*folder.iterdir()]
-        (folder / "data").mkdir()
-        (folder / "data" / "file").write_text("x")
-    assert not folder.exists()
+        directory = Path(name)
+        assert directory.name.startswith("flyq-test-") and not [*directory.iterdir()]
+        (directory / "data").mkdir()
+        (directory / "data" / "file").write_text("x")
+    assert not directory.exists()
     with temporary_directory("flyq-test-") as name:
         Path(name).rmdir()  # somebody was faster

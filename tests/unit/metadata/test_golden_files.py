@@ -168,19 +168,19 @@ def test_the_small_files() -> None:
 
 @pytest.mark.parametrize("journal", ["raft_journal", "raft_journal_rewritten"])
 async def test_a_node_starts_from_them(tmp_path: Path, journal: str) -> None:
-    folder = tmp_path / "raft"
-    folder.mkdir()
+    directory = tmp_path / "raft"
+    directory.mkdir()
     for name, source in (("journal", journal), ("marker", "raft_marker"), ("hints", "raft_hints")):
-        (folder / name).write_bytes(golden(source))
+        (directory / name).write_bytes(golden(source))
     if journal == "raft_journal_rewritten":
-        (folder / "snapshot").write_bytes(golden("raft_snapshot"))
+        (directory / "snapshot").write_bytes(golden("raft_snapshot"))
     machine = MetadataMachine("golden-cluster")
     failures: list[FlyqError] = []
     images: list[MetadataImage] = [machine.image]
-    (folder / "term").write_bytes(encode_term("golden-cluster", 1, TermVote(2)))  # only members reach term 2
+    (directory / "term").write_bytes(encode_term("golden-cluster", 1, TermVote(2)))  # only members reach term 2
     node = ClusterNode(
         OsFileSystem(),
-        str(folder),
+        str(directory),
         machine,
         NoPeers(),
         cluster_id="golden-cluster",

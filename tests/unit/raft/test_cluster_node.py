@@ -620,7 +620,7 @@ async def test_another_library_is_refused_at_start(group: Group, monkeypatch: py
         await group.make(0).start()
 
 
-async def test_a_foreign_folder_is_refused_and_the_port_is_free_again(group: Group) -> None:
+async def test_a_foreign_directory_is_refused_and_the_port_is_free_again(group: Group) -> None:
     group.disks[0] = group.disks[1]
     with pytest.raises(ForeignFolder):
         await group.make(0).start()

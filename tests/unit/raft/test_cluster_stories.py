@@ -16,7 +16,7 @@ from flyq.raft.messages import AppendReply
 from tests.sim.raft.cluster import Cluster
 from tests.sim.raft.config import MS, quiet
 from tests.sim.raft.mutants import OLD_REPLIES_COUNT, REJOIN_ASKS_ONE_PEER
-from tests.sim.raft.node import FOLDER, Node
+from tests.sim.raft.node import DIRECTORY, Node
 
 
 def cluster(nodes: int = 3, **changes: int) -> Cluster:
@@ -207,7 +207,7 @@ def test_a_failing_disk_ends_a_node_and_no_promise_leaves() -> None:
 def wipe(c: Cluster, node: Node) -> None:
     c.stop(node, power=False)
     c.checker.wiped.setdefault(node.number, []).append(node.disk)
-    node.wipe(FOLDER)
+    node.wipe(DIRECTORY)
 
 
 def test_a_wiped_node_comes_back_and_counts_again() -> None:
@@ -346,7 +346,7 @@ def test_a_late_node_gets_a_snapshot_although_the_leader_changes_in_the_middle()
     c.heal()
 
 
-def test_a_folder_from_a_backup_is_sent_into_rejoin() -> None:
+def test_a_directory_from_a_backup_is_sent_into_rejoin() -> None:
     """RF19, best effort: the others know a higher incarnation."""
     c = cluster()
     node = followers(c)[0]

@@ -28,7 +28,7 @@ from tests.conformance.test_consensus import ListMachine, propose_all
 from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
-FOLDER = "/data/raft"
+DIRECTORY = "/data/raft"
 
 
 @pytest.fixture
@@ -41,7 +41,9 @@ def fs() -> SimFileSystem:
 @contextlib.asynccontextmanager
 async def running(fs: SimFileSystem, machine: Any = None, **options: Any) -> AsyncIterator[StandaloneNode]:
     failures: list[FlyqError] = []
-    node = StandaloneNode(fs, FOLDER, machine or ListMachine(), cluster_id="c", on_failure=failures.append, **options)
+    node = StandaloneNode(
+        fs, DIRECTORY, machine or ListMachine(), cluster_id="c", on_failure=failures.append, **options
+    )
     await node.start()
     try:
         yield node
@@ -58,7 +60,7 @@ async def stored(fs: SimFileSystem) -> list[bytes]:
 
 def write_without_noops(fs: SimFileSystem, *, snapshot: bool = False, clean: bool = True) -> None:
     """Commands a and b, as the first release stored them."""
-    store = StandaloneStore(fs, FOLDER, "c", 0)
+    store = StandaloneStore(fs, DIRECTORY, "c", 0)
     store.load(create=True)
     store.execute(AppendGroup(0, 0, (Entry(1, 1, KIND_COMMAND, b"a"), Entry(2, 1, KIND_COMMAND, b"b"))))
     if snapshot:
@@ -85,8 +87,8 @@ async def test_restarts_keep_term_1_and_write_no_term_file(fs: SimFileSystem) ->
     for _ in range(3):
         async with running(fs) as node:
             await node.propose(b"a")
-    assert sorted(fs.list_dir(FOLDER)) == ["hints", "journal", "marker"]
-    assert {entry.term for entry in scan(fs.read_bytes(f"{FOLDER}/journal"), "journal").entries} == {1}
+    assert sorted(fs.list_dir(DIRECTORY)) == ["hints", "journal", "marker"]
+    assert {entry.term for entry in scan(fs.read_bytes(f"{DIRECTORY}/journal"), "journal").entries} == {1}
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
@@ -125,7 +127,7 @@ async def test_it_starts_leads_and_passes_barriers_on_a_full_disk(fs: SimFileSys
         assert await node.barrier() == 2
         fs.limit_space(None)
         await node.take_snapshot()
-        assert fs.exists(f"{FOLDER}/snapshot")
+        assert fs.exists(f"{DIRECTORY}/snapshot")
         await node.propose(b"c")
     assert await stored(fs) == [b"a", b"b", b"c"]
 
@@ -195,7 +197,7 @@ async def test_applied_commands_take_no_memory(fs: SimFileSystem) -> None:
 def test_a_standalone_directory_is_recognised_even_if_incomplete(fs: SimFileSystem, lost: str) -> None:
     write_without_noops(fs, snapshot=True)
     if lost:
-        fs.unlink(f"{FOLDER}/{lost}")
+        fs.unlink(f"{DIRECTORY}/{lost}")
     with pytest.raises(ConfigError, match="belongs to a standalone broker"):
         check_mode(fs, "/data", standalone=False)
 
@@ -205,24 +207,24 @@ def test_a_member_is_not_taken_for_standalone_after_a_crash_in_its_first_start(f
         disk = fs.fork(step)
         disk.crash_at(step)
         with contextlib.suppress(SimulatedCrash):
-            MemberStore(disk, FOLDER, "c", 0).load_member()
+            MemberStore(disk, DIRECTORY, "c", 0).load_member()
         disk.crash_at(None)
         disk.crash()
         check_mode(disk, "/data", standalone=False)
-        assert not MemberStore(disk, FOLDER, "c", 0).load_member().full
+        assert not MemberStore(disk, DIRECTORY, "c", 0).load_member().full
 
 
 async def test_a_member_without_its_term_file_is_recognised_by_a_later_term(fs: SimFileSystem) -> None:
-    store = MemberStore(fs, FOLDER, "c", 0)
+    store = MemberStore(fs, DIRECTORY, "c", 0)
     store.initialise()
     store.load_member()
     store.execute(AppendGroup(0, 0, (Entry(1, 2, KIND_COMMAND, b"a"),)))
-    fs.unlink(f"{FOLDER}/term")
+    fs.unlink(f"{DIRECTORY}/term")
     check_mode(fs, "/data", standalone=False)
     with pytest.raises(ForeignFolder, match="member of a cluster"):
         await stored(fs)
     with pytest.raises(CorruptState, match=r"term is missing.*if all other brokers"):
-        MemberStore(fs, FOLDER, "c", 0).load_member()
+        MemberStore(fs, DIRECTORY, "c", 0).load_member()
 
 
 async def test_a_snapshot_is_written_during_the_first_proposal_after_a_full_disk(fs: SimFileSystem) -> None:
@@ -231,7 +233,7 @@ async def test_a_snapshot_is_written_during_the_first_proposal_after_a_full_disk
     async with running(fs) as node:
         fs.limit_space(None)
         await asyncio.gather(node.propose(b"c"), node.take_snapshot())
-        assert fs.exists(f"{FOLDER}/snapshot")
+        assert fs.exists(f"{DIRECTORY}/snapshot")
     assert await stored(fs) == [b"a", b"b", b"c"]
 
 
@@ -259,22 +261,22 @@ def test_a_member_is_not_taken_for_standalone_after_a_crash_in_cluster_init(fs: 
         disk = fs.fork(step)
         disk.crash_at(step)
         with contextlib.suppress(SimulatedCrash):
-            MemberStore(disk, FOLDER, "c", 0).initialise()
+            MemberStore(disk, DIRECTORY, "c", 0).initialise()
         disk.crash_at(None)
         (disk.crash if power_cut else disk.kill)()
         check_mode(disk, "/data", standalone=False)
-        if not (finished := disk.exists(f"{FOLDER}/marker")):
-            MemberStore(disk, FOLDER, "c", 0).initialise()
-        assert MemberStore(disk, FOLDER, "c", 0).load_member().full
+        if not (finished := disk.exists(f"{DIRECTORY}/marker")):
+            MemberStore(disk, DIRECTORY, "c", 0).initialise()
+        assert MemberStore(disk, DIRECTORY, "c", 0).load_member().full
     assert finished
 
 
 def test_a_missing_term_file_in_term_one_is_reported_with_both_causes(fs: SimFileSystem) -> None:
-    store = MemberStore(fs, FOLDER, "c", 0)
+    store = MemberStore(fs, DIRECTORY, "c", 0)
     store.initialise()
     store.load_member()
     store.execute(AppendGroup(0, 0, (Entry(1, 1, KIND_COMMAND, b"a"),)))
-    fs.unlink(f"{FOLDER}/term")
+    fs.unlink(f"{DIRECTORY}/term")
     with pytest.raises(ConfigError, match=r"standalone broker.*cluster member that lost /data/raft/term"):
         check_mode(fs, "/data", standalone=False)
 

@@ -56,10 +56,10 @@ class HeldFlusher:
 class Bench:
     """Makes partitions of one broker that is alone."""
 
-    def __init__(self, folder: Path, fs: FileSystem | None = None) -> None:
+    def __init__(self, directory: Path, fs: FileSystem | None = None) -> None:
         fs = fs or OsFileSystem()
         self.clock = ManualClock()
-        self.logs = LogManager(fs, str(folder), CLUSTER, self.clock, FileCache())
+        self.logs = LogManager(fs, str(directory), CLUSTER, self.clock, FileCache())
         self.logs.lock()
         self.logs.open_logs({})
         self.flusher = HeldFlusher()

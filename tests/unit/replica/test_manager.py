@@ -58,8 +58,8 @@ NOW = 1_700_000_000_000
 class Cluster:
     """Metadata of one broker, without consensus, and a manager that follows it."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
         self.image = MetadataImage(CLUSTER)
         self.index = 0
         self.deleted: dict[int, TopicState] = {}
@@ -90,7 +90,7 @@ class Cluster:
     async def running(self, clean: bool = True, known: MetadataImage | None = None) -> AsyncIterator[PartitionManager]:
         """`known`: the metadata that the broker starts with, before it has caught up."""
         fs, clock = OsFileSystem(), ManualClock()
-        logs = LogManager(fs, str(self.folder), CLUSTER, clock, FileCache())
+        logs = LogManager(fs, str(self.directory), CLUSTER, clock, FileCache())
         logs.lock()
         self.manager = PartitionManager(
             fs,
@@ -220,7 +220,7 @@ async def test_an_ordered_rebuild_begins_at_once(tmp_path: Path) -> None:
                     await asyncio.sleep(0.001)
 
 
-async def test_a_lost_folder_is_damage_and_never_a_new_empty_log(tmp_path: Path) -> None:
+async def test_a_lost_directory_is_damage_and_never_a_new_empty_log(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     async with cluster.running() as manager:
         topic = cluster.create("orders")
@@ -301,7 +301,7 @@ async def test_every_start_leads_in_a_new_epoch(tmp_path: Path) -> None:
 def begin_life(cluster: Cluster) -> MetadataImage:
     """Register, with what the markers in the folder say."""
     life = 1 + cluster.image.brokers[BROKER].incarnation
-    told = {name: Marker(OsFileSystem(), str(cluster.folder), name, []).partitions for name in ("damaged", "lossy")}
+    told = {name: Marker(OsFileSystem(), str(cluster.directory), name, []).partitions for name in ("damaged", "lossy")}
     known = cluster.image.brokers[BROKER]
     tried = [(known.incarnation, known.nonce), (life, bytes([life]) * 16)]
     cluster.apply(
@@ -341,8 +341,8 @@ async def test_a_copy_that_a_failed_flush_has_told_of_is_fetched_anew(of_two: tu
     assert state is not None and (state.leader, state.isr) == (2, (2,))
     async with cluster.running() as manager:
         assert {p.id: p.log.log_end_offset for p in manager.partitions} == {partition: 0}
-        assert [path.name for path in (cluster.folder / "set-aside").iterdir()] == ["orders-0.1"]
-    assert not (cluster.folder / "damaged").exists()
+        assert [path.name for path in (cluster.directory / "set-aside").iterdir()] == ["orders-0.1"]
+    assert not (cluster.directory / "damaged").exists()
 
 
 async def test_an_only_copy_with_damage_waits_for_an_operator_once(tmp_path: Path) -> None:
@@ -414,7 +414,7 @@ async def test_the_first_flush_after_a_crash_fails(
         async with cluster.running():
             pass
     for name, told in {"damaged": {partition}, "lossy": {partition, alone}}.items():
-        assert Marker(OsFileSystem(), str(cluster.folder), name, []).partitions == told
+        assert Marker(OsFileSystem(), str(cluster.directory), name, []).partitions == told
 
 
 async def test_a_full_disk_does_not_keep_a_broker_with_deleted_topics_from_starting(
@@ -441,8 +441,8 @@ async def test_a_full_disk_does_not_keep_a_broker_with_deleted_topics_from_start
 # -- metadata that does not match the directories ---------------------------------------------------------
 
 
-async def write_orders(folder: Path, created_ms: int = 1) -> PartitionId:
-    cluster = Cluster(folder)
+async def write_orders(directory: Path, created_ms: int = 1) -> PartitionId:
+    cluster = Cluster(directory)
     partition = PartitionId(cluster.apply(CreateTopic("orders", 1, 1, {}, created_ms)), 0)
     async with cluster.running() as manager:
         await append(manager.get(partition), b"original")
@@ -514,4 +514,4 @@ async def test_a_replica_with_a_newer_epoch_is_quarantined(of_two: tuple[Cluster
         log.append(data, list(iter_headers(data)), 9, NOW)
     async with cluster.running() as manager:
         assert "leader epoch 9" in manager.offline[partition].message
-    assert holds_original(cluster.folder / "quarantine/1/orders-0")
+    assert holds_original(cluster.directory / "quarantine/1/orders-0")

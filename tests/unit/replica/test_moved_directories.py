@@ -15,8 +15,8 @@ from tests.unit.replica.test_manager import Cluster, append
 class Moving(Cluster):
     """Broker 1 runs and has the only replica; broker 2 exists only in the metadata."""
 
-    def __init__(self, folder):
-        super().__init__(folder)
+    def __init__(self, directory):
+        super().__init__(directory)
         for broker in (1, 2):
             self.apply(c.RegisterBroker(broker, 2, b"n" * 16, {}, level=5))
         self.apply(c.SetFeatureLevel(5))
@@ -45,7 +45,7 @@ async def test_a_broker_that_was_down_needs_only_the_latest_image(cluster, topic
     if topic_deleted:
         cluster.apply(c.DeleteTopic(cluster.id.topic_id))
     async with cluster.running():
-        assert not list(cluster.folder.rglob("*.log"))
+        assert not list(cluster.directory.rglob("*.log"))
 
 
 async def test_a_removal_replayed_at_startup_deletes_nothing(cluster, monkeypatch):
@@ -70,7 +70,7 @@ async def test_metadata_rolled_back_to_a_removal_quarantines(cluster):
         await append(manager.get(cluster.id), b"only here")
     cluster.image = away
     async with cluster.running():
-        [segment] = cluster.folder.glob("quarantine/**/*.log")
+        [segment] = cluster.directory.glob("quarantine/**/*.log")
         assert b"only here" in segment.read_bytes()
 
 
@@ -91,5 +91,5 @@ async def test_a_late_deletion_never_hits_the_log_that_moved_back(cluster, monke
         await manager.housekeeping()
         assert (await append(manager.get(cluster.id), b"second")).base_offset == 0
         await manager.housekeeping()
-    [segment] = cluster.folder.rglob("*.log")
+    [segment] = cluster.directory.rglob("*.log")
     assert b"second" in segment.read_bytes()

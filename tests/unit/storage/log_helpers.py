@@ -35,7 +35,7 @@ def reopen(log: Log, *, clean: bool = False, point: RecoveryPoint | None = None,
         log.close(True)
         point = log.recovery_point
     return Log.open(
-        OsFileSystem(), log.folder, IDENTITY, kw.pop("settings", log.config), ManualClock(NOW),
+        OsFileSystem(), log.directory, IDENTITY, kw.pop("settings", log.config), ManualClock(NOW),
         recovery=point or RecoveryPoint(), **kw,
     )  # fmt: skip
 

@@ -180,7 +180,9 @@ def test_real_logs_are_flushed_together(fs: SimFileSystem, make: Callable[[int],
     real_log(fs, 99, cache)  # opening one more closes one that is clean now
     assert len(cache) == 2 * SYNC_ALL_FROM  # cached files and files open for appending
     fs.crash("lose")
-    again = StoredLog.open(fs, logs[5].folder, logs[5].identity, TopicConfig(), ManualClock(), recovery=RecoveryPoint())
+    again = StoredLog.open(
+        fs, logs[5].directory, logs[5].identity, TopicConfig(), ManualClock(), recovery=RecoveryPoint()
+    )
     assert again.log_end_offset == 1
 
 

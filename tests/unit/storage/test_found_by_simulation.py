@@ -16,7 +16,7 @@ from flyq.storage.segment.index_format import OFFSET_ENTRY, OFFSETS, TIMES
 from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
-FOLDER = "/data/orders-0"
+DIRECTORY = "/data/orders-0"
 IDENTITY = PartitionIdentity("c1", 5, "orders", 0)
 EVERY_BATCH = TopicConfig(index_strategy="per-batch")
 NOW = 1_700_000_000_000
@@ -30,13 +30,13 @@ def fs() -> SimFileSystem:
 
 
 def new_log(fs: SimFileSystem) -> Log:
-    log = Log.create(fs, FOLDER, IDENTITY, EVERY_BATCH, ManualClock())
+    log = Log.create(fs, DIRECTORY, IDENTITY, EVERY_BATCH, ManualClock())
     log.begin_epoch(1)
     return log
 
 
 def opened(fs: SimFileSystem) -> Log:
-    return Log.open(fs, FOLDER, IDENTITY, EVERY_BATCH, ManualClock(), recovery=RecoveryPoint())
+    return Log.open(fs, DIRECTORY, IDENTITY, EVERY_BATCH, ManualClock(), recovery=RecoveryPoint())
 
 
 def append(log: Log, *timestamps: int) -> None:
@@ -68,7 +68,7 @@ def test_offset_entries_count_only_with_their_time_entries(fs: SimFileSystem, lo
     log.mark_flushed(log.sync())
     log.checkpoint()
     fs.kill()
-    fs.unlink(f"{FOLDER}/{0:020d}{lost}")
+    fs.unlink(f"{DIRECTORY}/{0:020d}{lost}")
     log = opened(fs)
     append(log, NOW + 30)
     log.roll()
@@ -102,7 +102,7 @@ def test_a_lying_offset_delta_is_damage_not_silence(fs: SimFileSystem, byte: int
     log = new_log(fs)
     append(log, NOW, NOW, NOW)
     log.mark_flushed(log.sync())
-    path = f"{FOLDER}/{0:020d}.log"
+    path = f"{DIRECTORY}/{0:020d}.log"
     flipped = fs.read_bytes(path)[byte] ^ 1 << bit
     fs.overwrite(path, byte, bytes([flipped]))
     with pytest.raises(CorruptLog):

@@ -91,7 +91,7 @@ def test_backwards_stops_at_the_log_start(log: Log) -> None:
 def test_backwards_meets_damage(tmp_path: Any) -> None:
     log = new_log(tmp_path, config(segment_bytes=1 << 20))
     fill(log, 30)
-    with open(f"{log.folder}/{0:020d}.log", "r+b") as file:
+    with open(f"{log.directory}/{0:020d}.log", "r+b") as file:
         file.seek(109 * 20 + 80)
         file.write(b"#")
     with pytest.raises(CorruptLog):
@@ -179,7 +179,7 @@ def test_the_same_log_gives_the_same_index(tmp_path: Any) -> None:
     """Rebuilt by reindexing twice: byte for byte what was written while appending."""
     log = new_log(tmp_path)
     fill(log, 200)
-    names = [f"{log.folder}/{info.base_offset:020d}{suffix}" for info in log.segments[:-1] for suffix in SUFFIXES]
+    names = [f"{log.directory}/{info.base_offset:020d}{suffix}" for info in log.segments[:-1] for suffix in SUFFIXES]
     first = [FS.read_bytes(name) for name in names]
     for settings in (config(index_strategy="per-batch"), config()):
         log.apply_config(settings)

@@ -130,7 +130,7 @@ def test_locking_again_changes_nothing_and_nothing_works_unlocked() -> None:
     assert logs.lock() is first
 
 
-def test_a_folder_of_another_cluster_or_broker_is_refused_and_given_free() -> None:
+def test_a_directory_of_another_cluster_or_broker_is_refused_and_given_free() -> None:
     fs = SimFileSystem()
     with_two_logs(fs).close_all(clean=True)
     stranger = LogManager(fs, "/data", "c2", ManualClock(), FileCache())
@@ -141,7 +141,7 @@ def test_a_folder_of_another_cluster_or_broker_is_refused_and_given_free() -> No
     assert started(fs)[0].life.was_clean  # the refused ones touched nothing
 
 
-def test_a_read_only_folder_is_named() -> None:
+def test_a_read_only_directory_is_named() -> None:
     fs = SimFileSystem()
     with_two_logs(fs).close_all(clean=True)
     fs.read_only = True
@@ -289,7 +289,7 @@ def test_a_topic_made_again_is_another_topic() -> None:
     assert set(report.logs) == {again, OTHER} and logs.owned == (OTHER, again)
 
 
-def test_a_topic_made_again_while_the_old_folder_is_there_gets_an_empty_log() -> None:
+def test_a_topic_made_again_while_the_old_directory_is_there_gets_an_empty_log() -> None:
     fs = SimFileSystem()
     with_two_logs(fs)
     fs.crash("lose")
@@ -344,7 +344,7 @@ def test_no_room_for_a_log_is_told_and_can_be_tried_again() -> None:
 # -- what does not fit ------------------------------------------------------------------------------------
 
 
-def test_an_owned_partition_without_its_folder_is_missing_never_new() -> None:
+def test_an_owned_partition_without_its_directory_is_missing_never_new() -> None:
     """B1: damage, told in Register."""
     fs = SimFileSystem()
     with_two_logs(fs)
@@ -507,19 +507,19 @@ def other_cluster(fs: SimFileSystem) -> None:
     write_identity(fs, "/data/orders-0", identity("orders", 5, cluster="c9"))
 
 
-def copied_folder(fs: SimFileSystem) -> None:
+def copied_directory(fs: SimFileSystem) -> None:
     write_identity(fs, "/data/orders-0", identity("other", 6))
 
 
-@pytest.mark.parametrize("change", [damage_identity, lose_identity, other_cluster, copied_folder])
-def test_a_folder_that_cannot_be_ours_is_set_aside_and_reported(change: Callable[[SimFileSystem], None]) -> None:
+@pytest.mark.parametrize("change", [damage_identity, lose_identity, other_cluster, copied_directory])
+def test_a_directory_that_cannot_be_ours_is_set_aside_and_reported(change: Callable[[SimFileSystem], None]) -> None:
     fs = SimFileSystem()
     with_two_logs(fs)
     fs.crash("keep")
     change(fs)
     _, report = started(fs)
     (found,) = report.foreign
-    assert (found.folder, found.moved_to) == ("/data/orders-0", "/data/set-aside/orders-0.1")
+    assert (found.directory, found.moved_to) == ("/data/orders-0", "/data/set-aside/orders-0.1")
     assert "orders-0" in found.reason
     assert report.missing == [ORDERS] and set(report.logs) == {OTHER}
     assert any(path.startswith("/data/set-aside/orders-0.1/") for path in fs.all_files())
@@ -527,7 +527,7 @@ def test_a_folder_that_cannot_be_ours_is_set_aside_and_reported(change: Callable
     assert started(fs)[1].foreign == []
 
 
-def test_other_things_in_the_data_folder_are_left_alone() -> None:
+def test_other_things_in_the_data_directory_are_left_alone() -> None:
     fs = SimFileSystem()
     with_two_logs(fs).close_all(clean=True)
     fs.make_dirs("/data/lost+found")

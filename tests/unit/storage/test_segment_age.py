@@ -47,7 +47,7 @@ def test_a_future_timestamp_is_kept_and_does_not_block_retention(tmp_path: Path)
 )
 def test_age_after_a_restart(tmp_path: Path, timestamp: int, modified: int, ages_from: int) -> None:
     log = sealed_log(tmp_path, timestamp)
-    os.utime(min(Path(log.folder).glob("*.log")), (0, modified // 1000))
+    os.utime(min(Path(log.directory).glob("*.log")), (0, modified // 1000))
     assert expires_after(reopen(log, clean=True), ages_from + 1000)
 
 

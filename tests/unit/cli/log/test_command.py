@@ -23,7 +23,7 @@ FS = OsFileSystem()
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     """A partition of three segments: ten batches of ten records, every second one compressed."""
     config = TopicConfig(segment_bytes=4096)
     path = tmp_path / "orders-0"
@@ -45,12 +45,12 @@ def flyq(capfdbinary: pytest.CaptureFixture[bytes], *arguments: object) -> tuple
     return code, out.decode(), err.decode()
 
 
-def first_segment(folder: Path) -> Path:
-    return min(folder.glob("*.log"))
+def first_segment(directory: Path) -> Path:
+    return min(directory.glob("*.log"))
 
 
-def test_dump_lists_batches(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    code, out, err = flyq(capfdbinary, "log", "dump", folder)
+def test_dump_lists_batches(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    code, out, err = flyq(capfdbinary, "log", "dump", directory)
     assert (code, err) == (0, "")
     lines = out.splitlines()
     assert len(lines) == 11
@@ -58,9 +58,9 @@ def test_dump_lists_batches(folder: Path, capfdbinary: pytest.CaptureFixture[byt
     assert lines[10].split()[0] == "90-99"
 
 
-def test_dump_as_json_with_records(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_dump_as_json_with_records(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     _, out, _ = flyq(
-        capfdbinary, "log", "dump", folder, "--print-data", "--format", "json", "--from-offset", 35, "-n", 2
+        capfdbinary, "log", "dump", directory, "--print-data", "--format", "json", "--from-offset", 35, "-n", 2
     )
     rows: list[dict[str, Any]] = [json.loads(line) for line in out.splitlines()]
     assert [row["base_offset"] for row in rows] == [30, 40]
@@ -74,8 +74,8 @@ def test_dump_as_json_with_records(folder: Path, capfdbinary: pytest.CaptureFixt
     }
 
 
-def test_dump_with_records_for_people(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    _, out, _ = flyq(capfdbinary, "log", "dump", first_segment(folder), "--print-data", "-n", 1)
+def test_dump_with_records_for_people(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    _, out, _ = flyq(capfdbinary, "log", "dump", first_segment(directory), "--print-data", "-n", 1)
     lines = out.splitlines()
     assert len(lines) == 12
     assert json.loads(lines[2])["offset"] == 0
@@ -97,68 +97,68 @@ def test_dumped_records_cannot_act_on_a_terminal(
     assert out.replace("\n", "").isprintable()
 
 
-def test_verify_finds_nothing_in_a_good_log(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    assert flyq(capfdbinary, "log", "verify", folder, "--deep") == (0, "", "no problems found\n")
-    _, out, _ = flyq(capfdbinary, "log", "verify", folder, "--format", "json")
-    assert json.loads(out) == {"path": str(folder), "healthy": True, "problems": []}
+def test_verify_finds_nothing_in_a_good_log(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    assert flyq(capfdbinary, "log", "verify", directory, "--deep") == (0, "", "no problems found\n")
+    _, out, _ = flyq(capfdbinary, "log", "verify", directory, "--format", "json")
+    assert json.loads(out) == {"path": str(directory), "healthy": True, "problems": []}
 
 
-def test_verify_finds_damage(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    segment = first_segment(folder)
+def test_verify_finds_damage(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    segment = first_segment(directory)
     data = bytearray(segment.read_bytes())
     data[100] ^= 1
     segment.write_bytes(data)
-    code, out, _ = flyq(capfdbinary, "log", "verify", folder, "--format", "json")
+    code, out, _ = flyq(capfdbinary, "log", "verify", directory, "--format", "json")
     document = json.loads(out)
     assert (code, document["healthy"]) == (10, False)
     assert document["problems"][0]["kind"] == "damage"
     assert document["problems"][0]["path"] == str(segment)
-    code, out, err = flyq(capfdbinary, "log", "dump", folder)
+    code, out, err = flyq(capfdbinary, "log", "dump", directory)
     assert code == 1
     assert f"{segment}: at byte 0, offset 0" in err
 
 
-def test_a_torn_tail_is_told_and_is_no_damage(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    last = max(folder.glob("*.log"))
+def test_a_torn_tail_is_told_and_is_no_damage(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    last = max(directory.glob("*.log"))
     last.write_bytes(last.read_bytes() + b"\x00" * 30)
-    code, out, _ = flyq(capfdbinary, "log", "verify", folder, "--format", "json")
+    code, out, _ = flyq(capfdbinary, "log", "verify", directory, "--format", "json")
     assert (code, [p["kind"] for p in json.loads(out)["problems"]]) == (0, ["tail"])
 
 
-def test_stat(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    _, out, _ = flyq(capfdbinary, "log", "stat", folder, "--format", "json")
+def test_stat(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    _, out, _ = flyq(capfdbinary, "log", "stat", directory, "--format", "json")
     [document] = json.loads(out)["folders"]
     assert document["identity"] == {"cluster_id": "c", "topic_id": 7, "topic": "orders", "partition": 0}
     assert document["epochs"] == [[1, 0]]
     assert sum(segment["records"] for segment in document["segments"]) == 100
     assert sum(segment["codecs"].get("zstd", 0) for segment in document["segments"]) == 5
     assert len(document["segments"]) > 1
-    code, out, _ = flyq(capfdbinary, "log", "stat", folder)
+    code, out, _ = flyq(capfdbinary, "log", "stat", directory)
     assert code == 0
     assert len(out.splitlines()) == 1 + len(document["segments"])
 
 
-def test_reindex_repairs_an_index(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    index = min(folder.glob("*.index"))
+def test_reindex_repairs_an_index(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    index = min(directory.glob("*.index"))
     index.write_bytes(b"garbage")
-    assert flyq(capfdbinary, "log", "verify", folder)[0] == 10
-    assert flyq(capfdbinary, "log", "reindex", folder, "--dry-run")[0] == 0
+    assert flyq(capfdbinary, "log", "verify", directory)[0] == 10
+    assert flyq(capfdbinary, "log", "reindex", directory, "--dry-run")[0] == 0
     assert index.read_bytes() == b"garbage"
-    code, out, _ = flyq(capfdbinary, "log", "reindex", folder, "--index-strategy", "per-batch", "--format", "json")
+    code, out, _ = flyq(capfdbinary, "log", "reindex", directory, "--index-strategy", "per-batch", "--format", "json")
     assert code == 0
     assert json.loads(out)["reindexed"][0]["entries"] > 1
-    assert flyq(capfdbinary, "log", "verify", folder)[0] == 0
+    assert flyq(capfdbinary, "log", "verify", directory)[0] == 0
 
 
-def test_reindex_keeps_away_from_a_running_broker(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    (folder.parent / "flyq.meta").write_text("x")
-    lock = FS.lock_directory(str(folder.parent))
-    for path in (folder, first_segment(folder), folder.parent):
+def test_reindex_keeps_away_from_a_running_broker(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    (directory.parent / "flyq.meta").write_text("x")
+    lock = FS.lock_directory(str(directory.parent))
+    for path in (directory, first_segment(directory), directory.parent):
         code, _, err = flyq(capfdbinary, "log", "reindex", path)
         assert code == 1
         assert "in use by another broker" in err
     lock.release()
-    assert flyq(capfdbinary, "log", "reindex", folder.parent)[0] == 0
+    assert flyq(capfdbinary, "log", "reindex", directory.parent)[0] == 0
 
 
 @pytest.mark.parametrize("command", ["dump", "verify", "stat", "reindex"])
@@ -170,7 +170,7 @@ def test_paths_without_a_log(command: str, tmp_path: Path, capfdbinary: pytest.C
     assert "contains no partitions" in flyq(capfdbinary, "log", command, tmp_path)[2]
 
 
-def test_reindex_refuses_unknown_strategies(folder: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    code, _, err = flyq(capfdbinary, "log", "reindex", folder, "--index-strategy", "per-bach")
+def test_reindex_refuses_unknown_strategies(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    code, _, err = flyq(capfdbinary, "log", "reindex", directory, "--index-strategy", "per-bach")
     assert code == 2
     assert "did you mean 'per-batch'" in err

@@ -25,11 +25,11 @@ from flyq.raft.machine_types import (
 from flyq.raft.store.member_store import ACCEPT_LOSS_FILE, MemberStore
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
-FOLDER = "/data/raft"
+DIRECTORY = "/data/raft"
 
 
 def new(fs: SimFileSystem, cluster: str = "c", node: int = 1) -> MemberStore:
-    return MemberStore(fs, FOLDER, cluster, node, random_bytes=random.Random(fs.operations).randbytes)
+    return MemberStore(fs, DIRECTORY, cluster, node, random_bytes=random.Random(fs.operations).randbytes)
 
 
 def opened(fs: SimFileSystem) -> tuple[MemberStore, LoadedState]:
@@ -103,7 +103,7 @@ def test_cluster_init_can_be_repeated_after_a_kill_at_any_step() -> None:
         except SimulatedCrash:
             fs.crash()
         fs.crash_at(None)
-        if not fs.exists(f"{FOLDER}/marker"):
+        if not fs.exists(f"{DIRECTORY}/marker"):
             new(fs).initialise()
         assert opened(fs)[1] == LoadedState(new=True)
 
@@ -200,7 +200,7 @@ def test_a_torn_group_after_a_truncation_leaves_nothing_old_behind_it() -> None:
         fs = filled(2)
         store, _ = opened(fs)
         store.execute(Truncate(0, 1, 3))
-        assert fs.unsynced(f"{FOLDER}/journal") == 0, "durable before the next group is written"
+        assert fs.unsynced(f"{DIRECTORY}/journal") == 0, "durable before the next group is written"
         twin = fs.fork(seed)
         store = new(twin)
         store.load_member()
@@ -217,7 +217,7 @@ def test_a_torn_group_after_a_truncation_leaves_nothing_old_behind_it() -> None:
 def test_a_rewritten_journal_is_no_last_group() -> None:
     """RF3c: damage in it is damage, not a torn tail."""
     fs = filled(7)
-    path = f"{FOLDER}/journal"
+    path = f"{DIRECTORY}/journal"
     for at in range(fs.file_size(path)):
         twin = fs.fork(at)
         twin.flip_bit(path, at)
@@ -233,9 +233,9 @@ def test_a_rewritten_journal_is_no_last_group() -> None:
 @pytest.mark.parametrize("name", ["journal", "term", "snapshot"])
 def test_a_missing_file_is_refused_with_what_to_do(name: str) -> None:
     fs = filled(9)
-    fs.unlink(f"{FOLDER}/{name}")
+    fs.unlink(f"{DIRECTORY}/{name}")
     before = fs.all_files()
-    with pytest.raises(CorruptState, match=rf"{FOLDER}/{name} is missing.*move /data/raft away"):
+    with pytest.raises(CorruptState, match=rf"{DIRECTORY}/{name} is missing.*move /data/raft away"):
         opened(fs)
     assert fs.all_files() == before
 
@@ -244,7 +244,7 @@ def test_a_missing_file_is_refused_with_what_to_do(name: str) -> None:
 def test_a_flip_of_any_byte_is_refused_or_harmless(name: str) -> None:
     fs = filled(9)
     good = image(opened(fs.fork(0))[1])
-    path = f"{FOLDER}/{name}"
+    path = f"{DIRECTORY}/{name}"
     refused = 0
     for at in range(fs.file_size(path)):
         twin = fs.fork(at)
@@ -265,7 +265,7 @@ def test_a_flip_of_any_byte_is_refused_or_harmless(name: str) -> None:
 @pytest.mark.parametrize("damage", ["zeros", "cut", "garbage"])
 def test_a_lost_end_is_noticed_by_the_hint(damage: str) -> None:
     fs = filled(9)
-    path = f"{FOLDER}/journal"
+    path = f"{DIRECTORY}/journal"
     size = fs.file_size(path)
     at = size - 150
     if damage == "cut":
@@ -279,17 +279,17 @@ def test_a_lost_end_is_noticed_by_the_hint(damage: str) -> None:
 def test_damage_on_all_nodes_is_refused_on_all() -> None:
     for node in range(3):
         fs = filled(7)
-        fs.flip_bit(f"{FOLDER}/term", 20 + node)
+        fs.flip_bit(f"{DIRECTORY}/term", 20 + node)
         with pytest.raises(CorruptState):
             opened(fs)
 
 
 @pytest.mark.parametrize(("cluster", "node"), [("other", 1), ("c", 2)])
-def test_another_nodes_folder_is_refused(cluster: str, node: int) -> None:
+def test_another_nodes_directory_is_refused(cluster: str, node: int) -> None:
     fs = filled()
     with pytest.raises(ForeignFolder, match="to node 1 of cluster 'c'"):
         new(fs, cluster, node).load_member()
-    fs.unlink(f"{FOLDER}/marker")
+    fs.unlink(f"{DIRECTORY}/marker")
     with pytest.raises(ForeignFolder):
         new(fs, cluster, node).load_member()
 
@@ -297,16 +297,16 @@ def test_another_nodes_folder_is_refused(cluster: str, node: int) -> None:
 def test_a_bad_snapshot_beside_a_good_one_replaces_nothing() -> None:
     """RF5: a half-written one has another name, and goes at the next start."""
     fs = filled(7)
-    fs.open_append(f"{FOLDER}/snapshot.tmp").append([b"half a snapshot"])
+    fs.open_append(f"{DIRECTORY}/snapshot.tmp").append([b"half a snapshot"])
     _, boot = opened(fs)
     assert boot.snapshot == SnapshotData(3, 1, b"state of 3")
-    assert not fs.exists(f"{FOLDER}/snapshot.tmp")
+    assert not fs.exists(f"{DIRECTORY}/snapshot.tmp")
 
 
 # -- rejoin ---------------------------------------------------------------------------------------------------------
 
 
-def test_an_empty_folder_is_a_node_that_must_rejoin() -> None:
+def test_an_empty_directory_is_a_node_that_must_rejoin() -> None:
     fs = SimFileSystem()
     fs.make_dirs("/data")
     assert opened(fs)[1] == LoadedState(full=False)
@@ -317,7 +317,7 @@ def test_an_empty_folder_is_a_node_that_must_rejoin() -> None:
 def test_without_a_marker_a_node_rejoins_with_what_it_has(also: list[str]) -> None:
     fs = filled(9)
     for name in ["marker", *also]:
-        fs.unlink(f"{FOLDER}/{name}")
+        fs.unlink(f"{DIRECTORY}/{name}")
     store, boot = opened(fs)
     assert not boot.full
     assert boot.commit == 0
@@ -331,12 +331,12 @@ def test_without_a_marker_a_node_rejoins_with_what_it_has(also: list[str]) -> No
 def test_an_operators_acceptance_of_loss_counts_for_one_start_and_only_in_a_rejoin() -> None:
     wiped, member = SimFileSystem(1), initialised()
     opened(member)[0].execute(StoreTerm(1, 0, 1, 2))
-    wiped.make_dirs(FOLDER)
+    wiped.make_dirs(DIRECTORY)
     for fs in (wiped, member):
-        fs.open_append(f"{FOLDER}/{ACCEPT_LOSS_FILE}").close()
+        fs.open_append(f"{DIRECTORY}/{ACCEPT_LOSS_FILE}").close()
     assert [opened(wiped)[1].loss_accepted for _ in range(2)] == [True, False]
     assert not opened(member)[1].loss_accepted
-    assert not member.exists(f"{FOLDER}/{ACCEPT_LOSS_FILE}")
+    assert not member.exists(f"{DIRECTORY}/{ACCEPT_LOSS_FILE}")
 
 
 def test_a_marker_that_was_taken_away_stays_away() -> None:
@@ -405,7 +405,7 @@ def test_a_disk_that_fills_within_a_step_lets_the_step_be_done_again(kind: str) 
                 break
             else:
                 break  # it has no more operations of this kind
-            assert not [name for name in fs.list_dir(FOLDER) if name.endswith(".tmp")]
+            assert not [name for name in fs.list_dir(DIRECTORY) if name.endswith(".tmp")]
             twin = fs.fork(nth)
             twin.crash("lose")
             states.append(image(opened(twin)[1]))
@@ -422,15 +422,15 @@ def test_a_disk_that_fills_within_a_step_lets_the_step_be_done_again(kind: str) 
 def test_a_snapshot_whose_journal_could_not_be_cut_is_no_end_either() -> None:
     fs = filled(6)
     store, _ = opened(fs)
-    size = fs.file_size(f"{FOLDER}/journal")
+    size = fs.file_size(f"{DIRECTORY}/journal")
     fs.fail("append", path="journal.tmp", error=errno.ENOSPC)
     save = SaveSnapshot(5, 1, SnapshotData(3, 1, b"state of 3"))
     with pytest.raises(StorageFull):
         store.execute(save)
     store.execute(append(7, 7, 2))
-    assert fs.file_size(f"{FOLDER}/journal") > size
+    assert fs.file_size(f"{DIRECTORY}/journal") > size
     store.execute(save)
-    assert fs.file_size(f"{FOLDER}/journal") < size
+    assert fs.file_size(f"{DIRECTORY}/journal") < size
     fs.crash("lose")
     assert image(opened(fs)[1]) == (2, None, save.snapshot, entries(4, 7, 2))
 

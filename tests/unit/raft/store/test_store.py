@@ -15,13 +15,13 @@ from flyq.raft.machine_types import AppendGroup, LoadedState
 from flyq.raft.store.store import StandaloneStore
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
-FOLDER = "/data/raft"
+DIRECTORY = "/data/raft"
 
 
 def opened(
     fs: SimFileSystem, *, create: bool = True, cluster: str = "c", node: int = 0
 ) -> tuple[StandaloneStore, LoadedState]:
-    store = StandaloneStore(fs, FOLDER, cluster, node, random_bytes=random.Random(fs.operations).randbytes)
+    store = StandaloneStore(fs, DIRECTORY, cluster, node, random_bytes=random.Random(fs.operations).randbytes)
     return store, store.load(create=create)
 
 
@@ -78,7 +78,7 @@ def test_what_was_written_comes_back(snapshot: int, clean: bool, power_cut: bool
         fs.kill()
 
 
-def test_an_empty_folder_is_a_new_node_only_when_allowed() -> None:
+def test_an_empty_directory_is_a_new_node_only_when_allowed() -> None:
     fs = SimFileSystem()
     with pytest.raises(CorruptState, match=r"/data/raft is empty .*restore"):
         opened(fs, create=False)
@@ -90,9 +90,9 @@ def test_an_empty_folder_is_a_new_node_only_when_allowed() -> None:
 def test_a_missing_file_is_refused(name: str) -> None:
     fs = SimFileSystem()
     filled(fs, snapshot=3, clean=True)
-    fs.unlink(f"{FOLDER}/{name}")
+    fs.unlink(f"{DIRECTORY}/{name}")
     before = fs.all_files()
-    with pytest.raises(CorruptState, match=rf"{FOLDER}/{name} is missing.*restore"):
+    with pytest.raises(CorruptState, match=rf"{DIRECTORY}/{name} is missing.*restore"):
         opened(fs)
     assert fs.all_files() == before
 
@@ -100,7 +100,7 @@ def test_a_missing_file_is_refused(name: str) -> None:
 def test_missing_hints_are_no_damage() -> None:
     fs = SimFileSystem()
     filled(fs)
-    fs.unlink(f"{FOLDER}/hints")
+    fs.unlink(f"{DIRECTORY}/hints")
     assert state(opened(fs)[1]) == commands(6)
 
 
@@ -108,9 +108,9 @@ def test_a_journal_cut_at_a_group_is_noticed_by_the_hint() -> None:
     fs = SimFileSystem()
     store, _ = opened(fs)
     store.execute(append(1, 2))
-    size = fs.file_size(f"{FOLDER}/journal")
+    size = fs.file_size(f"{DIRECTORY}/journal")
     store.execute(append(3, 3))
-    fs.open_append(f"{FOLDER}/journal").truncate(size)
+    fs.open_append(f"{DIRECTORY}/journal").truncate(size)
     fs.kill()
     before = fs.all_files()
     with pytest.raises(CorruptState, match=r"journal ends at index 2, but index 3 was committed"):
@@ -118,7 +118,7 @@ def test_a_journal_cut_at_a_group_is_noticed_by_the_hint() -> None:
     assert fs.all_files() == before
 
 
-def test_another_clusters_or_nodes_folder_is_refused() -> None:
+def test_another_clusters_or_nodes_directory_is_refused() -> None:
     fs = SimFileSystem()
     filled(fs)
     for cluster, node in (("other", 0), ("c", 1)):
@@ -133,9 +133,9 @@ def test_a_file_of_another_cluster_is_refused(name: str) -> None:
     store, _ = opened(other, cluster="other")
     store.execute(append(1, 6))
     store.save_snapshot(6, 1, body(6))
-    file = fs.open_append(f"{FOLDER}/{name}")
+    file = fs.open_append(f"{DIRECTORY}/{name}")
     file.truncate(0)
-    file.append([other.read_bytes(f"{FOLDER}/{name}")])
+    file.append([other.read_bytes(f"{DIRECTORY}/{name}")])
     with pytest.raises(ForeignFolder, match=f"{name} belongs to cluster 'other'"):
         opened(fs)
 
@@ -145,9 +145,9 @@ def test_an_older_snapshot_is_refused() -> None:
     store, _ = opened(fs)
     store.execute(append(1, 3))
     store.save_snapshot(2, 1, body(2))
-    old = fs.read_bytes(f"{FOLDER}/snapshot")
+    old = fs.read_bytes(f"{DIRECTORY}/snapshot")
     store.save_snapshot(3, 1, body(3))
-    file = fs.open_append(f"{FOLDER}/snapshot")
+    file = fs.open_append(f"{DIRECTORY}/snapshot")
     file.truncate(0)
     file.append([old])
     with pytest.raises(CorruptState, match="snapshot covers index 2 only"):
@@ -171,8 +171,8 @@ def test_a_journal_that_does_not_match_the_snapshot_is_replaced_by_it() -> None:
     store, _ = opened(ahead)
     store.execute(append(1, 9))
     store.save_snapshot(9, 1, body(9))
-    file = fs.open_append(f"{FOLDER}/snapshot")
-    file.append([ahead.read_bytes(f"{FOLDER}/snapshot")])
+    file = fs.open_append(f"{DIRECTORY}/snapshot")
+    file.append([ahead.read_bytes(f"{DIRECTORY}/snapshot")])
     store, loaded = opened(fs)
     assert state(loaded) == commands(9)
     assert store.journal.end_index == 9
@@ -187,7 +187,7 @@ def test_a_flip_of_any_byte_is_refused_or_harmless(clean: bool) -> None:
     fs = SimFileSystem()
     filled(fs, snapshot=2, clean=clean)
     for name in ("journal", "snapshot", "marker", "hints"):
-        path = f"{FOLDER}/{name}"
+        path = f"{DIRECTORY}/{name}"
         for at in range(fs.file_size(path)):
             twin = fs.fork(at)
             twin.flip_bit(path, at)
@@ -204,8 +204,8 @@ def test_a_flip_of_any_byte_is_refused_or_harmless(clean: bool) -> None:
 def test_a_flip_in_the_last_group_without_a_hint_cuts_only_that_group() -> None:
     fs = SimFileSystem()
     filled(fs)
-    fs.unlink(f"{FOLDER}/hints")
-    path = f"{FOLDER}/journal"
+    fs.unlink(f"{DIRECTORY}/hints")
+    path = f"{DIRECTORY}/journal"
     lengths = set()
     for at in range(fs.file_size(path)):
         twin = fs.fork(at)
@@ -272,14 +272,14 @@ def test_a_disk_that_fills_within_a_write_refuses_that_command_only(monkeypatch:
     fs = SimFileSystem()
     store, _ = opened(fs)
     store.execute(append(1, 2))
-    size = fs.file_size(f"{FOLDER}/journal")
+    size = fs.file_size(f"{DIRECTORY}/journal")
     monkeypatch.setattr(fs, "disk_usage", lambda path: DiskUsage(GIB, GIB))  # what the look beforehand saw
     for room in (0, 1, 30):
         fs.limit_space(room)
         with pytest.raises(StorageFull, match=r"journal is full.*free some space"):
             store.execute(append(3, 4))
-        assert fs.file_size(f"{FOLDER}/journal") == size
-        assert fs.unsynced(f"{FOLDER}/journal") == 0, "RF3b: the cut is on the disk before what is written next"
+        assert fs.file_size(f"{DIRECTORY}/journal") == size
+        assert fs.unsynced(f"{DIRECTORY}/journal") == 0, "RF3b: the cut is on the disk before what is written next"
     fs.limit_space(None)
     store.execute(append(3, 3))
     fs.crash("lose")
@@ -303,7 +303,7 @@ def test_a_node_starts_on_a_disk_that_fills_meanwhile(path: str) -> None:
 def test_a_node_starts_on_a_full_disk(tail: bytes) -> None:
     fs = SimFileSystem()
     filled(fs)
-    fs.open_append(f"{FOLDER}/journal").append([tail])
+    fs.open_append(f"{DIRECTORY}/journal").append([tail])
     fs.kill()
     fs.limit_space(2000)
     store, loaded = opened(fs)
@@ -314,7 +314,7 @@ def test_a_node_starts_on_a_full_disk(tail: bytes) -> None:
     assert state(opened(fs)[1]) == commands(7)
 
 
-def test_a_read_only_folder_is_named() -> None:
+def test_a_read_only_directory_is_named() -> None:
     fs = SimFileSystem()
     fs.make_dirs("/data")
     fs.read_only = True
@@ -419,8 +419,8 @@ def test_every_flip_in_a_rewritten_journal_is_refused_without_a_hint() -> None:
     store, _ = opened(fs)
     store.execute(append(1, 6))
     store.save_snapshot(2, 1, body(2))
-    fs.unlink(f"{FOLDER}/hints")
-    path = f"{FOLDER}/journal"
+    fs.unlink(f"{DIRECTORY}/hints")
+    path = f"{DIRECTORY}/journal"
     seal = fs.file_size(path) - GROUP_SIZE
     for at in range(seal):
         twin = fs.fork(at)

@@ -142,7 +142,7 @@ def test_f5_below_the_high_watermark_the_process_ends(bench: Bench) -> None:
 def test_f5_a_damaged_header_is_no_reason_to_end(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), batch(2, 1), watermark=2)
     at = len(batch(0, 1)) + 24  # last_offset_delta of the second batch: it seems to reach beyond the cut
-    bench.fs.overwrite(f"{bench.log.folder}/{0:020d}.log", at, b"\x01")
+    bench.fs.overwrite(f"{bench.log.directory}/{0:020d}.log", at, b"\x01")
     bench.show(leader_epoch=2)
     bench.push(batch(2, 2), prev=(1, 1), epoch=2, first_own=2)
     assert isinstance(bench.step(), Truncate)

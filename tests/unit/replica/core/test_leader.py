@@ -440,7 +440,7 @@ def test_s5_damage_stops_the_leader_until_nobody_counts_on_it(bench: Bench) -> N
     bench.produce("a")
     bench.run()
     bench.log.checkpoint()
-    bench.fs.flip_bit(f"{bench.log.folder}/{0:020d}.log", 65)
+    bench.fs.flip_bit(f"{bench.log.directory}/{0:020d}.log", 65)
     bench.ack(2, -1, -1, code=GAP, at=0)
     with pytest.raises(PartitionOffline):
         bench.produce("b")

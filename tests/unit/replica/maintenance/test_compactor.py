@@ -40,9 +40,9 @@ SETTINGS = {"segment.bytes": "4096", "cleanup.policy": "compact", "min.cleanable
 class Broker:
     """Partitions of one broker over a real folder; metadata is applied by hand."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         self.fs, self.clock = OsFileSystem(), ManualClock()
-        self.folder = folder
+        self.directory = directory
         self.image, self.index = MetadataImage(CLUSTER), 0
         self.fatal: list[Exception] = []
         self.manager: PartitionManager
@@ -66,7 +66,7 @@ class Broker:
 
     @asynccontextmanager
     async def running(self, settings: CompactionSettings = CompactionSettings()) -> AsyncIterator[PartitionManager]:  # noqa: B008
-        logs = LogManager(self.fs, str(self.folder), CLUSTER, self.clock, FileCache())
+        logs = LogManager(self.fs, str(self.directory), CLUSTER, self.clock, FileCache())
         logs.lock()
         self.manager = PartitionManager(
             self.fs,
@@ -249,14 +249,14 @@ async def test_the_stop_does_not_wait_for_a_pass(broker: Broker) -> None:
     async with broker.running() as manager:
         (partition,) = manager.partitions
         assert held(partition) == before
-        assert not [name for name in broker.fs.list_dir(partition.log.folder) if name.endswith(".swap")]
+        assert not [name for name in broker.fs.list_dir(partition.log.directory) if name.endswith(".swap")]
 
 
 async def test_damage_found_by_a_pass(broker: Broker) -> None:
     async with broker.running() as manager:
         partition = await broker.create("t")
         await fill(partition, 120)
-        path = Path(partition.log.folder) / f"{0:020d}.log"
+        path = Path(partition.log.directory) / f"{0:020d}.log"
         data = bytearray(path.read_bytes())
         data[100] ^= 1
         path.write_bytes(bytes(data))
@@ -429,10 +429,10 @@ async def test_a_trim_releases_the_reserve_only_on_a_full_disk(
 ) -> None:
     async with broker.running() as manager:
         await mostly_deleted(broker)
-        room = manager.context.room = DiskReserve(broker.fs, str(broker.folder), 2 * MIB)
+        room = manager.context.room = DiskReserve(broker.fs, str(broker.directory), 2 * MIB)
         room.look()
         room.full = full
         monkeypatch.setattr(broker.fs, "disk_usage", lambda path: DiskUsage(100 * MIB, MIB))
         await broker.round()
         assert room.full == full
-        assert (broker.folder / BALLAST_FILE).exists() != full
+        assert (broker.directory / BALLAST_FILE).exists() != full

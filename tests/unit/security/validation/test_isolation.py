@@ -45,10 +45,10 @@ Check = Callable[..., None]
 @pytest.fixture(scope="module")
 def check(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Check]:
     """Hold records against rules."""
-    folder = tmp_path_factory.mktemp("validation")
+    directory = tmp_path_factory.mktemp("validation")
     for name, content in FILES.items():
-        (folder / name).write_text(content)
-    isolation = Isolation(ValidationSettings(str(folder), timeout_ms=2_000, memory=256 * MIB))
+        (directory / name).write_text(content)
+    isolation = Isolation(ValidationSettings(str(directory), timeout_ms=2_000, memory=256 * MIB))
 
     def check(rules: str, *values: bytes | None) -> None:
         data = build_batch([Message(value, b"k") for value in values], now_ms=1)
@@ -125,7 +125,7 @@ def test_a_file_that_changes_counts_at_once(tmp_path: Path) -> None:
         isolation.close()
 
 
-def test_without_a_folder_there_are_no_files() -> None:
+def test_without_a_directory_there_are_no_files() -> None:
     isolation = Isolation(ValidationSettings())
     try:
         with pytest.raises(RejectedByValidator, match=r"validation\.folder is not set"):

@@ -41,7 +41,7 @@ def fs() -> SimFileSystem:
     return fs
 
 
-def test_a_new_folder_is_new_and_then_ours(fs: SimFileSystem) -> None:
+def test_a_new_directory_is_new_and_then_ours(fs: SimFileSystem) -> None:
     assert read_directory_meta(fs, "/d") is None
     assert not check_directory_meta(fs, "/d", "c1", 1)
     write_directory_meta(fs, "/d", "c1", 1)
@@ -51,7 +51,7 @@ def test_a_new_folder_is_new_and_then_ours(fs: SimFileSystem) -> None:
 
 
 @pytest.mark.parametrize(("cluster", "broker"), [("c2", 1), ("c1", 2)])
-def test_a_folder_of_another_cluster_or_broker_is_refused(fs: SimFileSystem, cluster: str, broker: int) -> None:
+def test_a_directory_of_another_cluster_or_broker_is_refused(fs: SimFileSystem, cluster: str, broker: int) -> None:
     write_directory_meta(fs, "/d", cluster, broker)
     with pytest.raises(ForeignFolder, match=f"broker {broker} of cluster {cluster}"):
         check_directory_meta(fs, "/d", "c1", 1)
@@ -81,7 +81,7 @@ def test_damage_and_a_failing_disk_are_told_apart(fs: SimFileSystem) -> None:
         read_directory_meta(fs, "/d")
 
 
-def test_partitions_without_a_folder_meta_are_damage(fs: SimFileSystem) -> None:
+def test_partitions_without_a_directory_meta_are_damage(fs: SimFileSystem) -> None:
     fs.make_dirs("/d/orders-0")
     assert not check_directory_meta(fs, "/d", "c1", 1)  # just a name
     fs.open_append("/d/orders-0/partition.meta")
@@ -89,7 +89,7 @@ def test_partitions_without_a_folder_meta_are_damage(fs: SimFileSystem) -> None:
         check_directory_meta(fs, "/d", "c1", 1)
 
 
-def test_locking_makes_the_folder_and_names_what_stands_in_the_way(fs: SimFileSystem) -> None:
+def test_locking_makes_the_directory_and_names_what_stands_in_the_way(fs: SimFileSystem) -> None:
     lock = lock_data_directory(fs, "/new/deep")
     with pytest.raises(DataFolderLocked):
         lock_data_directory(fs, "/new/deep")
@@ -103,14 +103,14 @@ def test_locking_makes_the_folder_and_names_what_stands_in_the_way(fs: SimFileSy
         lock_data_directory(fs, "/d")
 
 
-def test_only_partition_folders_are_looked_at(fs: SimFileSystem) -> None:
+def test_only_partition_directories_are_looked_at(fs: SimFileSystem) -> None:
     for name in ("orders-0", "a.b_c-12", "lost+found", "raft", "set-aside", "orders-0.7.removed", "orders", "x-"):
         fs.make_dirs(f"/d/{name}")
     fs.open_append("/d/file-3")
     assert partition_directories(fs, "/d") == ["a.b_c-12", "orders-0"]
 
 
-def test_half_deleted_folders_are_purged_and_nothing_else(fs: SimFileSystem) -> None:
+def test_half_deleted_directories_are_purged_and_nothing_else(fs: SimFileSystem) -> None:
     for name in ("orders-0.7.removed", "orders-0.removed", "orders-3.new"):
         fs.make_dirs(f"/d/{name}/deep")
         fs.open_append(f"/d/{name}/deep/file")
@@ -121,7 +121,7 @@ def test_half_deleted_folders_are_purged_and_nothing_else(fs: SimFileSystem) -> 
     assert fs.list_dir("/d") == ["orders-0.7.removed-0", "orders-1", "orders.new", "removed"]
 
 
-def test_a_discarded_folder_is_there_whole_or_never_found_again(fs: SimFileSystem) -> None:
+def test_a_discarded_directory_is_there_whole_or_never_found_again(fs: SimFileSystem) -> None:
     for step in range(1, 7):
         for seed in range(20):
             twin = SimFileSystem(seed)
@@ -149,7 +149,7 @@ def test_only_log_files_hold_records(fs: SimFileSystem) -> None:
     assert holds_records(fs, "/d/orders-0")
 
 
-def test_folders_are_set_aside_under_free_names(fs: SimFileSystem) -> None:
+def test_directories_are_set_aside_under_free_names(fs: SimFileSystem) -> None:
     for number in (1, 2):
         fs.make_dirs("/d/orders-0")
         fs.open_append("/d/orders-0/file").append([b"%d" % number])

@@ -11,7 +11,7 @@ from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 BALLAST = f"/d/{BALLAST_FILE}"
 
 
-def folder(capacity: int) -> SimFileSystem:
+def directory(capacity: int) -> SimFileSystem:
     fs = SimFileSystem(1)
     fs.make_dirs("/d")
     fs.limit_space(capacity)
@@ -25,7 +25,7 @@ def fill(fs: SimFileSystem, left: int) -> None:
 
 
 def test_the_ballast_is_made_once_and_takes_a_share_of_small_disks() -> None:
-    fs = folder(50 * MIB)
+    fs = directory(50 * MIB)
     room = DiskReserve(fs, "/d", 64 * MIB)
     room.look()
     assert fs.file_size(BALLAST) == 2 * MIB
@@ -35,14 +35,14 @@ def test_the_ballast_is_made_once_and_takes_a_share_of_small_disks() -> None:
 
 
 def test_no_reserve_no_ballast() -> None:
-    fs = folder(50 * MIB)
+    fs = directory(50 * MIB)
     DiskReserve(fs, "/d", 0).look()
     assert not fs.exists(BALLAST)
 
 
 def test_a_disk_without_space_for_it_is_full_until_there_is() -> None:
     """Also in a new life, after the ballast was used: what it had held is not for appends."""
-    fs = folder(50 * MIB)
+    fs = directory(50 * MIB)
     fill(fs, 3 * MIB - 1)
     room = DiskReserve(fs, "/d", 64 * MIB)
     room.look()
@@ -55,7 +55,7 @@ def test_a_disk_without_space_for_it_is_full_until_there_is() -> None:
 
 
 def test_a_full_disk_gives_the_ballast_free_and_ends_when_it_is_back() -> None:
-    fs = folder(50 * MIB)
+    fs = directory(50 * MIB)
     room = DiskReserve(fs, "/d", 64 * MIB)
     room.look()
     fill(fs, 1000)
@@ -74,7 +74,7 @@ def test_a_full_disk_gives_the_ballast_free_and_ends_when_it_is_back() -> None:
 
 
 def test_space_that_comes_back_without_a_ballast_is_enough_when_none_is_wanted() -> None:
-    fs = folder(50 * MIB)
+    fs = directory(50 * MIB)
     room = DiskReserve(fs, "/d", 0)
     fill(fs, 1000)
     room.full = True
@@ -86,7 +86,7 @@ def test_space_that_comes_back_without_a_ballast_is_enough_when_none_is_wanted()
 
 
 def test_a_ballast_that_cannot_be_made_leaves_nothing_behind() -> None:
-    fs = folder(50 * MIB)
+    fs = directory(50 * MIB)
     fs.fail("append", 1, 28, BALLAST)
     room = DiskReserve(fs, "/d", 64 * MIB)
     room.look()
@@ -115,7 +115,7 @@ def test_a_ballast_of_which_a_kill_left_only_a_part_is_completed() -> None:
 
 
 def test_a_part_of_a_ballast_is_not_enough_but_counts_towards_the_whole() -> None:
-    fs = folder(8 * MIB)
+    fs = directory(8 * MIB)
     fs.reserve(BALLAST, MIB // 2)
     fill(fs, MIB + MIB // 2 - 1)
     room = DiskReserve(fs, "/d", MIB)
@@ -128,7 +128,7 @@ def test_a_part_of_a_ballast_is_not_enough_but_counts_towards_the_whole() -> Non
 
 
 def test_a_ballast_larger_than_is_wanted_today_stays() -> None:
-    fs = folder(8 * MIB)
+    fs = directory(8 * MIB)
     fs.reserve(BALLAST, 2 * MIB)
     room = DiskReserve(fs, "/d", MIB)
     room.look()
@@ -146,7 +146,7 @@ def admitted_until_full(fs: SimFileSystem, room: DiskReserve, size: int) -> int:
 
 @pytest.mark.parametrize("size", [10_000, MIB - 1])
 def test_records_are_admitted_until_only_the_reserve_is_free(size: int) -> None:
-    fs = folder(12 * MIB)
+    fs = directory(12 * MIB)
     room = DiskReserve(fs, "/d", 2 * MIB)
     room.look()
     assert admitted_until_full(fs, room, size) == 8 * MIB // size
@@ -154,7 +154,7 @@ def test_records_are_admitted_until_only_the_reserve_is_free(size: int) -> None:
 
 
 def test_admitting_rarely_reads_the_free_space(monkeypatch: pytest.MonkeyPatch) -> None:
-    fs, reads = folder(50 * MIB), []
+    fs, reads = directory(50 * MIB), []
     disk_usage = fs.disk_usage
     monkeypatch.setattr(fs, "disk_usage", lambda path: reads.append(path) or disk_usage(path))
     room = DiskReserve(fs, "/d", 2 * MIB)
@@ -163,7 +163,7 @@ def test_admitting_rarely_reads_the_free_space(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_records_are_admitted_again_when_twice_the_reserve_is_free() -> None:
-    fs = folder(12 * MIB)
+    fs = directory(12 * MIB)
     room = DiskReserve(fs, "/d", 2 * MIB)
     room.look()
     admitted_until_full(fs, room, MIB)
@@ -174,13 +174,13 @@ def test_records_are_admitted_again_when_twice_the_reserve_is_free() -> None:
 
 
 def test_without_a_reserve_or_a_known_free_space_the_append_decides() -> None:
-    assert DiskReserve(folder(10), "/d", 0).admit(MIB)
-    assert DiskReserve(folder(10), "/missing", 2 * MIB).admit(MIB)
+    assert DiskReserve(directory(10), "/d", 0).admit(MIB)
+    assert DiskReserve(directory(10), "/missing", 2 * MIB).admit(MIB)
 
 
 def test_a_request_larger_than_the_spare_space_is_refused_without_filling_the_disk() -> None:
     """The next check would find room again, so every retry would move the broker's roles."""
-    fs = folder(12 * MIB)
+    fs = directory(12 * MIB)
     room = DiskReserve(fs, "/d", 2 * MIB)
     room.look()
     assert admitted_until_full(fs, room, 3 * MIB) == 2

@@ -18,20 +18,20 @@ def begin(fs: SimFileSystem) -> IncarnationTracker:
     return IncarnationTracker(fs, "/d", owned=(A, B))
 
 
-def folder(seed: int = 0) -> SimFileSystem:
+def directory(seed: int = 0) -> SimFileSystem:
     fs = SimFileSystem(seed)
     fs.make_dirs("/d")
     return fs
 
 
 def test_the_first_life_is_number_one_and_has_lost_nothing() -> None:
-    life = begin(folder())
+    life = begin(directory())
     assert (life.previous, life.incarnation, life.was_clean) == (0, 1, False)
     assert life.lossy.partitions == NOBODY and life.notes == []
 
 
 def test_incarnations_rise_durably_and_above_what_the_cluster_knows() -> None:
-    fs = folder()
+    fs = directory()
     begin(fs)
     fs.crash("lose")
     life = begin(fs)
@@ -50,7 +50,7 @@ def test_a_clean_stop_loses_nothing_even_over_a_power_cut() -> None:
 
 def cleanly_stopped() -> SimFileSystem:
     """A folder after a stop in order and a reboot."""
-    fs = folder()
+    fs = directory()
     life = begin(fs)
     life.unflushed.add([A])
     life.end_cleanly()
@@ -83,7 +83,7 @@ def test_a_clean_stop_still_counts_after_a_start_that_was_killed_at_any_step() -
 
 def test_the_clean_file_counts_once() -> None:
     """B4: deleted at start."""
-    fs = folder()
+    fs = directory()
     life = begin(fs)
     life.unflushed.add([A])
     life.end_cleanly()
@@ -95,7 +95,7 @@ def test_the_clean_file_counts_once() -> None:
 
 
 def test_a_killed_process_loses_nothing_a_power_cut_loses_the_unflushed() -> None:
-    fs = folder()
+    fs = directory()
     begin(fs).unflushed.add([B])
     fs.kill()
     assert begin(fs).lossy.partitions == NOBODY
@@ -105,7 +105,7 @@ def test_a_killed_process_loses_nothing_a_power_cut_loses_the_unflushed() -> Non
 
 def test_the_lossy_set_stays_until_it_is_cleared() -> None:
     """A second crash must not wash the first one clean."""
-    fs = folder()
+    fs = directory()
     begin(fs).unflushed.add([A])
     fs.crash("lose")
     assert begin(fs).lossy.partitions == {A}
@@ -121,7 +121,7 @@ def test_the_lossy_set_stays_until_it_is_cleared() -> None:
 
 
 def test_a_crash_at_any_step_of_starting_forgets_no_loss() -> None:
-    start = folder()
+    start = directory()
     begin(start).unflushed.add([A])
     start.crash("lose")
     twin = start.fork(0)
@@ -146,7 +146,7 @@ def test_a_crash_at_any_step_of_stopping_is_clean_or_not_but_never_half() -> Non
     outcomes = set()
     for step in range(1, 6):
         for seed in range(20):
-            fs = folder(seed)
+            fs = directory(seed)
             life = begin(fs)
             life.unflushed.add([A])
             fs.crash_at(step)
@@ -160,7 +160,7 @@ def test_a_crash_at_any_step_of_stopping_is_clean_or_not_but_never_half() -> Non
 
 @pytest.mark.parametrize("name", [INCARNATION_FILE, CLEAN_FILE])
 def test_damaged_files_count_as_a_crash_of_the_machine(name: str) -> None:
-    fs = folder()
+    fs = directory()
     life = begin(fs)
     life.unflushed.add([A])
     life.end_cleanly()
@@ -172,7 +172,7 @@ def test_damaged_files_count_as_a_crash_of_the_machine(name: str) -> None:
 
 
 def test_a_damaged_marker_makes_every_partition_suspect() -> None:
-    fs = folder()
+    fs = directory()
     begin(fs).unflushed.add([A])
     fs.crash()
     fs.flip_bit("/d/unflushed")
@@ -183,7 +183,7 @@ def test_a_damaged_marker_makes_every_partition_suspect() -> None:
 
 def test_every_life_since_the_last_register_is_named_with_its_nonce() -> None:
     """B1: Register names all lives that may be the one the cluster knows."""
-    fs = folder()
+    fs = directory()
     life = begin(fs)
     first = (1, life.nonce)
     assert life.tried == (first,) and len(life.nonce) == 16

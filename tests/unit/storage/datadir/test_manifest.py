@@ -13,14 +13,14 @@ from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 A, B, C = PartitionId(5, 0), PartitionId(5, 1), PartitionId(9, 0)
 
 
-def folder(seed: int = 0) -> SimFileSystem:
+def directory(seed: int = 0) -> SimFileSystem:
     fs = SimFileSystem(seed)
     fs.make_dirs("/d")
     return fs
 
 
 def test_entries_are_kept_over_a_power_cut() -> None:
-    fs = folder()
+    fs = directory()
     manifest = Manifest.create(fs, "/d", {A: "orders"})
     manifest.enter({C: "other", B: "orders"})
     manifest.strike([B])
@@ -33,7 +33,7 @@ def test_entries_are_kept_over_a_power_cut() -> None:
 
 
 def test_striking_what_is_not_there_writes_nothing() -> None:
-    fs = folder()
+    fs = directory()
     manifest = Manifest.create(fs, "/d", {A: "orders"})
     before = fs.operations
     manifest.strike([B])
@@ -43,7 +43,7 @@ def test_striking_what_is_not_there_writes_nothing() -> None:
 @pytest.mark.parametrize("step", range(1, 6))
 def test_a_crash_within_a_change_leaves_the_old_or_the_new(step: int) -> None:
     for seed in range(50):
-        fs = folder(seed)
+        fs = directory(seed)
         manifest = Manifest.create(fs, "/d", {A: "orders"})
         fs.crash_at(step)
         with pytest.raises(SimulatedCrash):
@@ -53,7 +53,7 @@ def test_a_crash_within_a_change_leaves_the_old_or_the_new(step: int) -> None:
 
 
 def test_a_failed_write_changes_nothing() -> None:
-    fs = folder()
+    fs = directory()
     manifest = Manifest.create(fs, "/d", {A: "orders"})
     fs.fail("sync", path=MANIFEST_FILE)
     with pytest.raises(OSError):
@@ -62,7 +62,7 @@ def test_a_failed_write_changes_nothing() -> None:
 
 
 def test_a_missing_or_damaged_manifest_is_refused_with_advice() -> None:
-    fs = folder()
+    fs = directory()
     with pytest.raises(CorruptState, match=r"missing.*manifest\.rebuild"):
         Manifest.load(fs, "/d")
     Manifest.create(fs, "/d", {A: "orders"})
@@ -75,7 +75,7 @@ def test_a_missing_or_damaged_manifest_is_refused_with_advice() -> None:
     "content", [None, 7, {"a": 1}, [1], [["t", 1]], [["t", "1", 2]], [[1, 1, 2]], [["t", 1, True]]]
 )
 def test_content_of_another_shape_is_damage(content: object) -> None:
-    fs = folder()
+    fs = directory()
     write_checked(fs, "/d/manifest", b"FQMF", content)
     with pytest.raises(CorruptState, match="valid partition list"):
         Manifest.load(fs, "/d")

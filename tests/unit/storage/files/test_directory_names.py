@@ -23,7 +23,7 @@ def test_the_longest_name_with_the_largest_numbers(tmp_path: Path, partition: in
     identity = PartitionIdentity("c", 2**63 - 1, "x" * MAX_TOPIC_NAME, partition)
     manager = LogManager(OsFileSystem(), str(tmp_path), "c", ManualClock(), FileCache())
     manager.lock()
-    name = Path(manager.create(identity, TopicConfig()).folder).name
+    name = Path(manager.create(identity, TopicConfig()).directory).name
     assert TEMPORARY_NAME.match(removed_name(name, identity.topic_id))
     assert len(with_suffix(name, ".100000")) <= NAME_MAX
     assert manager.set_aside(identity.partition_id)

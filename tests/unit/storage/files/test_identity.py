@@ -39,7 +39,7 @@ def test_another_identity_is_foreign(tmp_path: Any, other: PartitionIdentity) ->
         check_identity(FS, str(tmp_path), other)
 
 
-def test_a_folder_without_or_with_a_damaged_identity_is_foreign(tmp_path: Any) -> None:
+def test_a_directory_without_or_with_a_damaged_identity_is_foreign(tmp_path: Any) -> None:
     with pytest.raises(ForeignFolder):
         read_identity(FS, str(tmp_path))
     for content in (b"", b"FQPM", encode_checked(b"FQPM", {"topic": 3}), encode_checked(b"FQLS", {})):

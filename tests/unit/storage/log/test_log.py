@@ -55,7 +55,7 @@ def test_a_new_log_is_empty_and_durable(tmp_path: Any) -> None:
     assert again.log_end_offset == 0 and not again.report.eventful
 
 
-def test_create_never_touches_an_existing_folder(tmp_path: Any) -> None:
+def test_create_never_touches_an_existing_directory(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 3)
     with pytest.raises(ForeignFolder):
@@ -63,12 +63,12 @@ def test_create_never_touches_an_existing_folder(tmp_path: Any) -> None:
     assert len(everything(reopen(log))) == 3
 
 
-def test_a_folder_of_another_topic_is_not_opened(tmp_path: Any) -> None:
+def test_a_directory_of_another_topic_is_not_opened(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     other = msgspec.structs.replace(IDENTITY, topic_id=8)
     with pytest.raises(ForeignFolder, match="id 7"):
-        Log.open(OsFileSystem(), log.folder, other, config(), ManualClock(), recovery=RecoveryPoint())
-    os.unlink(f"{log.folder}/partition.meta")
+        Log.open(OsFileSystem(), log.directory, other, config(), ManualClock(), recovery=RecoveryPoint())
+    os.unlink(f"{log.directory}/partition.meta")
     with pytest.raises(ForeignFolder):
         reopen(log)
 
@@ -245,7 +245,7 @@ def test_a_full_disk_leaves_no_part_of_a_batch(tmp_path: Any, monkeypatch: Monke
     with pytest.raises(StorageFull):
         fill(log, 1)
     monkeypatch.undo()
-    assert os.stat(f"{log.folder}/{0:020d}.log").st_size == size == log.size_bytes
+    assert os.stat(f"{log.directory}/{0:020d}.log").st_size == size == log.size_bytes
     fill(log, 1)
     check_dense(log)
 
@@ -264,7 +264,7 @@ def test_a_new_segment_costs_the_same_in_a_long_log(tmp_path: Any, monkeypatch: 
     fill(log, 1)
     log.roll()
     assert len(looked) == 2
-    assert min(snapshot_offsets(os.listdir(log.folder))) >= 5
+    assert min(snapshot_offsets(os.listdir(log.directory))) >= 5
     log.reset_to(0)
     log.begin_epoch(1)
     for _ in range(4):
@@ -274,7 +274,7 @@ def test_a_new_segment_costs_the_same_in_a_long_log(tmp_path: Any, monkeypatch: 
     log.delete_segments(3)
     fill(log, 1)
     log.roll()
-    assert min(snapshot_offsets(os.listdir(log.folder))) >= 3
+    assert min(snapshot_offsets(os.listdir(log.directory))) >= 3
 
 
 @pytest.mark.parametrize("again", [False, True])
@@ -344,7 +344,7 @@ def test_damage_met_by_a_read_is_corrupt_log(tmp_path: Any) -> None:
     log = new_log(tmp_path, config(segment_bytes=1 << 20))
     fill(log, 20)
     size = log.size_bytes // 20
-    path = f"{log.folder}/{0:020d}.log"
+    path = f"{log.directory}/{0:020d}.log"
     for field, at in (("crc", 100), ("magic", 16), ("epoch", 15), ("base", 7)):
         flip(path, 10 * size + at)
         ok = log.read(0, 10 * size, FAR)
@@ -392,7 +392,7 @@ def test_close_is_final_and_keeps_everything(tmp_path: Any) -> None:
     check_dense(again)
 
 
-def test_delete_removes_the_folder(tmp_path: Any) -> None:
+def test_delete_removes_the_directory(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 10)
     log.delete()
@@ -426,7 +426,7 @@ def test_an_idle_log_notices_that_its_file_was_changed(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 3)
     again = reopen(log)
-    with open(f"{log.folder}/{0:020d}.log", "ab") as file:
+    with open(f"{log.directory}/{0:020d}.log", "ab") as file:
         file.write(b"x")
     with pytest.raises(CorruptLog):
         again.prepare_append(10, NOW)

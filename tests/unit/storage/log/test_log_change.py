@@ -152,7 +152,7 @@ def test_reset_starts_empty_anywhere(tmp_path: Any) -> None:
     check_dense(reopen(log))
     log.reset_to(10)
     assert reopen(log).log_end_offset == 10
-    assert [name for name in os.listdir(log.folder) if name.endswith(".log")] == [f"{10:020d}.log"]
+    assert [name for name in os.listdir(log.directory) if name.endswith(".log")] == [f"{10:020d}.log"]
 
 
 def test_delete_segments_renames_then_purges(tmp_path: Any) -> None:
@@ -171,9 +171,9 @@ def test_delete_segments_renames_then_purges(tmp_path: Any) -> None:
         list(held)
     check_dense(log)
     assert log.purge_deleted(NOW + 999) == 0
-    assert [name for name in os.listdir(log.folder) if name.endswith(".log.deleted")]
+    assert [name for name in os.listdir(log.directory) if name.endswith(".log.deleted")]
     assert log.purge_deleted(NOW + 1000) == gone.size
-    assert not [name for name in os.listdir(log.folder) if name.endswith(".deleted")]
+    assert not [name for name in os.listdir(log.directory) if name.endswith(".deleted")]
     assert log.delete_segments(1000).count == len(infos) - 3  # never the active one
     check_dense(log)
     check_dense(reopen(log))

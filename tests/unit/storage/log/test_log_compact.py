@@ -27,7 +27,7 @@ from tests.support.sim_filesystem import SimFileSystem
 
 IDENTITY = PartitionIdentity("c1", 5, "t", 0)
 CONFIG = TopicConfig(segment_bytes=4096, cleanup_policy="compact", delete_retention_ms=1000)
-FOLDER = "/data/t-0"
+DIRECTORY = "/data/t-0"
 NOW = 1_700_000_000_000
 
 
@@ -40,11 +40,11 @@ def fs() -> SimFileSystem:
 
 @pytest.fixture
 def log(fs: SimFileSystem) -> Log:
-    return Log.create(fs, FOLDER, IDENTITY, CONFIG, ManualClock())
+    return Log.create(fs, DIRECTORY, IDENTITY, CONFIG, ManualClock())
 
 
 def opened(fs: SimFileSystem) -> Log:
-    return Log.open(fs, FOLDER, IDENTITY, CONFIG, ManualClock(), recovery=RecoveryPoint())
+    return Log.open(fs, DIRECTORY, IDENTITY, CONFIG, ManualClock(), recovery=RecoveryPoint())
 
 
 def append(log: Log, key: bytes | None, value: bytes | None, pid: int = -1, first: int = 0) -> None:
@@ -145,7 +145,7 @@ def test_the_longest_lag_closes_segments() -> None:
     fs = SimFileSystem(1)
     fs.make_dirs("/data")
     config = TopicConfig(cleanup_policy="compact", max_compaction_lag_ms=1000)
-    log = Log.create(fs, FOLDER, IDENTITY, config, ManualClock())
+    log = Log.create(fs, DIRECTORY, IDENTITY, config, ManualClock())
     append(log, b"k", b"v")
     assert not log.roll_due(NOW + 999)
     assert log.roll_due(NOW + 1000)
@@ -197,7 +197,7 @@ def test_a_lost_state_file_forgets_no_horizon(log: Log, fs: SimFileSystem) -> No
     fill(log)
     compact(log)
     log.close(clean=True)
-    fs.unlink(f"{FOLDER}/log.state")
+    fs.unlink(f"{DIRECTORY}/log.state")
     found = opened(fs)
     assert (found.high_watermark, found.tombstone_horizon, found.compacted_to) == (99 - 3, 96, 0)
     assert offsets(found) == [96, 97, 98, 99]
@@ -210,7 +210,7 @@ def test_a_swap_that_was_promised_is_done_by_the_next_start(log: Log, fs: SimFil
     fs.kill()
     found = opened(fs)
     assert [s.base_offset for s in found.segments][:2] == [0, prepared.segment.next_offset]
-    assert read_state(fs, FOLDER).pending == ""
+    assert read_state(fs, DIRECTORY).pending == ""
     assert not [path for path in fs.all_files() if path.endswith(".swap")]
 
 
@@ -263,7 +263,7 @@ def test_a_full_disk_changes_nothing(log: Log, fs: SimFileSystem) -> None:
     fs.limit_space(0)
     with pytest.raises(StorageFull):
         log.swap(prepared)
-    assert offsets(log) == before and read_state(fs, FOLDER).pending == ""
+    assert offsets(log) == before and read_state(fs, DIRECTORY).pending == ""
     assert not [path for path in fs.all_files() if path.endswith(".swap")]
     fs.heal()
     compact(log)
@@ -278,12 +278,12 @@ def test_a_state_that_could_not_say_done_is_settled_before_the_next_pass(
         patch.setattr(Log, "_swap_is_done", lambda self: None)  # as a full disk does
         compact(log)
     log.compacted(begin(log), NOW)
-    assert read_state(fs, FOLDER).pending == ""
+    assert read_state(fs, DIRECTORY).pending == ""
 
 
 def test_damage_is_told(log: Log, fs: SimFileSystem) -> None:
     fill(log)
-    fs.flip_bit(f"{FOLDER}/{0:020d}.log", 100)
+    fs.flip_bit(f"{DIRECTORY}/{0:020d}.log", 100)
     with pytest.raises(CorruptLog, match="checksum"):
         begin(log).learn()
     fs.fail("read", path=".log")

@@ -22,7 +22,7 @@ from tests.support.kafka_batches import kafka_batch
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 from tests.unit.storage.log_helpers import IDENTITY, NOW, everything, put
 
-FOLDER = "/data/orders-0"
+DIRECTORY = "/data/orders-0"
 CONFIG = TopicConfig(retention_ms=-1)
 
 
@@ -39,7 +39,7 @@ def sealed(batches, seed=1):
     """A log whose one sealed segment holds `batches`."""
     fs = SimFileSystem(seed)
     fs.make_dirs("/data")
-    log = Log.create(fs, FOLDER, IDENTITY, CONFIG, ManualClock(NOW))
+    log = Log.create(fs, DIRECTORY, IDENTITY, CONFIG, ManualClock(NOW))
     log.begin_epoch(1)
     put(log, *batches)
     log.roll()
@@ -52,7 +52,7 @@ def forty(size=32 * KIB, kafka=False, seed=1):
 
 
 def opened(fs):
-    return Log.open(fs, FOLDER, IDENTITY, CONFIG, ManualClock(NOW), recovery=RecoveryPoint())
+    return Log.open(fs, DIRECTORY, IDENTITY, CONFIG, ManualClock(NOW), recovery=RecoveryPoint())
 
 
 def prepare(log):
@@ -71,7 +71,7 @@ def contents(log):
 
 
 def swap_files(fs):
-    return [name for name in fs.list_dir(FOLDER) if name.endswith(".swap")]
+    return [name for name in fs.list_dir(DIRECTORY) if name.endswith(".swap")]
 
 
 @pytest.mark.parametrize("kafka", [False, True], ids=["native", "kafka"])
@@ -85,7 +85,7 @@ def test_trimming_frees_space_and_changes_nothing_else(start, kafka):
     assert fs.disk_usage("/data").free - free > (start // 2 - 1) * 32 * KIB
     assert contents(log) == before and not log.may_trim
     log.close(True)
-    assert list(verify(fs, FOLDER, deep=True)) == []
+    assert list(verify(fs, DIRECTORY, deep=True)) == []
     assert contents(opened(fs)) == before
 
 
@@ -95,10 +95,10 @@ def test_producer_state_is_rebuilt_from_emptied_batches():
     facts = log.producers.facts()
     assert trim(log) and len(facts) == 3
     log.close(True)
-    snapshots = [name for name in fs.list_dir(FOLDER) if name.endswith(SNAPSHOT_SUFFIX)]
+    snapshots = [name for name in fs.list_dir(DIRECTORY) if name.endswith(SNAPSHOT_SUFFIX)]
     assert snapshots
     for name in snapshots:
-        fs.unlink(f"{FOLDER}/{name}")
+        fs.unlink(f"{DIRECTORY}/{name}")
     assert opened(fs).producers.facts() == facts
 
 
@@ -189,7 +189,7 @@ def test_a_crash_at_any_file_operation_loses_nothing(power):
         trim(log)
         assert contents(log) == before and log.size_bytes < MIB / 2, operation
         log.close(True)
-        assert list(verify(fs, FOLDER, deep=True)) == [], operation
+        assert list(verify(fs, DIRECTORY, deep=True)) == [], operation
     assert operation > 10
 
 

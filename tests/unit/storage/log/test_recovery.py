@@ -22,7 +22,7 @@ BIG = config(segment_bytes=1 << 20)
 
 
 def last_file(log: Log) -> str:
-    return f"{log.folder}/{log.segments[-1].base_offset:020d}.log"
+    return f"{log.directory}/{log.segments[-1].base_offset:020d}.log"
 
 
 def overwrite(path: str, at: int, data: bytes) -> None:
@@ -31,10 +31,10 @@ def overwrite(path: str, at: int, data: bytes) -> None:
         file.write(data)
 
 
-def content(folder: str) -> dict[str, bytes]:
+def content(directory: str) -> dict[str, bytes]:
     found = {}
-    for name in os.listdir(folder):
-        with open(f"{folder}/{name}", "rb") as file:
+    for name in os.listdir(directory):
+        with open(f"{directory}/{name}", "rb") as file:
             found[name] = file.read()
     return found
 
@@ -75,12 +75,12 @@ def test_a_bit_flip_behind_the_recovery_point_cuts_and_before_it_refuses(tmp_pat
         file.seek(50 * size + at)
         byte = file.read(1)[0]
     overwrite(path, 50 * size + at, bytes([byte ^ 4]))
-    before = content(log.folder)
+    before = content(log.directory)
     with pytest.raises(CorruptLog) as error:
         reopen(log, point=RecoveryPoint(51))
     assert error.value.details["offset"] == 50
-    assert error.value.details["folder"] == log.folder
-    assert content(log.folder) == before
+    assert error.value.details["folder"] == log.directory
+    assert content(log.directory) == before
     again = reopen(log, point=RecoveryPoint(50))
     assert again.log_end_offset == 50 and again.report.cut_bytes == 50 * size
     check_dense(again)
@@ -134,7 +134,7 @@ def test_a_recovery_point_of_another_generation_is_not_used(tmp_path: Any) -> No
 def test_a_missing_segment_is_corrupt(tmp_path: Any, which: int) -> None:
     log = new_log(tmp_path)
     fill(log, 200)
-    os.unlink(f"{log.folder}/{log.segments[which].base_offset:020d}.log")
+    os.unlink(f"{log.directory}/{log.segments[which].base_offset:020d}.log")
     with pytest.raises(CorruptLog):
         reopen(log)
 
@@ -142,7 +142,7 @@ def test_a_missing_segment_is_corrupt(tmp_path: Any, which: int) -> None:
 def test_a_shorter_sealed_segment_is_corrupt(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 200)
-    path = f"{log.folder}/{log.segments[1].base_offset:020d}.log"
+    path = f"{log.directory}/{log.segments[1].base_offset:020d}.log"
     os.truncate(path, os.stat(path).st_size - 1)
     with pytest.raises(CorruptLog):
         reopen(log)
@@ -187,7 +187,7 @@ def test_a_bad_sealed_index_is_rebuilt(tmp_path: Any, kind: str, suffix: str, op
     log = new_log(tmp_path)
     fill(log, 200)
     base = log.segments[1].base_offset
-    path = f"{log.folder}/{base:020d}{suffix}"
+    path = f"{log.directory}/{base:020d}{suffix}"
     with open(path, "rb") as file:
         good = file.read()
     bad = BAD_INDEX[kind](good)
@@ -230,7 +230,7 @@ def test_a_bad_active_index_never_matters(tmp_path: Any, kind: str, suffix: str)
     log = new_log(tmp_path, BIG)
     fill(log, 300)
     log.close(True)
-    path = f"{log.folder}/{0:020d}{suffix}"
+    path = f"{log.directory}/{0:020d}{suffix}"
     with open(path, "rb") as file:
         bad = BAD_INDEX[kind](file.read())
     os.unlink(path)
@@ -280,7 +280,7 @@ def test_the_active_index_spares_the_scan(tmp_path: Any) -> None:
 def test_a_lost_state_file_is_rebuilt_and_told(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 100)
-    overwrite(f"{log.folder}/log.state", 20, b"\xff\xff")
+    overwrite(f"{log.directory}/log.state", 20, b"\xff\xff")
     again = reopen(log)
     assert again.report.eventful and "state file" in again.report.rebuilt[0]
     check_dense(again)
@@ -293,7 +293,7 @@ def test_a_lost_epoch_file_is_rebuilt_and_told(tmp_path: Any, how: str) -> None:
     fill(log, 60)
     log.begin_epoch(4)
     fill(log, 60)
-    path = f"{log.folder}/leader-epochs"
+    path = f"{log.directory}/leader-epochs"
     if how == "missing":
         os.unlink(path)
     else:
@@ -323,11 +323,11 @@ def test_leftovers_are_removed(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 100)
     for name in ("00000000000000000000.index.tmp", "00000000000000000500.index", "00000000000000000001.log.deleted"):
-        with open(f"{log.folder}/{name}", "wb") as file:
+        with open(f"{log.directory}/{name}", "wb") as file:
             file.write(b"x")
     again = reopen(log)
     assert len(again.report.removed) == 3
-    assert not [name for name in os.listdir(log.folder) if name.endswith((".tmp", ".deleted")) or "500" in name]
+    assert not [name for name in os.listdir(log.directory) if name.endswith((".tmp", ".deleted")) or "500" in name]
 
 
 @pytest.mark.parametrize("step", ["seal_index", "create_file", "sealed_with"])

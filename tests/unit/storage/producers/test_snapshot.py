@@ -27,7 +27,7 @@ def numbered(first: int, count: int = 1, pid: int = 7, epoch: int = 0, size: int
 
 
 def offsets(log: Log) -> list[int]:
-    return snapshot_offsets(path.name for path in Path(log.folder).iterdir())
+    return snapshot_offsets(path.name for path in Path(log.directory).iterdir())
 
 
 def test_the_state_follows_appends(tmp_path: Path) -> None:
@@ -78,7 +78,7 @@ def test_a_clean_close_saves_the_scan(tmp_path: Path) -> None:
     again = reopen(log, clean=True)
     assert offsets(again) == [2]
     assert again.producers.facts() == {7: (0, ((0, 0, 0), (1, 1, 1)))}
-    path = Path(snapshot_path(log.folder, 2))
+    path = Path(snapshot_path(log.directory, 2))
     before = path.stat().st_mtime_ns
     again.close(True)
     assert path.stat().st_mtime_ns == before, "nothing was appended: it is not written again"
@@ -104,7 +104,7 @@ def test_a_bad_snapshot_is_not_used(tmp_path: Path, how: str) -> None:
     log.roll()
     put(log, numbered(2))
     state = log.producers.facts()
-    path = Path(snapshot_path(log.folder, 2))
+    path = Path(snapshot_path(log.directory, 2))
     good = path.read_bytes()
     if how == "missing":
         path.unlink()
@@ -214,7 +214,7 @@ def test_a_roll_without_room_leaves_no_temporary_file(kind: str, name: str) -> N
         fs.fail(kind, path=name, error=errno.ENOSPC)
         with pytest.raises(StorageFull):
             log.roll()
-        assert not [left for left in fs.list_dir(log.folder) if left.endswith(".tmp")]
+        assert not [left for left in fs.list_dir(log.directory) if left.endswith(".tmp")]
     log.roll()
     assert log.segments[-1].base_offset == 2
 

@@ -9,7 +9,7 @@ from flyq.storage.log.log import Log
 from flyq.storage.segment.details import SegmentDetails
 from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem
-from tests.unit.storage.log.test_log_compact import CONFIG, FOLDER, IDENTITY, compact
+from tests.unit.storage.log.test_log_compact import CONFIG, DIRECTORY, IDENTITY, compact
 from tests.unit.storage.log.test_log_compact import fill as fill_keys
 from tests.unit.storage.log_helpers import NOW, config, everything, fill, new_log, reopen
 
@@ -42,7 +42,7 @@ def test_what_is_open_and_mapped(tmp_path: Path) -> None:
 def test_compacted_segments_are_counted_by_their_batches() -> None:
     fs = SimFileSystem(1)
     fs.make_dirs("/data")
-    log = Log.create(fs, FOLDER, IDENTITY, CONFIG, ManualClock())
+    log = Log.create(fs, DIRECTORY, IDENTITY, CONFIG, ManualClock())
     fill_keys(log)
     compact(log)
     found = log.segment_details(10)

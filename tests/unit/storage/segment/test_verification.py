@@ -15,7 +15,7 @@ from flyq.storage.segment.epochs import EpochEntry
 from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
 from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem
-from tests.unit.storage.log.test_log_compact import CONFIG, FOLDER, IDENTITY, NOW, append, compact, fill
+from tests.unit.storage.log.test_log_compact import CONFIG, DIRECTORY, IDENTITY, NOW, append, compact, fill
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ def fs() -> SimFileSystem:
 
 @pytest.fixture
 def log(fs: SimFileSystem) -> Log:
-    made = Log.create(fs, FOLDER, IDENTITY, CONFIG, ManualClock(NOW))
+    made = Log.create(fs, DIRECTORY, IDENTITY, CONFIG, ManualClock(NOW))
     fill(made)
     return made
 
@@ -48,7 +48,7 @@ def test_what_is_whole(log: Log) -> None:
 @pytest.mark.parametrize("at", [3, 16, 40, 300, -1])
 def test_a_flipped_bit_anywhere(fs: SimFileSystem, log: Log, at: int) -> None:
     second = log.segments[1]
-    fs.flip_bit(stem_of(FOLDER, second.base_offset) + LOG_SUFFIX, at % second.size)
+    fs.flip_bit(stem_of(DIRECTORY, second.base_offset) + LOG_SUFFIX, at % second.size)
     with pytest.raises(CorruptLog, match="is damaged"):
         log.verify_sealed(second.base_offset, ignore)
     assert log.verify_sealed(0, ignore)
@@ -58,8 +58,8 @@ def test_a_file_that_is_gone_or_lacks_its_end(fs: SimFileSystem, log: Log) -> No
     first, second = log.segments[:2]
     log._segments.all[0].retire()  # closes it: an open file can still be read
     log._segments.all[0].retired = False
-    fs.unlink(stem_of(FOLDER, first.base_offset) + LOG_SUFFIX)
-    file = fs.open_append(stem_of(FOLDER, second.base_offset) + LOG_SUFFIX)
+    fs.unlink(stem_of(DIRECTORY, first.base_offset) + LOG_SUFFIX)
+    file = fs.open_append(stem_of(DIRECTORY, second.base_offset) + LOG_SUFFIX)
     file.truncate(second.size // 2)
     for info, reason in ((first, "missing"), (second, "damaged")):
         with pytest.raises(CorruptLog, match=reason):

@@ -31,7 +31,7 @@ def log(tmp_path: Any) -> Log:
 
 
 def damage(log: Log, segment: int, at: int, suffix: str = ".log") -> str:
-    path = f"{log.folder}/{log.segments[segment].base_offset:020d}{suffix}"
+    path = f"{log.directory}/{log.segments[segment].base_offset:020d}{suffix}"
     with open(path, "r+b") as file:
         file.seek(at)
         byte = file.read(1)[0]
@@ -41,11 +41,11 @@ def damage(log: Log, segment: int, at: int, suffix: str = ".log") -> str:
 
 
 def kinds(log: Log, deep: bool = False) -> list[str]:
-    return [problem.kind for problem in verify(FS, log.folder, deep=deep)]
+    return [problem.kind for problem in verify(FS, log.directory, deep=deep)]
 
 
 def test_find_and_iterate(log: Log) -> None:
-    segments = find_segments(FS, log.folder)
+    segments = find_segments(FS, log.directory)
     assert [segment.base_offset for segment in segments] == [info.base_offset for info in log.segments]
     assert [segment.last for segment in segments] == [not info.sealed for info in log.segments]
     offsets = [
@@ -57,7 +57,7 @@ def test_find_and_iterate(log: Log) -> None:
     assert offsets == [(i, i) for i in range(200)]
     one = find_segments(FS, segments[1].path)
     assert one == [segments[1]]
-    for missing in (f"{log.folder}/{7:020d}.log", str(log.folder) + "-none"):
+    for missing in (f"{log.directory}/{7:020d}.log", str(log.directory) + "-none"):
         with pytest.raises(UnknownPartition):
             find_segments(FS, missing)
 
@@ -69,17 +69,17 @@ def test_a_good_log_has_no_problems(log: Log) -> None:
 def test_verify_names_what_is_damaged(log: Log) -> None:
     path = damage(log, 1, 200)
     base = log.segments[1].base_offset
-    assert list(verify(FS, log.folder)) == [Problem("damage", path, 109, base + 1, "checksum mismatch")]
+    assert list(verify(FS, log.directory)) == [Problem("damage", path, 109, base + 1, "checksum mismatch")]
     assert next(iter(verify(FS, path))).kind == "damage"
     with pytest.raises(Damage):
         list(iter_batches(FS, find_segments(FS, path)[0]))
 
 
 def test_verify_tells_a_torn_tail_from_damage(log: Log) -> None:
-    os.truncate(f"{log.folder}/{log.segments[-1].base_offset:020d}.log", log.segments[-1].size - 3)
+    os.truncate(f"{log.directory}/{log.segments[-1].base_offset:020d}.log", log.segments[-1].size - 3)
     assert kinds(log) == ["tail"]
     points = {log.identity.partition_id: log.recovery_point}
-    write_checkpoint(FS, log.folder.rpartition("/")[0], points)  # all of it was on the disk: the broker cuts nothing
+    write_checkpoint(FS, log.directory.rpartition("/")[0], points)  # all of it was on the disk: the broker cuts nothing
     assert kinds(log) == ["damage"]
 
 
@@ -90,12 +90,12 @@ def test_verify_finds_gaps_epochs_indexes_and_state(log: Log) -> None:
     damage(log, 0, 3, ".index")
     assert kinds(log) == ["index"]
     damage(log, 0, 3, ".index")
-    os.unlink(f"{log.folder}/{log.segments[1].base_offset:020d}.log")
+    os.unlink(f"{log.directory}/{log.segments[1].base_offset:020d}.log")
     assert kinds(log) == ["gap"]
-    os.unlink(f"{log.folder}/{log.segments[0].base_offset:020d}.log")
-    os.unlink(f"{log.folder}/partition.meta")
+    os.unlink(f"{log.directory}/{log.segments[0].base_offset:020d}.log")
+    os.unlink(f"{log.directory}/partition.meta")
     assert kinds(log) == ["state", "gap"]
-    with open(f"{log.folder}/log.state", "wb"), open(f"{log.folder}/leader-epochs", "wb"):
+    with open(f"{log.directory}/log.state", "wb"), open(f"{log.directory}/leader-epochs", "wb"):
         pass
     assert kinds(log) == ["state", "state", "epoch"]
 
@@ -108,7 +108,7 @@ def test_verify_holds_every_entry_against_the_log(log: Log, tmp_path: Any) -> No
         put(other, batch(1, 40 + (7 if i == 3 else -7 if i == 20 else 0), NOW + i * 10))
     other.roll()
     for suffix in (".index", ".timeindex"):
-        os.replace(f"{other.folder}/{0:020d}{suffix}", f"{log.folder}/{0:020d}{suffix}")
+        os.replace(f"{other.directory}/{0:020d}{suffix}", f"{log.directory}/{0:020d}{suffix}")
     assert log.segments[0].size == other.segments[0].size
     assert set(kinds(log)) == {"index"}
 
@@ -124,7 +124,7 @@ def test_deep_verify_decodes_bodies(tmp_path: Any) -> None:
 
 
 def test_stat(log: Log) -> None:
-    found = stat(FS, log.folder)
+    found = stat(FS, log.directory)
     assert found.identity == log.identity and found.epochs == ((1, 0), (3, 120))
     assert found.state is not None and found.state.log_start_offset == 0
     assert sum(segment.records for segment in found.segments) == 200
@@ -136,15 +136,15 @@ def test_stat(log: Log) -> None:
     assert (last.index.state, last.index.tag) == ("active", "")  # not the default interval
     expected = log.describe().segments[-1].index_entries
     assert expected > 0 and last.index.entries == expected
-    os.unlink(f"{log.folder}/partition.meta")
-    assert stat(FS, log.folder).identity is None
+    os.unlink(f"{log.directory}/partition.meta")
+    assert stat(FS, log.directory).identity is None
 
 
 def test_reindex_offline(log: Log) -> None:
     for info in log.segments[:-1]:
-        os.unlink(f"{log.folder}/{info.base_offset:020d}.index")
+        os.unlink(f"{log.directory}/{info.base_offset:020d}.index")
     damage(log, 1, 5, ".timeindex")
-    done = list(reindex(FS, log.folder, config(index_strategy="per-batch")))
+    done = list(reindex(FS, log.directory, config(index_strategy="per-batch")))
     assert [entries for _, entries in done[:-1]] == [i.next_offset - i.base_offset for i in log.segments[:-1]]
     assert kinds(log) == []
     again = reopen(log, settings=config(index_strategy="per-batch"), point=log.recovery_point)
@@ -154,10 +154,10 @@ def test_reindex_offline(log: Log) -> None:
 
 def test_reindex_refuses_a_damaged_log(log: Log) -> None:
     damage(log, 1, 200)
-    index = f"{log.folder}/{log.segments[1].base_offset:020d}.index"
+    index = f"{log.directory}/{log.segments[1].base_offset:020d}.index"
     with open(index, "rb") as file:
         before = file.read()
     with pytest.raises(CorruptLog):
-        list(reindex(FS, log.folder, config(index_strategy="per-batch")))
+        list(reindex(FS, log.directory, config(index_strategy="per-batch")))
     with open(index, "rb") as file:
         assert file.read() == before

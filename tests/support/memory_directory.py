@@ -13,7 +13,7 @@ import pytest
 _ROOM = 4 << 30
 
 
-def new_folder(prefix: str) -> Path:
+def new_directory(prefix: str) -> Path:
     """Create a temporary directory, in memory if possible. The caller must remove it."""
     memory = Path("/dev/shm")  # noqa: S108 (only a new folder in it is used)
     usable = memory.is_dir() and not os.statvfs(memory).f_flag & os.ST_NOEXEC
@@ -24,14 +24,14 @@ def new_folder(prefix: str) -> Path:
 @pytest.fixture(scope="session")
 def memory() -> Iterator[Path]:
     """The parent of every `tmp_path` in the session."""
-    folder = new_folder("flyq-test-")
-    yield folder
-    shutil.rmtree(folder)
+    directory = new_directory("flyq-test-")
+    yield directory
+    shutil.rmtree(directory)
 
 
 @pytest.fixture
 def tmp_path(memory: Path) -> Iterator[Path]:
     """Replace pytest's `tmp_path` with one that is removed after the test. For a real disk, use `tmp_path_factory`."""
-    folder = Path(tempfile.mkdtemp(dir=memory))
-    yield folder
-    shutil.rmtree(folder)
+    directory = Path(tempfile.mkdtemp(dir=memory))
+    yield directory
+    shutil.rmtree(directory)
