@@ -73,6 +73,13 @@ class Answers(asyncio.Transport):
     def is_closing(self) -> bool:
         return False
 
+    def can_write_eof(self) -> bool:
+        return True
+
+    def write_eof(self) -> None:
+        """Close, as a client does when it reads the end of the stream."""
+        self.close()
+
     def close(self) -> None:
         asyncio.get_running_loop().call_soon(self._closed, None)
 
