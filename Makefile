@@ -4,6 +4,7 @@
 #   make test-slow        all other tests
 #   make test-pure        client, record and protocol tests without the accelerator
 #   make lint             ruff, mypy and the import contracts
+#   make docs             build the manual in build/manual; any warning fails
 #   make kafka-compat     compare with Kafka; needs a JDK, Maven, Go and Node.js ARGS=--help
 #   make sim              simulate storage, Raft, replication and groups         SEEDS=200 SEED= STEPS=1500
 #   make sim-mutants      disable one rule at a time; a simulation must detect it
@@ -17,7 +18,7 @@
 #   make bench-compare    compare two commits, interleaved                       BASE= HEAD= RUNS=10 ARGS="-k fetch"
 #   make failover         measure failover time                                  RUNS=200
 #   make soak             check for leaks and lost records under sustained load  MINUTES=60
-#   make clean            remove .venv, caches and build output
+#   make clean            remove .venv, caches, the manual and other build output
 
 SHELL := /bin/sh
 VENV := .venv
@@ -44,7 +45,7 @@ BUILD_INPUTS := pyproject.toml $(shell find flyq -name '*.pyx' -o -name '*.pxd')
 FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 python3 python; do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
-.PHONY: demo test test-slow test-pure lint kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare failover soak clean
+.PHONY: demo test test-slow test-pure lint docs kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare failover soak clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -62,6 +63,11 @@ test-pure: $(VENV)/.installed-test
 
 lint: $(VENV)/.installed-test
 	$(PY) -m pytest tests/architecture/test_lint.py tests/architecture/test_layers.py $(ARGS)
+
+docs: $(VENV)/.installed-docs
+	rm -rf build/manual build/doctrees
+	$(PY) -m sphinx --quiet --fail-on-warning --conf-dir docs --doctree-dir build/doctrees . build/manual $(ARGS)
+	@echo "open build/manual/index.html"
 
 kafka-compat: $(VENV)/.installed-test
 	$(PY) -m tests.kafka_compat $(ARGS)
@@ -126,6 +132,10 @@ $(VENV)/.installed-demo: $(BUILD_INPUTS) | $(VENV)/bin/python
 $(VENV)/.installed-test: $(BUILD_INPUTS) | $(VENV)/bin/python
 	$(PY) -m pip install --quiet --disable-pip-version-check -e '.[fast,dev]'
 	@touch $@ $(VENV)/.installed-demo
+
+$(VENV)/.installed-docs: $(BUILD_INPUTS) | $(VENV)/bin/python
+	$(PY) -m pip install --quiet --disable-pip-version-check -e '.[docs]'
+	@touch $@
 
 $(VENV)/.installed-fuzz: $(VENV)/.installed-test
 	$(PY) -m pip install --quiet --disable-pip-version-check -e '.[fuzz]'

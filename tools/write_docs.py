@@ -6,6 +6,7 @@ Each part stands between `<!-- begin: NAME -->` and `<!-- end: NAME -->`; a test
 from __future__ import annotations
 
 import json
+import posixpath
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -100,16 +101,12 @@ def metrics(sections: Mapping[str, Iterable[Metric]] = SECTIONS) -> str:
 
 
 def documents() -> str:
-    """The page index, one row for each section of the manual."""
-    sections: dict[str, list[str]] = {
-        name: [] for name in ("guides", "operations", "reference", "internals", "benchmarks")
-    }
-    for path in sorted((ROOT / "docs").rglob("*.md")):
-        title = path.read_text().partition("\n")[0].lstrip("# ")
-        # The runbook is outside its section because released output and deployed alerts link to its path.
-        section = "operations" if path.name == "runbook.md" else path.parent.name
-        sections[section].append(f"[{title}]({path.relative_to(ROOT)})")
-    rows = [f"| {name.capitalize()} | {' · '.join(links)} |" for name, links in sections.items()]
+    """Return the README's table of pages, with a row for each section of docs/index.md."""
+    rows = []
+    for section in (ROOT / "docs" / "index.md").read_text().split("\n## ")[1:]:
+        title, _, text = section.partition("\n")
+        pages = [(name, posixpath.normpath(f"docs/{path}")) for name, path in re.findall(r"- \[(.+?)\]\((.+?)\)", text)]
+        rows.append(f"| {title} | {' · '.join(f'[{name}]({path})' for name, path in pages if path != 'README.md')} |")
     return "\n".join(["| Section | Pages |", "|---|---|", *rows]) + "\n"
 
 

@@ -1,0 +1,66 @@
+"""Sphinx configuration for `make docs`.
+
+The source directory is the repository's root, so a relative link to a file outside `docs/` works both in the
+repository and on the site. Neither the build nor the site uses the network.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from sphinx.application import Sphinx
+
+from flyq.version import __version__
+
+project = "FlyQ"
+release = __version__
+
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
+root_doc = "docs/index"
+include_patterns = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs/**", "examples/README.md"]
+exclude_patterns = [".*", "build"]
+
+myst_heading_anchors = 4
+smartquotes = False  # would turn the "--" of a command-line option into a dash
+highlight_language = "text"
+
+default_role = "py:obj"  # `name` in a docstring is code, and a link if the reference has that name
+autodoc_member_order = "bysource"
+autodoc_default_options = {"members": True}
+napoleon_use_rtype = False
+python_maximum_signature_line_length = 88
+toc_object_entries_show_parents = "hide"
+
+html_theme = "furo"
+html_title = f"FlyQ {release}"
+html_static_path = ["_site/static"]
+html_css_files = ["manual.css"]
+html_extra_path = ["_site/root"]
+html_copy_source = False
+html_show_copyright = False
+
+CONTENTS = re.compile(r"^<!-- contents(?:: (.+))? -->\n\n((?:.+\n)+)", re.MULTILINE)
+ENTRY = re.compile(r"^[-|] \[[^]]+\]\(([^)#]+)\.md\)", re.MULTILINE)
+
+
+def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
+    """Add the pages of each list or table marked `<!-- contents: CAPTION -->` to the sidebar.
+
+    This keeps `toctree` directives, which only Sphinx can render, out of the Markdown files.
+    """
+    trees = []
+    for caption, rows in CONTENTS.findall(source[0]):
+        options = [":hidden:", f":caption: {caption}"] if caption else [":hidden:"]
+        trees.append("\n".join(["```{toctree}", *options, "", *ENTRY.findall(rows), "```"]))
+    if page == root_doc:
+        trees.append("```{toctree}\n:hidden:\n:caption: Index\n\nGeneral index </genindex>\n```")
+    # Directly below the title, because the sidebar would otherwise nest the pages under the last heading.
+    if trees:
+        title, _, body = source[0].partition("\n")
+        source[0] = "\n\n".join([title, *trees, body])
+
+
+def setup(app: Sphinx) -> dict[str, Any]:
+    app.connect("source-read", add_navigation)
+    return {"parallel_read_safe": True}
