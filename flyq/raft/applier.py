@@ -1,4 +1,4 @@
-"""Apply committed entries to the state machine, yielding to the event loop between slices (RF12, RF14)."""
+"""Apply committed entries to the state machine, yielding to the event loop between time slices (RF12, RF14)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class EntrySource(Protocol):
 
 
 class Applier:
-    """Applies entries to one state machine and notifies its subscribers. Stops for good after a failure (RF2)."""
+    """Applies entries to one state machine and notifies its subscribers. Stops permanently after a failure (RF2)."""
 
     def __init__(
         self, machine: StateMachine, clock: Clock, answer: ResultCallback, on_failure: FailureCallback

@@ -57,7 +57,9 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     lease_ms: int = 900
     """Shorter than `election_min_ms`, to allow for clock drift (RF10)."""
     writer_stall_ms: int = 2000
+    """The writer counts as stalled if it completes no step for this long (RF1c)."""
     rejoin_ask_ms: int = 200
+    """How often a rejoining node repeats its `TermQuery` (RF18)."""
     founding_wait_ms: int = 5000
     """How long a new cluster's first election waits for absent voters. Covers connecting and one timeout (RF22)."""
     stall_grace_ms: int = 200
@@ -83,8 +85,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
             )
         if not self.heartbeat_ms < self.lease_ms <= self.election_min_ms <= self.fallback_ms:
             raise ConfigError(
-                f"lease {self.lease_ms} ms <= election timeout {self.election_min_ms} ms <= fallback "
-                f"{self.fallback_ms} ms must hold"
+                f"the timeouts must satisfy heartbeat {self.heartbeat_ms} ms < lease {self.lease_ms} ms <= election "
+                f"timeout {self.election_min_ms} ms <= fallback {self.fallback_ms} ms"
             )
         if self.max_command_bytes > self.batch_bytes or self.batch_bytes > self.window_bytes:
             raise ConfigError("the size limits must satisfy command <= batch <= window")
@@ -105,7 +107,7 @@ class LoadedState(msgspec.Struct, frozen=True):
     Attributes:
         entries: The entries after the snapshot, or from index 1 if there is none.
         commit: A lower bound on the commit index.
-        full: Whether the marker file exists. Without it the node rejoins (RF18).
+        full: Whether the node is a full member, that is, its marker file exists. Otherwise it rejoins (RF18).
         loss_accepted: An operator has allowed the rejoin to finish without the unreachable peers, which may lose
             acknowledged commands (RF19).
     """
@@ -176,7 +178,7 @@ class PeerUp(msgspec.Struct, frozen=True):
 
 
 class PeerDown(msgspec.Struct, frozen=True):
-    """The connection with `peer` is gone."""
+    """The connection with `peer` was lost."""
 
     peer: int
 
@@ -339,6 +341,7 @@ class Status(msgspec.Struct, frozen=True):
     leader: int | None
     has_lease: bool
     full: bool
+    """Whether the node is a full member. False while it rejoins (RF18)."""
     commit: int
     durable: int
     last_index: int

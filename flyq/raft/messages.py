@@ -111,7 +111,7 @@ class AppendReply(_Wire, frozen=True):
 
 
 class SnapshotChunk(_Wire, frozen=True):
-    """Part of the snapshot at `index`, starting at `offset`. An empty chunk asks for the follower's offset.
+    """Part of the snapshot at `index`, starting at `offset`. An empty chunk requests the follower's offset.
 
     `size` and `crc` (CRC-32C) cover the whole snapshot, and identify it together with its index and term (RF9).
     """
@@ -139,7 +139,7 @@ class SnapshotReply(_Wire, frozen=True):
 
 
 class TimeoutNow(_Wire, frozen=True):
-    """The leader of `term` asks the peer to stand for election at once (RF8)."""
+    """A request from the leader of `term` that the peer start an election at once (RF8)."""
 
     term: U62
 
@@ -160,7 +160,7 @@ class TermReply(_Wire, frozen=True):
 
 
 class RejoinDemand(_Wire, frozen=True):
-    """Tells the receiver to rejoin, because it runs on an older copy of its data directory (RF19).
+    """Requires the receiver to rejoin, because it runs on an older copy of its data directory (RF19).
 
     The sender knows a higher incarnation of the receiver, or the same one with another process id. `incarnation` is
     the one in the receiver's hello.

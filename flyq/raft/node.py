@@ -44,8 +44,8 @@ class ClusterNode:
     """The implementation of `interfaces.Consensus` for a cluster member.
 
     Args:
-        folder: `<data>/raft`. If it has no marker file, the node rejoins (RF18). `MemberStore.initialise` creates the
-            directories of a new cluster.
+        directory: `<data>/raft`. If it has no marker file, the node rejoins (RF18). `MemberStore.initialise` creates
+            the directories of a new cluster.
         on_failure: Called once after a fatal error. The node is then unusable, but `stop` still shuts it down.
         incarnation: The broker's incarnation, which must be higher than in every earlier run. A peer that has seen an
             earlier run with the same or a higher one makes this node rejoin (RF19).
@@ -263,7 +263,7 @@ class ClusterNode:
         return self.leader()
 
     def successors(self) -> list[int]:
-        """The connected voters that could take over from this leader, most current first (RF8)."""
+        """The connected voters that could become the next leader, most up to date first (RF8)."""
         machine = self._live().engine.machine
         able = [node for node, progress in machine.progress.items() if not progress.rejoin and machine.peers[node].life]
         return sorted(able, key=lambda node: (-machine.progress[node].match, node))

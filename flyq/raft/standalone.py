@@ -117,7 +117,7 @@ class StandaloneNode(ClusterNode):
 
     def _progressed(self, index: int) -> None:
         super()._progressed(index)
-        self._live().engine.machine.log.compact(index)  # no follower will ask for applied entries
+        self._live().engine.machine.log.compact(index)  # no follower will request applied entries
 
     def _disk_full(self) -> None:
         """Reject the unwritten commands, so that they do not block a command that frees space.

@@ -100,7 +100,7 @@ class TicketTable:
             self._refuse(ticket, type(error)(error.message, dict(error.details)))
 
     async def emptied(self) -> None:
-        """Wait until every ticket taken before the call is closed."""
+        """Wait until every ticket issued before the call is closed."""
         if self._open:
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiters.append((self._last, future))

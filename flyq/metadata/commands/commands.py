@@ -181,7 +181,7 @@ class AlterIsr(msgspec.Struct, frozen=True, tag="alter-isr", forbid_unknown_fiel
 
 
 class LedPartition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A partition in a leader epoch."""
+    """A partition, and the leader epoch that must be current for the command to apply."""
 
     topic_id: TopicId
     partition: Number
@@ -189,7 +189,7 @@ class LedPartition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Resign(msgspec.Struct, frozen=True, tag="resign", forbid_unknown_fields=True):
-    """M4: give up the leadership of partitions that `broker_id` leads. Each is validated independently."""
+    """M4: resign as the leader of partitions that `broker_id` leads. Each is validated independently."""
 
     broker_id: BrokerId
     partitions: Annotated[list[LedPartition], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
@@ -340,4 +340,4 @@ def decode_command(data: bytes) -> Command:
     try:
         return msgspec.convert({"command": value}, _Wrapped).command
     except msgspec.ValidationError as error:
-        raise InvalidRequest(f"not a metadata command: {str(error)[:300]}") from None
+        raise InvalidRequest(f"invalid metadata command: {str(error)[:300]}") from None

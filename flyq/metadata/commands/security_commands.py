@@ -62,7 +62,7 @@ class SwitchSecurity(
     Attributes:
         secret: 32 random bytes. Ignored if the cluster already has a secret.
         super_user: A user who is granted all permissions. The user is created if needed, and gets these credentials.
-        first: Fail if security has ever been configured.
+        first: Whether this is the initial setup. If so, the command fails if security has ever been configured.
     """
 
     enabled: bool

@@ -40,16 +40,20 @@ def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -
         fenced=False,
         level=command.level,
     )
-    old_life = known is not None and (known.incarnation, known.nonce) not in command.tried
+    directory_replaced = known is not None and (known.incarnation, known.nonce) not in command.tried
     lossy, damaged = set(command.lossy), set(command.damaged)
     fenced = image.fenced - {command.broker_id}
 
     def transition(partition: PartitionState, min_insync: int) -> PartitionState:
-        return _reregistered(image, partition, min_insync, command.broker_id, old_life, lossy, damaged, fenced)
+        return _reregistered(
+            image, partition, min_insync, command.broker_id, directory_replaced, lossy, damaged, fenced
+        )
 
     records = _each_partition(image, command.broker_id, transition)
     records += coordinators_after(image, {*image.brokers, broker.broker_id}, fenced, registered=broker.broker_id)
-    return (BrokerRegistered(broker), *records), Reply({"incarnation": command.incarnation, "old_life": old_life})
+    # Brokers read the key "old_life", so it keeps that name. It means that the data directory was wiped or restored.
+    reply = Reply({"incarnation": command.incarnation, "old_life": directory_replaced})
+    return (BrokerRegistered(broker), *records), reply
 
 
 def _check_registration(image: MetadataImage, command: RegisterBroker, known: BrokerState | None) -> None:
@@ -78,17 +82,17 @@ def _reregistered(
     partition: PartitionState,
     min_insync: int,
     broker_id: int,
-    old_life: bool,
+    directory_replaced: bool,
     lossy: Collection[tuple[int, int]],
     damaged: Collection[tuple[int, int]],
     fenced: Collection[int],
 ) -> PartitionState:
     """Apply M1 to one partition of which the broker has a replica.
 
-    `old_life` means that the broker's data directory was wiped or restored, which makes all its replicas unclean.
+    `directory_replaced` means that the broker's data directory was wiped or restored, which makes all its replicas unclean.
     """
     name = (partition.topic_id, partition.partition)
-    unclean = old_life or name in lossy or name in damaged
+    unclean = directory_replaced or name in lossy or name in damaged
     counted = broker_id in partition.isr or broker_id in partition.elr
     without = _without_leader(partition) if partition.leader == broker_id else partition
     isr = [member for member in without.isr if member != broker_id]
@@ -103,7 +107,7 @@ def _reregistered(
 def recovered(partition: PartitionState, broker_id: int) -> PartitionState:
     """Make `broker_id` the leader and only ISR member, in a new recovery epoch (M5).
 
-    The recovery epoch tells other replicas that the high watermarks that they learned earlier are invalid (F5).
+    A new recovery epoch invalidates the high watermarks that the other replicas learned earlier (F5).
     """
     epoch = partition.leader_epoch + 1
     return msgspec.structs.replace(
@@ -161,7 +165,7 @@ def unfence_broker(image: MetadataImage, index: int, command: UnfenceBroker) -> 
 
 
 def set_disk_state(image: MetadataImage, index: int, command: SetDiskState) -> Decision:
-    """Record a broker's disk state (M12). Brokers with a full or stalled disk give up leadership where possible."""
+    """Record a broker's disk state (M12). Leadership moves away from a full or stalled disk where possible."""
     if image.feature_level < DISK_STATE_LEVEL:
         raise InvalidRequest(f"reporting a disk's state needs feature level {DISK_STATE_LEVEL}")
     broker = _in_life(image, command.broker_id, command.incarnation)

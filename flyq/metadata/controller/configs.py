@@ -15,13 +15,15 @@ from flyq.model.topic_config import TOPIC_CONFIG_KEYS, canonical_config
 def altered_configs(
     present: Mapping[str, str], command: AlterTopicConfigs | AlterClusterConfigs, whose: str, level: int
 ) -> dict[str, str]:
-    """Return the configuration `present` with `command` applied. `whose` names the topic or cluster in messages.
+    """Return the `present` configuration with `command` applied. `whose` names the topic or cluster in messages.
 
     Raises `InvalidConfig`, or `MetadataConflict` if the command's expected values do not match.
     """
     for key, value in (command.expected or {}).items():
         if present.get(key) != value:
-            raise MetadataConflict(f"{key} of {whose} is {present.get(key)!r} now, not {value!r}; read it again")
+            raise MetadataConflict(
+                f"{key} of {whose} is now {present.get(key)!r}, expected {value!r}; read the configuration and retry"
+            )
     of_topic = isinstance(command, AlterTopicConfigs)
     added = checked_configs(command.set, level, of_topic=of_topic)
     for key in command.remove:

@@ -32,6 +32,7 @@ class PartitionDraft:
     def __init__(self, partition: OffsetsPartition, index: int) -> None:
         self.index = index
         self.grown = 0
+        """The change in the estimated size of the partition's groups, in bytes."""
         self.written: list[WrittenOffset] = []
         self._before = partition
         self._groups: dict[bytes, GroupDraft] = {}
@@ -117,7 +118,7 @@ class GroupDraft:
 
     @property
     def is_configured(self) -> bool:
-        """Whether the group has settings. An assignor from an earlier command does not count: any member can set it."""
+        """Whether the group has settings. An assignor stored earlier does not count, as a join can set it."""
         changed = self.configs is not self._base.configs
         return any(changed or key != ASSIGNOR for key in self.configs)
 

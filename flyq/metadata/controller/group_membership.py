@@ -177,7 +177,9 @@ def set_group(image: MetadataImage, index: int, command: SetGroup) -> Decision:
     present = group.configs
     for key, value in (command.expected or {}).items():
         if present.get(key) != value:
-            raise MetadataConflict(f"{key} of the group is {present.get(key)!r} now, not {value!r}; read it again")
+            raise MetadataConflict(
+                f"{key} of the group is now {present.get(key)!r}, expected {value!r}; read the configuration and retry"
+            )
     added = checked_group_configs(command.set)
     if both := sorted(set(added) & set(command.remove)):
         raise InvalidConfig(f"{both[0]} cannot be set and removed by one command")

@@ -107,6 +107,7 @@ def _commit(
 
 
 def missing_partition(image: MetadataImage, key: tuple[int, int]) -> int:
+    """Return the error code for a topic or partition that does not exist, or `OK_CODE`."""
     if image.topic_by_id(key[0]) is None:
         return UnknownTopicId.code
     return UnknownPartition.code if image.partition(PartitionId(*key)) is None else OK_CODE
@@ -135,7 +136,7 @@ def _refused_nonmember(
     if image.feature_level >= START_OFFSETS_LEVEL:
         if commit.member == START_MEMBER:
             if current is None and group.had_kafka_members:
-                return GroupHasMembers.code  # Kafka clients would take a start offset for a commit, and skip records
+                return GroupHasMembers.code  # Kafka clients would mistake it for a commit and skip records
             return OK_CODE if current is None else OffsetConflict.code
         if previous == 0 and current is not None and current.member == START_MEMBER:
             there = 0
@@ -167,8 +168,8 @@ def _reset(image: MetadataImage, draft: PartitionDraft, group: GroupDraft, reset
     there = current.index if current is not None else 0
     if reset.expected is not None and reset.expected != there:
         raise OffsetConflict(
-            f"the offset of partition {key[0]}/{key[1]} was changed by command {there}, not {reset.expected}; "
-            "read it again",
+            f"the committed offset of partition {key[0]}/{key[1]} has changed since it was read (its Raft index is "
+            f"{there}, expected {reset.expected}); read it again and retry",
             {"index": there},
         )
     if reset.offset is None:

@@ -43,7 +43,9 @@ def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup
     if group.classic is None and group.member_count:
         raise InconsistentGroupProtocol("the group has members that do not use the classic protocol")
     if group.classic_index != command.previous:
-        raise MetadataConflict(f"the group was last changed by command {group.classic_index}, not {command.previous}")
+        raise MetadataConflict(
+            f"the group was changed concurrently (its Raft index is {group.classic_index}, expected {command.previous})"
+        )
     for member_id in command.removed:
         if (member := group.member(member_id)) is not None:
             group.remove_member(member, command.time_ms)
@@ -51,7 +53,9 @@ def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup
         known = group.member(new.member)
         holder = known if new.instance is None else group.of_instance(new.instance)
         if holder is not known or (known is not None and known.instance != new.instance):
-            raise InvalidRequest("an instance id cannot be shared or changed")
+            raise InvalidRequest(
+                "a group instance id cannot be shared by two members, and a member cannot change its own"
+            )
         group.set_member(
             MemberState(
                 new.member,

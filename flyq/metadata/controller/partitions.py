@@ -85,7 +85,7 @@ def resign(image: MetadataImage, index: int, command: Resign) -> Decision:
 def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Decision:
     """Remove a broker's corrupt replicas from the ISR and ELR (M4).
 
-    The leader epoch is incremented even if the leader stays. The new epoch tells the broker that its replica was
+    The leader epoch is incremented even if the leader stays. The broker learns from the new epoch that its replica was
     dropped (S5).
     """
     broker = image.brokers.get(command.broker_id)
@@ -145,7 +145,9 @@ def unclean_recover(image: MetadataImage, index: int, command: UncleanRecover) -
     if command.broker_id not in partition.replicas:
         raise NotEnoughReplicas(f"broker {command.broker_id} has no replica of the partition")
     if broker is None or broker.fenced or broker.incarnation != command.incarnation:
-        raise MetadataConflict(f"broker {command.broker_id} is not live in incarnation {command.incarnation}")
+        raise MetadataConflict(
+            f"broker {command.broker_id} is fenced, or is not registered with incarnation {command.incarnation}"
+        )
     after = recovered(partition, command.broker_id)
     return (PartitionsChanged(partition.topic_id, (after,)),), Reply({"leader_epoch": after.leader_epoch})
 

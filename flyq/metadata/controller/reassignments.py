@@ -58,7 +58,7 @@ def _retarget(
     original, current = state.original, state.reassignment
     target = original if entry.replicas is None else tuple(entry.replicas)
     if entry.expected is not None and original not in (tuple(entry.expected), target):
-        raise MetadataConflict(f"its replicas are now {list(original)}, not {entry.expected}; make a new plan")
+        raise MetadataConflict(f"the replicas are now {list(original)}, not {entry.expected}; make a new plan")
     _check_target(image, state, target)
     wanted = None
     if target != original:
@@ -87,17 +87,17 @@ def _check_removal(image: MetadataImage, state: PartitionState, kept: tuple[int,
     """Refuse to drop new replicas that may be the only ones with some committed records (A5)."""
     dropped = set(state.replicas) - set(kept)
     if dropped and state.leader is None:
-        raise MetadataConflict("its new replicas cannot be removed while it has no leader")
+        raise MetadataConflict("the new replicas cannot be removed while the partition has no leader")
     needed = sorted(dropped & {*state.isr, *state.elr})
     if needed and len(set(state.isr) - dropped) < image.min_insync(state):
         raise MetadataConflict(
-            f"without the new replicas on brokers {needed}, too few would be in sync; "
+            f"without the new replicas on brokers {needed}, too few replicas would be in sync; "
             f"wait until brokers {[broker for broker in kept if broker not in state.isr]} have caught up"
         )
 
 
 def can_complete(image: MetadataImage, state: PartitionState) -> bool:
-    """A4: whether the target replicas can take over."""
+    """A4: whether enough target replicas are in the ISR to complete the reassignment."""
     topic = image.topic_by_id(state.topic_id)
     if state.reassignment is None or topic is None:
         return False
@@ -108,7 +108,7 @@ def can_complete(image: MetadataImage, state: PartitionState) -> bool:
 
 
 def complete_if_ready(image: MetadataImage, state: PartitionState) -> PartitionState:
-    """A4: end the reassignment if its target replicas can take over."""
+    """A4: complete the reassignment if enough target replicas are in the ISR."""
     if not can_complete(image, state):
         return state
     preferred = state.target[0]

@@ -54,7 +54,7 @@ def remove_broker(image: MetadataImage, index: int, command: RemoveBroker) -> De
         return _changed(image, roster)
     _check_added(image, broker_id)
     if broker_id not in roster.draining:
-        raise InvalidRequest(f"broker {broker_id} is not draining, so it was not removed")
+        raise InvalidRequest(f"broker {broker_id} cannot be removed because it is not draining; drain it first")
     held = sum(broker_id in p.replicas for topic in image.topics_by_id.values() for p in topic.partitions)
     if held:
         raise MetadataConflict(f"broker {broker_id} still has replicas ({held}); move them first", {"replicas": held})
@@ -73,7 +73,7 @@ def check_not_removed(image: MetadataImage, broker_id: int) -> None:
 def _check_added(image: MetadataImage, broker_id: int) -> None:
     check_not_removed(image, broker_id)
     if broker_id not in image.roster.added:
-        raise UnknownBroker(f"there is no observer {broker_id}")
+        raise UnknownBroker(f"broker {broker_id} does not exist or is not an observer")
 
 
 def _changed(image: MetadataImage, roster: Roster) -> Decision:

@@ -213,7 +213,7 @@ def _changed(view: SecurityView, index: int, reply: Mapping[str, Any] | None = N
 
 
 def super_users(view: SecurityView) -> set[str]:
-    """Return the principals that have an ACL allowing everything, and no ACL denying them the right to change ACLs.
+    """Return the principals that have an ACL allowing everything, and no ACL denying them permission to change ACLs.
 
     Users that do not exist are excluded, because they cannot log in. It does not matter whether security is enabled.
     """
@@ -275,7 +275,7 @@ def _token(view: SecurityView, token_id: str) -> Token:
 
 
 def password_level(image: MetadataImage) -> int:
-    """Return the feature level to use for a new password: that of SCRAM-SHA-512 only if every broker supports it."""
+    """Return the feature level that storing a new password needs. SCRAM-SHA-512 is used if all brokers support it."""
     upgraded = all(broker.level >= SCRAM_SHA_512_LEVEL for broker in image.brokers.values())
     return SCRAM_SHA_512_LEVEL if upgraded else SECURITY_LEVEL
 

@@ -96,7 +96,7 @@ def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> 
     count = len(topic.partitions)
     if count != command.expected_count:
         raise MetadataConflict(
-            f"topic {topic.name!r} has {count} partitions now, not {command.expected_count}; read it again",
+            f"topic {topic.name!r} has {count} partitions, expected {command.expected_count}; describe it and retry",
             {"partitions": count},
         )
     if not count < command.count_total <= MAX_PARTITIONS_PER_TOPIC:
@@ -123,7 +123,9 @@ def _assigned(image: MetadataImage, assignment: list[list[int]], count: int, fac
     if image.feature_level < KAFKA_LEVEL:
         raise InvalidRequest(f"replica assignments need feature level {KAFKA_LEVEL}; upgrade all brokers first")
     if len(assignment) != count:
-        raise InvalidReplicationFactor(f"{count} partitions are added, but {len(assignment)} are assigned")
+        raise InvalidReplicationFactor(
+            f"the replica assignment lists {len(assignment)} partitions, but {count} are being created"
+        )
     assignable = {broker.broker_id for broker in image.assignable}
     for replicas in assignment:
         if not len(replicas) == len(assignable.intersection(replicas)) == factor:

@@ -20,7 +20,7 @@ OFFSETS_TOPIC = "__consumer_offsets"
 
 
 DELETED_TOPIC_COST = 320
-"""Bytes counted for remembering a deleted topic. At most the cost of one offset, so a deletion never needs room."""
+"""Bytes counted for remembering a deleted topic. At most the cost of one offset, so deleting never adds bytes."""
 
 PartitionKey: TypeAlias = tuple[int, int]
 """(topic id, partition). A plain tuple of integers, because the garbage collector stops tracking those."""
@@ -87,7 +87,7 @@ class MemberState(msgspec.Struct, frozen=True):
     def resolve_epoch(self, short: int) -> int | None:
         """Convert an epoch sent by this KIP-848 member back to the full epoch; the inverse of `short_epoch`.
 
-        Returns None if `short` is not positive, the epoch is from before the member joined, or it is no KIP-848 member.
+        Returns None if `short` is not positive, the epoch predates the join, or this is not a KIP-848 member.
         """
         epoch = self.epoch - (short_epoch(self.epoch) - short) % SHORT_EPOCHS
         return epoch if short > 0 and self.kafka is not None and epoch >= self.kafka.joined else None
@@ -136,7 +136,7 @@ class GroupState(msgspec.Struct, frozen=True):
     def expired_topics(self, before_ms: int) -> dict[int, str]:
         """Return id -> name of the deleted topics that can be forgotten.
 
-        No member subscribes to them, and they were deleted, and the group last became empty, before `before_ms`.
+        A topic qualifies if no member subscribes to it, and if both its deletion and `emptied_ms` precede `before_ms`.
         """
         return {
             topic_id: name

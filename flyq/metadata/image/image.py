@@ -56,7 +56,7 @@ class Reassignment(msgspec.Struct, frozen=True):
 
 
 class PartitionState(msgspec.Struct, frozen=True):
-    """One partition. `leader` is in `isr` or None; `isr` and `elr` share no member (I11)."""
+    """One partition. `leader` is in `isr` or None; `isr` and `elr` (eligible leader replicas) are disjoint (I11)."""
 
     topic_id: int
     partition: int
@@ -125,7 +125,7 @@ class TopicState(msgspec.Struct, frozen=True):
 
 
 def min_insync_of(configs: Mapping[str, str], replication_factor: int) -> int:
-    """Return the effective `min.insync.replicas` (M in the rules), which is capped by the replication factor."""
+    """Return the effective `min.insync.replicas`, which is capped by the replication factor."""
     return min(int(configs.get(_MIN_INSYNC, _DEFAULT_MIN_INSYNC)), replication_factor)
 
 

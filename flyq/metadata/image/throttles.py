@@ -11,7 +11,7 @@ from flyq.model.ids import PartitionId
 
 
 class Rates(NamedTuple):
-    """Limits in bytes per second: on all throttled traffic from the leader, and on that to one follower."""
+    """Limits in bytes per second: on the throttled data that the leader sends, and that a follower receives."""
 
     leader: int | None
     follower: int | None

@@ -1,4 +1,4 @@
-"""A node's role, its election timer and PreVote. The library grants and counts the votes (RF8)."""
+"""A node's role, its election timer and PreVote. PySyncObj grants and counts the votes (RF8)."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Election:
         self.reset_timer(now)
 
     def heard_leader(self, now: int) -> bool:
-        """Whether a leader was heard within the minimum election timeout."""
+        """Whether a message from a leader arrived within the minimum election timeout."""
         return now - self._heard_at < self._config.election_min_ms * MS
 
     def on_vote_request(self, peer: int, request: VoteRequest, now: int, *, leader_active: bool) -> None:
@@ -118,7 +118,7 @@ class Election:
             self._count_pre_vote(self._config.node_id, now)
 
     def on_timeout_now(self, peer: int, term: int) -> None:
-        """Campaign without a PreVote, if the library accepts the request as the current leader's."""
+        """Campaign without a PreVote, if PySyncObj confirms that the request comes from the current leader."""
         if self.role is Role.FOLLOWER and self._eligible() and (last := self._library.campaign(peer, term)):
             self._start_round(Role.CANDIDATE, last, transfer=True)
 

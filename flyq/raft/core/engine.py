@@ -11,7 +11,7 @@ from flyq.raft.messages import Message
 
 
 class Engine:
-    """Timestamps events and batches the proposals of one turn."""
+    """Timestamps events and batches the proposals that arrive between two ticks."""
 
     def __init__(self, config: RaftConfig, boot: LoadedState, clock: Clock, random: Callable[[], float]) -> None:
         self._clock = clock

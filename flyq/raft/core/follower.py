@@ -25,7 +25,8 @@ class Follower:
         """Forget the previous leader. A partial snapshot is kept, because the next leader may have the same one."""
         self.term = self._state.term
         self.verified = 0
-        self._sent_at = 0  # of the leader's newest message, on the leader's clock
+        """The last index known to match the leader's log. It may not be durable yet."""
+        self._sent_at = 0  # when the leader sent its newest message, on the leader's clock
 
     def match(self) -> int:
         """The last index that matches the leader's log and is durable."""
@@ -39,7 +40,7 @@ class Follower:
         self._peers.send(leader, response)
 
     def on_append(self, peer: int, request: Append) -> None:
-        """Pass an append to the library and respond at once, without waiting for the disk."""
+        """Pass an append to PySyncObj and respond at once, without waiting for the disk."""
         state, generation = self._state, self._state.generation
         if request.term < self.term:
             self._reject(peer, request, 0, 0)

@@ -28,7 +28,7 @@ class Leader:
         self._elected_at = self._heartbeat_at = now
         self._confirmed = dict.fromkeys(peers.by_id, -1)  # the newest send time that each follower echoed
         self.transferring = False
-        """Set for the rest of the term: the lease is given up and proposals are rejected."""
+        """Set for the rest of the term: the lease is released and proposals are rejected."""
         self._targets: list[int] = []
         self._transfer_ends = self._second_target_at = 0
 
@@ -76,7 +76,7 @@ class Leader:
         progress.note_response(now)
 
     def advance_commit(self) -> None:
-        """Complete the proposals that the library now commits."""
+        """Complete the proposals that PySyncObj now considers committed."""
         self._library.advance_commit()
         self._outcomes += self.pending.committed(self._state.commit)
 

@@ -158,7 +158,7 @@ class Library:
         conf = pysyncobj.SyncObjConf(
             autoTick=False,
             commandsWaitLeader=False,
-            commandsQueueSize=_UNLIMITED,  # `PendingTable` bounds it
+            commandsQueueSize=_UNLIMITED,  # `PendingTable` enforces the limit
             dynamicMembershipChange=False,
             journalFile=self._journal,
             appendEntriesBatchSizeBytes=_UNLIMITED,  # a larger entry would be pickled
@@ -179,7 +179,7 @@ class Library:
         raft._SyncObj__raftLastApplied = 0
         self.next: dict[int, int] = raft._SyncObj__raftNextIndex
         self.match: dict[int, int] = raft._SyncObj__raftMatchIndex
-        self._transport._onNodeConnected(own)  # it campaigns only while connected to some node
+        self._transport._onNodeConnected(own)  # the library campaigns only while connected to some node
 
     def _deliver(self, peer: int, message: dict[str, Any]) -> list[dict[str, Any]]:
         self._transport._onMessageReceived(self._nodes[peer], message)
@@ -237,7 +237,7 @@ class Library:
             raft._SyncObj__raftState, raft._SyncObj__votedForNodeId = pysyncobj._RAFT_STATE.FOLLOWER, None
             raft._SyncObj__setCurrentTerm = _ignore
         elif (request.term, peer) == (self._state.term, self._state.vote):
-            return True  # Defect vote-not-repeated: a candidate that asks again gets no response.
+            return True  # Defect vote-not-repeated: a repeated vote request gets no response.
         last = {"last_log_index": request.last_index, "last_log_term": request.last_term}
         raft._SyncObj__onMessageReceived(self._nodes[peer], {"type": "request_vote", "term": request.term, **last})
         return bool(self._transport.take())

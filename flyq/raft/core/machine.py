@@ -283,7 +283,7 @@ class Machine:
 
     @property
     def full(self) -> bool:
-        """False while the node rejoins."""
+        """Whether the node is a full member. False while it rejoins (RF18)."""
         return self._state.full
 
     @property
@@ -314,7 +314,7 @@ class Machine:
 
     @property
     def followers(self) -> dict[int, Progress]:
-        """The other voters and the connected observers, while this node leads."""
+        """Replication state of the other voters and the connected observers; empty unless this node leads."""
         return self._leader.progress | self._leader.observers if self._leader else {}
 
     def status(self, now: int | None = None) -> Status:

@@ -10,7 +10,7 @@ from flyq.raft.messages import Message, RejoinDemand
 
 
 class Peer(msgspec.Struct):
-    """Another voter. A `life` is the random id of one run of its process; it is None while disconnected."""
+    """Another voter. `life` is the random id of one run of its process, or None while it is disconnected."""
 
     life: bytes | None = None
     last_life: bytes | None = None
@@ -44,7 +44,7 @@ class Peers:
     def connect(self, hello: PeerUp) -> bool:
         """Record a connection, and return whether the peer has restarted or is rejoining.
 
-        A peer that runs on an older copy of its data directory is told to rejoin (RF19).
+        A peer that runs on an older copy of its data directory is sent a `RejoinDemand` (RF19).
         """
         peer = self.by_id[hello.peer]
         restarted = hello.rejoin or hello.life != peer.last_life

@@ -33,7 +33,7 @@ class PersistentState:
         self.config = config
         self.term, self.vote = boot.term, boot.vote
         self.full = boot.full
-        """False while the node rejoins."""
+        """Whether the node is a full member. False while it rejoins (RF18)."""
         self.new = boot.new and not config.observer
         """True until the node first votes or begins to rejoin (RF22)."""
         self.snapshot = boot.snapshot
@@ -49,12 +49,12 @@ class PersistentState:
         self.term_seq = self.vote_seq = 0
         """The numbers of the steps that store the current term and the current vote."""
         self.done_seq = self._seq = 0
-        self._queued: list[tuple[Step, int]] = []  # each with the journal's last index after it
+        self._queued: list[tuple[Step, int]] = []  # (step, the journal's last index after that step)
         self._in_flight: deque[tuple[Step, int]] = deque()
         self._stall_at = 0
 
     def set_term(self, term: int, vote: int | None) -> None:
-        """Store a term and vote. Only the library calls this."""
+        """Store a term and vote. Only PySyncObj calls this."""
         if self._queued and isinstance(self._queued[-1][0], StoreTerm):  # superseded before the writer saw it
             self._queued.pop()
             self._seq -= 1

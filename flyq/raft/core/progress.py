@@ -17,7 +17,7 @@ response the leader streams entries anyway, so that the broker still learns that
 
 
 class Progress:
-    """Replication to one follower. The library holds the match and next indexes.
+    """Replication to one follower. PySyncObj holds the match and next indexes.
 
     Probes with one append at a time until the logs match, then streams within a window. Sends a snapshot if the next
     entry has been compacted.

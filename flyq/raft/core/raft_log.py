@@ -44,7 +44,7 @@ class RaftLog:
     def append(self, entry: Entry) -> None:
         """Append an entry. Raises `ValueError` unless it has the next index and at least the last term."""
         if entry.index != self.last_index + 1 or entry.term < self.last_term:
-            raise ValueError(f"entry {entry.index} of term {entry.term} does not follow {self.last_index}")
+            raise ValueError(f"entry {entry.index} of term {entry.term} does not follow entry {self.last_index}")
         self._entries.append(entry)
         self.last_index, self.last_term = entry.index, entry.term
 

@@ -14,7 +14,7 @@ RESEND_HEARTBEATS = 5
 class SnapshotSender:
     """Sends the snapshot that was newest when the transfer began.
 
-    The first chunk is empty and asks for the follower's offset, so a transfer resumes after a lost connection or a
+    The first chunk is empty and requests the follower's offset, so a transfer resumes after a lost connection or a
     change of leader.
     """
 

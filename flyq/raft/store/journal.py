@@ -58,7 +58,7 @@ def _filled(path: str) -> StorageFull:
 
 
 class Journal:
-    """An open journal whose records are all on the disk."""
+    """An open journal whose records are all on disk. A journal is sealed if it ends with an empty group (RF3c)."""
 
     def __init__(
         self, fs: FileSystem, path: str, header: JournalHeader, positions: Iterable[int], end_term: int

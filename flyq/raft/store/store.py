@@ -178,7 +178,7 @@ class RaftStore(ABC):
 
     def _append(self, entries: tuple[Entry, ...]) -> None:
         if entries[0].index != self.journal.end_index + 1:
-            raise ValueError(f"entry {entries[0].index} does not follow {self.journal.end_index}")
+            raise ValueError(f"entry {entries[0].index} does not follow entry {self.journal.end_index}")
         self.journal.append_group(entries)
 
     def _load(self, hint: int) -> tuple[SnapshotData | None, tuple[Entry, ...]]:
@@ -217,8 +217,8 @@ class RaftStore(ABC):
             )
         if max(end, covered) < hint:
             raise CorruptState(
-                f"{self._journal_path} ends at index {end}, but index {hint} was committed: its end is lost or "
-                f"damaged; {RESTORE}"
+                f"{self._journal_path} ends at index {end}, but index {hint} was committed: the last entries are "
+                f"lost or damaged; {RESTORE}"
             )
 
     def _load_snapshot(self) -> SnapshotData | None:
