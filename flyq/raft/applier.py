@@ -30,7 +30,7 @@ class Applier:
     """Applies entries to one state machine and notifies its subscribers. Stops permanently after a failure (RF2)."""
 
     def __init__(
-        self, machine: StateMachine, clock: Clock, answer: ResultCallback, on_failure: FailureCallback
+        self, machine: StateMachine, clock: Clock, on_result: ResultCallback, on_failure: FailureCallback
     ) -> None:
         self.index = 0
         """The index of the last applied entry, including no-ops."""
@@ -40,7 +40,7 @@ class Applier:
         """Called with the applied index after each slice."""
         self._machine = machine
         self._clock = clock
-        self._answer = answer
+        self._on_result = on_result
         self._on_failure = on_failure
         self._subscribers: list[tuple[AppliedCallback, RestoredCallback | None]] = []
         self._source: EntrySource | None = None
@@ -78,9 +78,9 @@ class Applier:
     def stop(self) -> None:
         """Stop applying entries, permanently."""
         self._stopped = True
-        self._tell_drained()
+        self._notify_drained()
 
-    def _tell_drained(self) -> None:
+    def _notify_drained(self) -> None:
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
 
@@ -89,50 +89,50 @@ class Applier:
         try:
             return self._machine.snapshot()
         except Exception as error:
-            failure = broken_promise(self.index, error)
+            failure = state_machine_failure(self.index, error)
             self._fail(failure)
             raise failure from error
 
     def _schedule(self) -> None:
         if not self._scheduled and not self._stopped and self.index < self._commit:
             self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._slice)
+            asyncio.get_running_loop().call_soon(self._apply_slice)
 
-    def _slice(self) -> None:
+    def _apply_slice(self) -> None:
         """Apply entries for about SLICE_SECONDS, then yield to the event loop."""
         self._scheduled = False
-        until = self._clock.monotonic() + SLICE_SECONDS
+        deadline = self._clock.monotonic() + SLICE_SECONDS
         while self.index < self._commit and not self._stopped:
             assert self._source is not None
             entries = self._source.entries(self.index + 1, min(self._commit, self.index + SLICE_ENTRIES))
-            if not entries or not self._apply(entries, until):
+            if not entries or not self._apply(entries, deadline):
                 break
         if not self._stopped:
             self.on_progress(self.index)
         if self._stopped or self.index >= self._commit:
-            self._tell_drained()
+            self._notify_drained()
         self._schedule()
 
-    def _apply(self, entries: tuple[Entry, ...], until: float) -> bool:
-        """Apply entries in order. Return False if the deadline `until` has passed or the applier has stopped."""
+    def _apply(self, entries: tuple[Entry, ...], deadline: float) -> bool:
+        """Apply entries in order. Return False if the deadline `deadline` has passed or the applier has stopped."""
         for entry in entries:
             try:
-                self._apply_one(entry)
+                self._apply_entry(entry)
             except Exception as error:
-                self._fail(broken_promise(entry.index, error))
+                self._fail(state_machine_failure(entry.index, error))
                 return False
-            if self._stopped or self._clock.monotonic() >= until:
+            if self._stopped or self._clock.monotonic() >= deadline:
                 return False
         return True
 
-    def _apply_one(self, entry: Entry) -> None:
+    def _apply_entry(self, entry: Entry) -> None:
         if entry.kind != KIND_COMMAND:
             self.index = entry.index
-            self._answer(entry.index, None)
+            self._on_result(entry.index, None)
             return
         result = self._machine.apply(entry.index, entry.command)
         self.index = self.last_command = entry.index
-        self._answer(entry.index, result)
+        self._on_result(entry.index, result)
         for applied, _ in self._subscribers:
             applied(entry.index, result)
 
@@ -141,7 +141,7 @@ class Applier:
         self._on_failure(error)
 
 
-def broken_promise(index: int, error: Exception) -> FlyqError:
+def state_machine_failure(index: int, error: Exception) -> FlyqError:
     """Convert an exception from the state machine or a subscriber into the node's fatal error."""
     if isinstance(error, NodeMustEnd):
         return error

@@ -11,7 +11,7 @@ from flyq.host.filesystem import NO_ROOM, FileSystem
 from flyq.model.errors import StorageFailed, StorageFull
 from flyq.model.limits import RAFT_DISK_MARGIN
 from flyq.model.units import format_size
-from flyq.raft.store.journal import check_room
+from flyq.raft.store.journal import check_free_space
 
 _log = logging.getLogger("flyq.raft")
 
@@ -19,7 +19,7 @@ SYNC_FACTOR = 5
 """The election timeout should be at least this many times the duration of an fsync."""
 SYNC_PROBES = 3
 PROBE_BYTES = 512
-LOG_SECONDS = 10.0
+WARNING_INTERVAL_SECONDS = 10.0
 """The minimum interval between slow disk warnings."""
 
 
@@ -33,47 +33,47 @@ class DiskWatch:
     def __init__(self, fs: FileSystem, directory: str, clock: Clock, election_ms: int | None) -> None:
         self._fs, self._directory, self._clock = fs, directory, clock
         self._election_ms = election_ms
-        self._room: int | None = None
-        self._logged = float("-inf")
+        self._available_bytes: int | None = None
+        self._last_warning_at = float("-inf")
         self.on_sync: Callable[[float], None] = lambda seconds: None
         self.on_full: Callable[[], object] = lambda: None
         """Called when a cluster member's write begins to wait for space."""
 
-    def take_room(self, size: int, unwritten: int) -> None:
+    def reserve_space(self, size: int, unwritten: int) -> None:
         """Reserve `size` bytes for a proposal, in addition to `unwritten` queued bytes, or raise `StorageFull`.
 
         Free space is cached for one event loop iteration.
         """
-        if self._room is None:
-            self._room = self._free() - RAFT_DISK_MARGIN - unwritten
-            asyncio.get_running_loop().call_soon(self._forget_room)
-        if self._room < size:
-            self._room = None  # a retry must measure the free space again
+        if self._available_bytes is None:
+            self._available_bytes = self._free_bytes() - RAFT_DISK_MARGIN - unwritten
+            asyncio.get_running_loop().call_soon(self._clear_cached_space)
+        if self._available_bytes < size:
+            self._available_bytes = None  # a retry must measure the free space again
             raise StorageFull(
                 f"the disk of {self._directory} is full: nothing was changed; free some space and try again"
             )
-        self._room -= size
+        self._available_bytes -= size
 
     def check_snapshot(self, size: int, unwritten: int) -> None:
         """Check that a snapshot and the rewritten journal, `size` bytes in all, fit after `unwritten` queued bytes.
 
         Raises `StorageFull` if they do not, or `StorageFailed` if the free space cannot be read.
         """
-        free = self._free()
+        free = self._free_bytes()
         if free < size + unwritten + RAFT_DISK_MARGIN:
             raise StorageFull(
                 f"the disk of {self._directory} has {format_size(free)} free, but a snapshot needs "
                 f"{format_size(size)}; nothing was changed; free some space and try again"
             )
 
-    def _free(self) -> int:
+    def _free_bytes(self) -> int:
         try:
             return self._fs.disk_usage(self._directory).free
         except OSError as error:
             raise StorageFailed(f"{self._directory}: {error.strerror or error}; nothing was changed") from error
 
-    def _forget_room(self) -> None:
-        self._room = None
+    def _clear_cached_space(self) -> None:
+        self._available_bytes = None
 
     def measure_sync(self, probes: int = SYNC_PROBES) -> float:
         """Time `probes` small durable writes and return the slowest in seconds, or 0 if the disk is full.
@@ -82,7 +82,7 @@ class DiskWatch:
         """
         path = f"{self._directory}/probe.tmp"
         try:
-            check_room(self._fs, path, probes * PROBE_BYTES)
+            check_free_space(self._fs, path, probes * PROBE_BYTES)
             return self._probe(path, probes)
         except StorageFull:
             return 0.0
@@ -111,9 +111,9 @@ class DiskWatch:
         if self._election_ms is None:
             return
         now = self._clock.monotonic()
-        if seconds * SYNC_FACTOR * 1000 <= self._election_ms or now < self._logged + LOG_SECONDS:
+        if seconds * SYNC_FACTOR * 1000 <= self._election_ms or now < self._last_warning_at + WARNING_INTERVAL_SECONDS:
             return
-        self._logged = now
+        self._last_warning_at = now
         _log.warning(
             "syncing %s took %d ms; the election timeout (%d ms) should be %d times the sync time to avoid needless "
             "elections; use a faster disk or longer timeouts",

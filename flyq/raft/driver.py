@@ -84,8 +84,8 @@ class Driver:
         self._applier, self._tickets = applier, tickets
         self.hello, self._clock, self._fail = hello, clock, fail
         self._loop = asyncio.get_running_loop()
-        self._lives: dict[int, bytes] = {}
-        self._saves: dict[int, asyncio.Future[None]] = {}
+        self._process_ids: dict[int, bytes] = {}
+        self._snapshot_writes: dict[int, asyncio.Future[None]] = {}
         self._unwritten: list[tuple[int, int]] = []
         self._watchers: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
         self._scheduled = self._stopped = False
@@ -101,19 +101,19 @@ class Driver:
         """Schedule a turn for the next event loop iteration."""
         if not self._scheduled and not self._stopped:
             self._scheduled = True
-            self._loop.call_soon(self._woken)
+            self._loop.call_soon(self._run_scheduled_turn)
 
     def handle(self, event: Event) -> None:
         """Deliver an event to the machine and schedule a turn."""
         if not self._stopped:
-            self._check_late()
+            self._check_loop_stall()
             self._guarded(lambda: self.engine.handle(event))
             self.wake()
 
     def turn(self) -> None:
         """Run a turn immediately."""
         if not self._stopped:
-            self._check_late()
+            self._check_loop_stall()
             self._guarded(self._turn)
 
     def stop(self) -> None:
@@ -128,11 +128,11 @@ class Driver:
 
     def give_up(self, error: FlyqError) -> None:
         """Fail the pending snapshot writes with `error`."""
-        for future in self._saves.values():
+        for future in self._snapshot_writes.values():
             if not future.done():
                 future.set_exception(type(error)(error.message, dict(error.details)))
                 future.exception()  # mark it as retrieved: the caller may have been cancelled
-        self._saves.clear()
+        self._snapshot_writes.clear()
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Wait until `condition`, which is checked after each turn, holds or the driver stops."""
@@ -141,7 +141,7 @@ class Driver:
             self._watchers.append((condition, future))
             await future
 
-    def _woken(self) -> None:
+    def _run_scheduled_turn(self) -> None:
         self._scheduled = False
         self.turn()
 
@@ -155,9 +155,9 @@ class Driver:
         try:
             action()
         except Exception as error:
-            self._fail(_broken(error))
+            self._fail(_as_fatal_error(error))
 
-    def _check_late(self) -> None:
+    def _check_loop_stall(self) -> None:
         """Detect an event loop stall and report it to the machine before any other event (RF10).
 
         Every entry point calls this, because buffered messages and completed writes can run before the overdue timer.
@@ -180,7 +180,7 @@ class Driver:
 
     def _turn(self) -> None:
         self.engine.tick()
-        self._act(self.engine.take_ready())
+        self._process_ready(self.engine.take_ready())
         if self._watchers:
             self._wake_watchers()
 
@@ -196,10 +196,10 @@ class Driver:
 
     # -- the machine's outputs --------------------------------------------------------------------------------
 
-    def _act(self, ready: Ready) -> None:
+    def _process_ready(self, ready: Ready) -> None:
         """Execute the machine's outputs; see `Ready`."""
         if ready.steps:
-            self._count(ready.steps)
+            self._track_steps(ready.steps)
             self._writer.put(ready.steps)
         previous, body = None, b""
         for peer, message in ready.messages:
@@ -213,9 +213,9 @@ class Driver:
             self._tickets.outcome(outcome)
         self._applier.commit(self.engine.machine, ready.commit)
         if ready.leadership is not None:
-            self._tell(ready.leadership)
+            self._report_leadership(ready.leadership)
 
-    def _count(self, steps: Sequence[Step]) -> None:
+    def _track_steps(self, steps: Sequence[Step]) -> None:
         for step in steps:
             if isinstance(step, AppendGroup):
                 size = total_cost(step.entries)
@@ -223,10 +223,10 @@ class Driver:
                 self.unwritten_bytes += size
                 self.appended_bytes += size
             elif isinstance(step, SaveSnapshot):
-                self._saves[step.seq] = self._loop.create_future()
+                self._snapshot_writes[step.seq] = self._loop.create_future()
                 self.appended_bytes = 0
 
-    def _tell(self, leadership: Leadership) -> None:
+    def _report_leadership(self, leadership: Leadership) -> None:
         if leadership.role in (Role.FOLLOWER, Role.LEADER) and leadership.leader is not None:
             self.leader_changes += 1
             _log.log(
@@ -241,18 +241,18 @@ class Driver:
         """Report a completed write. A commit hint (`hint`) unblocks nothing, so it does not trigger a turn."""
         self.waits_for_room = False
         if hint:
-            self._check_late()
+            self._check_loop_stall()
             self._guarded(lambda: self.engine.handle(done))
             return
         while self._unwritten and self._unwritten[0][0] <= done.seq:
             self.unwritten_bytes -= self._unwritten.pop(0)[1]
         self.handle(done)
-        for seq in [seq for seq in self._saves if seq <= done.seq]:
-            future = self._saves.pop(seq)
+        for seq in [seq for seq in self._snapshot_writes if seq <= done.seq]:
+            future = self._snapshot_writes.pop(seq)
             if future.done():
                 continue
             if done.refused and seq == done.seq:
-                _refuse(future, "not enough disk space for a snapshot; nothing was written")
+                _fail_with_storage_full(future, "not enough disk space for a snapshot; nothing was written")
             else:
                 future.set_result(None)
 
@@ -262,8 +262,8 @@ class Driver:
         Queued snapshots are still written if space is freed, but their callers get `StorageFull` now.
         """
         self.waits_for_room = True
-        for future in self._saves.values():
-            _refuse(future, "the disk is full; the snapshot is queued behind earlier writes")
+        for future in self._snapshot_writes.values():
+            _fail_with_storage_full(future, "the disk is full; the snapshot is queued behind earlier writes")
 
     def save_snapshot(self, body: bytes) -> asyncio.Future[None] | None:
         """Queue `body`, the state at the applied index, as a snapshot and return a future for the write.
@@ -272,18 +272,20 @@ class Driver:
         """
         if self.waits_for_room:
             refused: asyncio.Future[None] = self._loop.create_future()
-            _refuse(refused, "the disk is full and other writes are waiting for space; no snapshot was started")
+            _fail_with_storage_full(
+                refused, "the disk is full and other writes are waiting for space; no snapshot was started"
+            )
             return refused
-        before = set(self._saves)
+        before = set(self._snapshot_writes)
         self.handle(SnapshotTaken(self._applier.index, body))
         self.turn()
-        new = [future for seq, future in self._saves.items() if seq not in before]
+        new = [future for seq, future in self._snapshot_writes.items() if seq not in before]
         return new[0] if new else None
 
     @property
     def saving(self) -> bool:
         """Whether a snapshot is being written, or a new one would have to wait for disk space."""
-        return bool(self._saves) or self.waits_for_room
+        return bool(self._snapshot_writes) or self.waits_for_room
 
     @property
     def applied(self) -> int:
@@ -293,7 +295,7 @@ class Driver:
     @property
     def proposals(self) -> int:
         """The total number of commands and barriers proposed on this node."""
-        return self._tickets.taken
+        return self._tickets.total_issued
 
     # -- transport callbacks ------------------------------------------------------------------------------------
 
@@ -303,7 +305,7 @@ class Driver:
 
     def peer_connected(self, peer: int, hello: Hello) -> None:
         """See `Receiver.peer_connected`."""
-        self._lives[peer] = hello.life
+        self._process_ids[peer] = hello.life
         self.handle(PeerUp(peer, hello.incarnation, hello.life, hello.rejoin))
 
     def peer_message(self, peer: int, body: bytes) -> None:
@@ -311,23 +313,23 @@ class Driver:
         message = messages.decode(body)
         if self._stopped:
             return
-        self._check_late()
-        self._guarded(lambda: self.engine.receive(peer, self._lives[peer], message))
+        self._check_loop_stall()
+        self._guarded(lambda: self.engine.receive(peer, self._process_ids[peer], message))
         self.wake()
 
     def peer_lost(self, peer: int) -> None:
         """See `Receiver.peer_lost`."""
-        self._lives.pop(peer, None)
+        self._process_ids.pop(peer, None)
         self.handle(PeerDown(peer))
 
 
-def _refuse(future: asyncio.Future[None], why: str) -> None:
+def _fail_with_storage_full(future: asyncio.Future[None], reason: str) -> None:
     if not future.done():
-        future.set_exception(StorageFull(f"{why}; free some space"))
+        future.set_exception(StorageFull(f"{reason}; free some space"))
         future.exception()  # mark it as retrieved: the future may never be awaited
 
 
-def _broken(error: Exception) -> FlyqError:
+def _as_fatal_error(error: Exception) -> FlyqError:
     """Convert an exception from the Raft code into the node's fatal error."""
     if isinstance(error, FlyqError):
         return error

@@ -33,15 +33,15 @@ def encode_hint(cluster_id: str, commit: int) -> bytes:
 
 def newest_hint(data: bytes, cluster_id: str) -> int:
     """Return the highest commit index among the valid hints in `data`, or 0 if there are none."""
-    best, seed = 0, cluster_id.encode()
-    at = data.find(_TAG)
-    while at >= 0:
-        head = data[at : at + _HINT.size]
-        crc = data[at + _HINT.size : at + HINT_SIZE]
+    highest, seed = 0, cluster_id.encode()
+    position = data.find(_TAG)
+    while position >= 0:
+        head = data[position : position + _HINT.size]
+        crc = data[position + _HINT.size : position + HINT_SIZE]
         if len(crc) == _CRC.size and _CRC.unpack(crc)[0] == crc32c(seed + head):
-            best = max(best, int(_HINT.unpack(head)[1]))
-        at = data.find(_TAG, at + 1)
-    return best
+            highest = max(highest, int(_HINT.unpack(head)[1]))
+        position = data.find(_TAG, position + 1)
+    return highest
 
 
 class Hints:
@@ -62,7 +62,7 @@ class Hints:
 
     def note(self, commit: int) -> None:
         """Append a hint without syncing it. A short write leaves an invalid hint, which `load` skips."""
-        with _without_room():
+        with _ignore_disk_full():
             if self._file is None:
                 self._file = self._fs.open_append(self._path)
                 self._size = self._file.size()
@@ -74,7 +74,7 @@ class Hints:
     def replace(self, commit: int) -> None:
         """Durably replace all hints with this one. On a full disk the old hints remain."""
         self.close()
-        with _without_room():
+        with _ignore_disk_full():
             write_durably(self._fs, self._path, encode_hint(self._cluster_id, commit))
 
     def close(self) -> None:
@@ -85,7 +85,7 @@ class Hints:
 
 
 @contextlib.contextmanager
-def _without_room() -> Iterator[None]:
+def _ignore_disk_full() -> Iterator[None]:
     """Ignore a full disk: a lost hint is no reason to stop the node."""
     try:
         yield

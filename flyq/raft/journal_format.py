@@ -137,73 +137,77 @@ def scan(data: bytes, path: str) -> Scan:
     header = decode_header(data, path)
     entries: list[Entry] = []
     positions: list[int] = []
-    at, end = header.size, len(data)
+    position, end = header.size, len(data)
     index, term = header.base_index, header.base_term
-    grouped = False
-    while at < end:
-        durable = _group_at(data, at, header.salt)
+    in_group = False
+    while position < end:
+        durable = _group_at(data, position, header.salt)
         if durable is not None:
             if durable != index:
-                raise CorruptState(f"{path} has a gap at byte {at}: expected index {durable}, found {index}; {RESTORE}")
-            grouped = True
-            at += GROUP_SIZE
+                raise CorruptState(
+                    f"{path} has a gap at byte {position}: expected index {durable}, found {index}; {RESTORE}"
+                )
+            in_group = True
+            position += GROUP_SIZE
             continue
-        entry = record_at(data, at, header.salt) if grouped else None
+        entry = record_at(data, position, header.salt) if in_group else None
         if entry is None:
             break
         if entry.index != index + 1 or entry.term < term:
             raise CorruptState(
-                f"{path} has a gap at byte {at}: index {entry.index} of term {entry.term} follows index {index} of "
-                f"term {term}; {RESTORE}"
+                f"{path} has a gap at byte {position}: index {entry.index} of term {entry.term} follows index "
+                f"{index} of term {term}; {RESTORE}"
             )
         entries.append(entry)
-        positions.append(at)
+        positions.append(position)
         index, term = entry.index, entry.term
-        at += RECORD_HEAD + len(entry.command)
-    if at < end:
-        _refuse_damage_before_a_group(data, at, index, header.salt, path)
-    return Scan(header, entries, positions, at)
+        position += RECORD_HEAD + len(entry.command)
+    if position < end:
+        _check_is_torn_write(data, position, index, header.salt, path)
+    return Scan(header, entries, positions, position)
 
 
-def _refuse_damage_before_a_group(data: bytes, at: int, index: int, salt: bytes, path: str) -> None:
-    """Raise `CorruptState` if a valid group follows the invalid bytes at `at`.
+def _check_is_torn_write(data: bytes, position: int, index: int, salt: bytes, path: str) -> None:
+    """Raise `CorruptState` if a valid group follows the invalid bytes at `position`.
 
     A group is written only once all earlier data is durable, so such bytes cannot be a torn write.
     """
-    later = data.find(_GROUP_TAG, at + 1)
-    while later >= 0:
-        durable = _group_at(data, later, salt)
+    next_group = data.find(_GROUP_TAG, position + 1)
+    while next_group >= 0:
+        durable = _group_at(data, next_group, salt)
         if durable is not None:
             raise CorruptState(
-                f"{path} is damaged at byte {at}, after index {index}; it was not truncated because entries up to "
-                f"index {durable} were durable; {RESTORE}"
+                f"{path} is damaged at byte {position}, after index {index}; it was not truncated because entries "
+                f"up to index {durable} were durable; {RESTORE}"
             )
-        later = data.find(_GROUP_TAG, later + 1)
+        next_group = data.find(_GROUP_TAG, next_group + 1)
 
 
 def _group_crc(salt: bytes, position: int, head: bytes) -> int:
     return int(crc32c(salt + _POSITION.pack(position) + head))
 
 
-def _group_at(data: bytes, at: int, salt: bytes) -> int | None:
-    """Return the durable index in the group header at byte `at`, or None if there is no valid header."""
-    head = data[at : at + _GROUP.size]
-    if head[:4] != _GROUP_TAG or len(data) - at < GROUP_SIZE:
+def _group_at(data: bytes, position: int, salt: bytes) -> int | None:
+    """Return the durable index in the group header at byte `position`, or None if there is no valid header."""
+    head = data[position : position + _GROUP.size]
+    if head[:4] != _GROUP_TAG or len(data) - position < GROUP_SIZE:
         return None
-    if _CRC.unpack_from(data, at + _GROUP.size)[0] != _group_crc(salt, at, head):
+    if _CRC.unpack_from(data, position + _GROUP.size)[0] != _group_crc(salt, position, head):
         return None
     return int(_GROUP.unpack(head)[1])
 
 
-def record_at(data: bytes, at: int, salt: bytes) -> Entry | None:
-    """Decode the record at byte `at`, or return None if there is no valid record."""
-    if len(data) - at < RECORD_HEAD:
+def record_at(data: bytes, position: int, salt: bytes) -> Entry | None:
+    """Decode the record at byte `position`, or return None if there is no valid record."""
+    if len(data) - position < RECORD_HEAD:
         return None
-    tag, kind, size, index, term = _RECORD.unpack_from(data, at)
-    start = at + RECORD_HEAD
+    tag, kind, size, index, term = _RECORD.unpack_from(data, position)
+    start = position + RECORD_HEAD
     if tag != _RECORD_TAG or kind not in KINDS or size > MAX_COMMAND_BYTES or len(data) - start < size:
         return None
     command = data[start : start + size]
-    if _CRC.unpack_from(data, at + _RECORD.size)[0] != crc32c(command, crc32c(salt + data[at : at + _RECORD.size])):
+    if _CRC.unpack_from(data, position + _RECORD.size)[0] != crc32c(
+        command, crc32c(salt + data[position : position + _RECORD.size])
+    ):
         return None
     return Entry(index, term, kind, command)

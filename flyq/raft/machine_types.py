@@ -60,7 +60,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The writer counts as stalled if it completes no step for this long (RF1c)."""
     rejoin_ask_ms: int = 200
     """How often a rejoining node repeats its `TermQuery` (RF18)."""
-    founding_wait_ms: int = 5000
+    first_election_wait_ms: int = 5000
     """How long a new cluster's first election waits for absent voters. Covers connecting and one timeout (RF22)."""
     stall_grace_ms: int = 200
     """After a stall of its own process, a node reads messages for this long before it times out any peer (RF10)."""
@@ -131,7 +131,7 @@ class Tick(msgspec.Struct, frozen=True):
 
 
 class Received(msgspec.Struct, frozen=True):
-    """A message from an authenticated `peer`. `life` is the process id in the connection's hello."""
+    """A message from an authenticated `peer`. `life` comes from the connection's `Hello`."""
 
     peer: int
     life: bytes

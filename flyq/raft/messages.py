@@ -33,7 +33,7 @@ from flyq.raft.journal_format import KINDS, Entry
 U62: TypeAlias = Annotated[int, Meta(ge=0, le=2**62)]
 U32: TypeAlias = Annotated[int, Meta(ge=0, le=2**32 - 1)]
 Size: TypeAlias = Annotated[int, Meta(ge=0, le=MAX_SNAPSHOT_BYTES)]
-Life: TypeAlias = Annotated[bytes, Meta(min_length=8, max_length=32)]
+ProcessId: TypeAlias = Annotated[bytes, Meta(min_length=8, max_length=32)]
 
 
 class _Wire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -43,14 +43,14 @@ class _Wire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
 class Hello(_Wire, frozen=True):
     """The first message on a connection, in both directions (RF19).
 
-    `life` is a random process id, new at every start. `incarnation` is the broker's durable incarnation number.
+    `life` is the process id, which is random at every start. `incarnation` is the broker's durable incarnation number.
     """
 
     term: U62
     cluster_id: Annotated[str, Meta(min_length=1, max_length=MAX_CLUSTER_ID)]
     node_id: U32
     incarnation: U62
-    life: Life
+    life: ProcessId
     rejoin: bool
 
 
@@ -215,7 +215,7 @@ _TYPES: dict[int, type[_Wire]] = {
     10: TermReply,
     11: RejoinDemand,
 }
-_NUMBERS: dict[type[Any], int] = {kind: number for number, kind in _TYPES.items()}
+_TYPE_IDS: dict[type[Any], int] = {kind: number for number, kind in _TYPES.items()}
 
 
 def encode(message: Message) -> bytes:
@@ -226,13 +226,13 @@ def encode(message: Message) -> bytes:
         parts: list[bytes] = []
         for entry in message.entries:
             parts += (_ENTRY.pack(entry.term, entry.kind, len(entry.command)), entry.command)
-        return _joined(_APPEND, fields, *parts)
+        return _pack_message(_APPEND, fields, *parts)
     if isinstance(message, SnapshotChunk):
-        return _joined(_CHUNK, fields[:-1], message.data)
-    return _joined(_NUMBERS[type(message)], fields)
+        return _pack_message(_CHUNK, fields[:-1], message.data)
+    return _pack_message(_TYPE_IDS[type(message)], fields)
 
 
-def _joined(number: int, fields: list[Any], *payload: bytes) -> bytes:
+def _pack_message(number: int, fields: list[Any], *payload: bytes) -> bytes:
     head = cbor.encode([number, *fields])
     return b"".join((_HEAD_SIZE.pack(len(head)), head, *payload))
 
@@ -241,7 +241,7 @@ def decode(data: Buffer) -> Message:
     """Decode a message. Raises `MalformedFrame` for any invalid input."""
     if len(data) > MAX_RAFT_MESSAGE:
         raise MalformedFrame(f"a Raft message has {len(data)} bytes; at most {MAX_RAFT_MESSAGE} are allowed")
-    head, payload = _parted(memoryview(data))
+    head, payload = _split_message(memoryview(data))
     try:
         value = cbor.decode(head, max_depth=2)
     except MalformedCbor as error:
@@ -257,13 +257,13 @@ def decode(data: Buffer) -> Message:
     except msgspec.ValidationError as error:
         raise MalformedFrame(f"invalid Raft message of type {kind.__name__.lstrip('_')}: {error}") from None
     if isinstance(message, _WireAppend):
-        return _append(message, payload)
+        return _decode_append(message, payload)
     if payload:
         raise MalformedFrame(f"{len(payload)} bytes follow a Raft message of type {kind.__name__}")
     return message  # type: ignore[return-value]  # the table's classes are those of Message
 
 
-def _parted(data: memoryview) -> tuple[memoryview, memoryview]:
+def _split_message(data: memoryview) -> tuple[memoryview, memoryview]:
     """Split a message into its head and payload."""
     if len(data) < _HEAD_SIZE.size:
         raise MalformedFrame("a Raft message is too short to contain its head size")
@@ -276,26 +276,26 @@ def _parted(data: memoryview) -> tuple[memoryview, memoryview]:
     return data[_HEAD_SIZE.size : end], data[end:]
 
 
-def _append(wire: _WireAppend, payload: memoryview) -> Append:
+def _decode_append(wire: _WireAppend, payload: memoryview) -> Append:
     """Parse an append's entries, validate them against its head and assign their indexes."""
     entries = []
-    term, at = wire.prev_term, 0
+    term, position = wire.prev_term, 0
     for index in range(wire.prev_index + 1, wire.prev_index + wire.count + 1):
-        start = at + _ENTRY.size
+        start = position + _ENTRY.size
         if start > len(payload):
             raise MalformedFrame(f"an append of {wire.count} entries ends before entry {index}")
-        entry_term, kind, size = _ENTRY.unpack_from(payload, at)
-        at = start + size
-        if size > MAX_COMMAND_BYTES or at > len(payload):
+        entry_term, kind, size = _ENTRY.unpack_from(payload, position)
+        position = start + size
+        if size > MAX_COMMAND_BYTES or position > len(payload):
             raise MalformedFrame(f"entry {index} of an append declares {size} bytes, but {len(payload) - start} follow")
         if kind not in KINDS or not term <= entry_term <= wire.term:
             raise MalformedFrame(
                 f"invalid append in term {wire.term}: entry {index} has kind {kind}, term {entry_term}"
             )
         term = entry_term
-        entries.append(Entry(index, entry_term, kind, bytes(payload[start:at])))
-    if at != len(payload):
-        raise MalformedFrame(f"{len(payload) - at} bytes follow the entries of an append")
+        entries.append(Entry(index, entry_term, kind, bytes(payload[start:position])))
+    if position != len(payload):
+        raise MalformedFrame(f"{len(payload) - position} bytes follow the entries of an append")
     if wire.last_index < wire.prev_index + wire.count:
         raise MalformedFrame(f"an append extends beyond the sender's last index {wire.last_index}")
     return Append(

@@ -15,7 +15,7 @@ from flyq.host.filesystem import FileSystem
 from flyq.model.errors import BrokerShuttingDown, FlyqError, InvalidRequest, NotReady, OutcomeUnknown
 from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_COMMAND_BYTES
 from flyq.net.peer.transport import LIFE_SIZE, Hello, Transport
-from flyq.raft.applier import Applier, broken_promise
+from flyq.raft.applier import Applier, state_machine_failure
 from flyq.raft.core.raft_log import ENTRY_COST
 from flyq.raft.disk_watch import DiskWatch
 from flyq.raft.driver import Driver
@@ -77,13 +77,13 @@ class ClusterNode:
         self._config = config.validate()
         self._hello = Hello(cluster_id, config.node_id, incarnation, random_bytes(LIFE_SIZE))
         self._transport = transport
-        self._report = on_failure
+        self._on_failure = on_failure
         self._clock = clock or SystemClock()
         self._random = (rng or random.Random()).random
         self._random_bytes = random_bytes
         self._tickets = TicketTable(config.max_pending_bytes)
         self._applier = Applier(machine, self._clock, self._tickets.applied, self._fail)
-        self._applier.on_progress = self._progressed
+        self._applier.on_progress = self._on_applied
         self._proposal_us = int(proposal_seconds * 1_000_000)
         self._snapshot_bytes = self._snapshot_due = snapshot_bytes
         self._driver: Driver | None = None
@@ -107,13 +107,13 @@ class ClusterNode:
             lambda step: self._store.execute(step), self._step_done, self._fail, self._disk_full, self._clock
         )
         try:
-            boot = await self._load(self._writer)
-            self._restore(boot)
-            driver = self._start_engine(boot)
+            loaded = await self._load(self._writer)
+            self._restore(loaded)
+            driver = self._start_engine(loaded)
             self._applier.commit(driver.engine.machine, driver.engine.machine.commit)
             await self._applier.drained()
             if self._failure is None:
-                await self._join(driver)
+                await self._join_cluster(driver)
             if self._failure is not None:
                 raise self._failure
         except BaseException as error:
@@ -136,7 +136,7 @@ class ClusterNode:
         self._open = False
         try:
             if self._failure is None:
-                await self._hand_over()
+                await self._prepare_shutdown()
             await self._close_transport()
             self._writer.give_up_room()
             if self._failure is None:
@@ -148,7 +148,9 @@ class ClusterNode:
                 self._driver.stop()
             self._applier.stop()
             await self._writer.close()
-            self._give_up(OutcomeUnknown("the broker stopped before the command was confirmed; read the state again"))
+            self._fail_pending(
+                OutcomeUnknown("the broker stopped before the command was confirmed; read the state again")
+            )
             self._stopped.set_result(None)
 
     async def _load(self, writer: ClusterWriter) -> LoadedState:
@@ -160,8 +162,8 @@ class ClusterNode:
             random_bytes=self._random_bytes,
             has_peers=len(self._config.voters) > 1,
         )
-        boot = await writer.call(store.load_member)
-        if boot.loss_accepted:
+        loaded = await writer.call(store.load_member)
+        if loaded.loss_accepted:
             _log.warning(
                 "an operator forced node %d to become a voter without the unreachable brokers; acknowledged metadata "
                 "changes may be lost",
@@ -169,39 +171,39 @@ class ClusterNode:
                 extra={"fields": {"event": "raft_loss_accepted"}},
             )
         self.disk.judge(await writer.call(self.disk.measure_sync))
-        return boot
+        return loaded
 
-    def _restore(self, boot: LoadedState) -> None:
-        if boot.snapshot is not None:
+    def _restore(self, loaded: LoadedState) -> None:
+        if loaded.snapshot is not None:
             try:
-                self._applier.restore(boot.snapshot)
+                self._applier.restore(loaded.snapshot)
             except FlyqError:
                 raise
             except Exception as error:
-                raise broken_promise(boot.snapshot.index, error) from error
+                raise state_machine_failure(loaded.snapshot.index, error) from error
 
-    def _start_engine(self, boot: LoadedState) -> Driver:
+    def _start_engine(self, loaded: LoadedState) -> Driver:
         from flyq.raft.core.engine import Engine  # imports PySyncObj, so `check_library` must run first
 
         assert self._writer is not None
-        engine = Engine(self._config, boot, self._clock, self._random)
+        engine = Engine(self._config, loaded, self._clock, self._random)
         parts = self._writer, self._transport, self._applier, self._tickets, self._hello, self._clock, self._fail
         self._driver = Driver(engine, *parts)
         # Count the existing journal, or a series of short runs would never trigger a snapshot.
         self._driver.appended_bytes = self._store.journal.size
         return self._driver
 
-    async def _join(self, driver: Driver) -> None:
+    async def _join_cluster(self, driver: Driver) -> None:
         await self._transport.start(driver)
 
-    async def _hand_over(self) -> None:
+    async def _prepare_shutdown(self) -> None:
         """Wait for pending proposals and then for a leadership transfer, each for at most one election timeout."""
         driver = self._driver
         assert driver is not None
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._config.election_min_ms / 1000):
                 await self._tickets.emptied()
-        if self._leads() and len(self._config.voters) > 1:
+        if self._has_leader_role() and len(self._config.voters) > 1:
             driver.handle(TransferRequest())
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._config.election_max_ms / 1000):
@@ -227,14 +229,14 @@ class ClusterNode:
 
     def leader(self) -> int | None:
         """See `Consensus.leader`."""
-        if not self._alive():
+        if not self._is_running():
             return None
         leader = self._live().engine.machine.leader
         return leader if leader != self.node_id or self.is_leader() else None
 
     def is_leader(self) -> bool:
         """See `Consensus.is_leader`. Checks the lease at every call (RF10)."""
-        if not self._alive() or not self._open:
+        if not self._is_running() or not self._open:
             return False
         engine = self._live().engine
         return engine.machine.has_lease(engine.now())
@@ -265,8 +267,10 @@ class ClusterNode:
     def successors(self) -> list[int]:
         """The connected voters that could become the next leader, most up to date first (RF8)."""
         machine = self._live().engine.machine
-        able = [node for node, progress in machine.progress.items() if not progress.rejoin and machine.peers[node].life]
-        return sorted(able, key=lambda node: (-machine.progress[node].match, node))
+        eligible = [
+            node for node, progress in machine.progress.items() if not progress.rejoin and machine.peers[node].life
+        ]
+        return sorted(eligible, key=lambda node: (-machine.progress[node].match, node))
 
     def begin_transfer(self, target: int) -> None:
         """Start to transfer leadership, without waiting for the result."""
@@ -282,7 +286,7 @@ class ClusterNode:
         """Record a peer's incarnation from the metadata (RF19)."""
         self._live().handle(IncarnationSeen(peer, incarnation))
 
-    def _alive(self) -> bool:
+    def _is_running(self) -> bool:
         return self._driver is not None and self._failure is None and (self._stopped is None or self._open)
 
     def _live(self) -> Driver:
@@ -290,7 +294,7 @@ class ClusterNode:
             raise NotReady("the broker is still loading its metadata; retry shortly")
         return self._driver
 
-    def _leads(self) -> bool:
+    def _has_leader_role(self) -> bool:
         return self._failure is None and self._live().engine.machine.role is Role.LEADER
 
     # -- proposals ------------------------------------------------------------------------------------------
@@ -311,18 +315,18 @@ class ClusterNode:
     def _admit(self, size: int) -> Driver:
         """Reserve space for an entry of `size` bytes and return the driver. Raises `NotLeader` or `StorageFull`."""
         driver = self._live()
-        if not self._leads():
+        if not self._has_leader_role():
             raise not_leader(driver.engine.machine.leader)
-        self.disk.take_room(size, driver.unwritten_bytes)
+        self.disk.reserve_space(size, driver.unwritten_bytes)
         return driver
 
     async def _submit(self, kind: int, command: bytes) -> Applied:
         driver = self._admit(len(command) + ENTRY_COST)
-        ticket, answer = self._tickets.take(command)
+        ticket, result = self._tickets.take(command)
         engine = driver.engine
         engine.propose(ticket, kind, command, engine.now() + self._proposal_us)
         driver.wake()
-        return await answer
+        return await result
 
     def _check_open(self) -> Driver:
         if self._failure is not None:
@@ -347,7 +351,7 @@ class ClusterNode:
         self.disk.check_snapshot(len(body) + self._store.journal.size, driver.unwritten_bytes)
         return body
 
-    def _progressed(self, index: int) -> None:
+    def _on_applied(self, index: int) -> None:
         """Start a snapshot if one is due. The state is serialized here, on the event loop; the writer stores it."""
         driver = self._driver
         if driver is None or not self._open or driver.saving or driver.appended_bytes < self._snapshot_due:
@@ -370,20 +374,20 @@ class ClusterNode:
         self._applier.stop()
         if self._driver is not None:
             self._driver.stop()
-        self._give_up(OutcomeUnknown(f"{error.message}; it is not known whether the command took effect"))
+        self._fail_pending(OutcomeUnknown(f"{error.message}; it is not known whether the command took effect"))
         if not self._started:
             return  # `start` raises it
         _log.critical("Raft stopped after a fatal error: %s", error.message)
         if self._closing is None:
             self._closing = asyncio.get_running_loop().create_task(self._transport.stop())
         try:
-            self._report(error)
+            self._on_failure(error)
         except Exception as raised:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "the Raft failure callback raised an exception", "exception": raised}
             )
 
-    def _give_up(self, error: OutcomeUnknown) -> None:
+    def _fail_pending(self, error: OutcomeUnknown) -> None:
         """Fail all pending proposals and snapshots, each exactly once (RF13)."""
         self._tickets.give_up(error)
         if self._driver is not None:

@@ -73,11 +73,11 @@ def _sources() -> dict[str, bytes]:
     package = importlib.util.find_spec(LIBRARY)
     if package is None or package.submodule_search_locations is None:
         raise UnsupportedLibrary(f"{LIBRARY} cannot be found on the Python module path; {_ADVICE}")
-    found = {"__init__": _source(package.loader, package.origin)}
+    sources = {"__init__": _source(package.loader, package.origin)}
     for module in pkgutil.iter_modules(package.submodule_search_locations):
         spec = module.module_finder.find_spec(module.name, None)
-        found[module.name] = _source(spec.loader if spec else None, spec.origin if spec else None)
-    return found
+        sources[module.name] = _source(spec.loader if spec else None, spec.origin if spec else None)
+    return sources
 
 
 def _source(loader: object, origin: str | None) -> bytes:

@@ -102,21 +102,21 @@ class StandaloneNode(ClusterNode):
         self._store = store = StandaloneStore(self._fs, self._directory, self._hello.cluster_id, self.node_id)
         return await writer.call(lambda: store.load(create=self._create))
 
-    def _start_engine(self, boot: LoadedState) -> Driver:
-        driver = super()._start_engine(boot)
+    def _start_engine(self, loaded: LoadedState) -> Driver:
+        driver = super()._start_engine(loaded)
         driver.turn()  # wins the election
         return driver
 
-    async def _join(self, driver: Driver) -> None:
+    async def _join_cluster(self, driver: Driver) -> None:
         """Wait until the leader's initial no-op is committed, or a full disk has stopped the driver."""
         machine = driver.engine.machine
         await driver.until(lambda: machine.commit == machine.log.last_index)
 
-    async def _hand_over(self) -> None:
+    async def _prepare_shutdown(self) -> None:
         await self._tickets.emptied()
 
-    def _progressed(self, index: int) -> None:
-        super()._progressed(index)
+    def _on_applied(self, index: int) -> None:
+        super()._on_applied(index)
         self._live().engine.machine.log.compact(index)  # no follower will request applied entries
 
     def _disk_full(self) -> None:
@@ -128,7 +128,7 @@ class StandaloneNode(ClusterNode):
         driver.turn()  # report the commands that were committed before the disk filled
         driver.disk_full()
         driver.stop()
-        self._tickets.refuse_uncommitted(
+        self._tickets.fail_uncommitted(
             StorageFull(f"the disk of {self._directory} is full: nothing was written; free some space and try again")
         )
 
@@ -137,7 +137,7 @@ class StandaloneNode(ClusterNode):
         if not driver.waits_for_room:
             return driver
         assert self._writer is not None
-        self.disk.take_room(size, 0)
+        self.disk.reserve_space(size, 0)
         self._writer.resume()
         machine, applied = driver.engine.machine, self._applier.index
         self._restart_index = applied

@@ -12,7 +12,7 @@ from flyq.model.limits import PROPOSAL_OVERHEAD
 from flyq.raft.interfaces import Applied
 from flyq.raft.machine_types import Outcome, Result
 
-_REFUSALS: dict[Result, Callable[[Outcome], FlyqError]] = {
+_ERRORS_BY_RESULT: dict[Result, Callable[[Outcome], FlyqError]] = {
     Result.NOT_LEADER: lambda outcome: not_leader(outcome.leader),
     Result.TOO_LARGE: lambda outcome: InvalidRequest("the command exceeds the size limit"),
     Result.BUSY: lambda outcome: BrokerBusy("too many metadata commands are pending; try again"),
@@ -47,7 +47,7 @@ class TicketTable:
         return len(self._open)
 
     @property
-    def taken(self) -> int:
+    def total_issued(self) -> int:
         """The total number of tickets issued."""
         return self._last
 
@@ -61,30 +61,30 @@ class TicketTable:
             )
         self._last += 1
         self._bytes += cost
-        answer: asyncio.Future[Applied] = asyncio.get_running_loop().create_future()
-        self._open[self._last] = (cost, answer)
-        return self._last, answer
+        future: asyncio.Future[Applied] = asyncio.get_running_loop().create_future()
+        self._open[self._last] = (cost, future)
+        return self._last, future
 
     def outcome(self, outcome: Outcome) -> None:
         """Record a proposal's outcome. A committed proposal stays open until it is applied."""
         if outcome.result is Result.COMMITTED:
             self._committed[outcome.index] = outcome.ticket
         else:
-            self._refuse(outcome.ticket, _REFUSALS[outcome.result](outcome))
+            self._fail_ticket(outcome.ticket, _ERRORS_BY_RESULT[outcome.result](outcome))
 
     def applied(self, index: int, result: Any) -> None:
         """Complete the proposal at `index`, if this node made it."""
         ticket = self._committed.pop(index, None)
         if ticket is None:
             return
-        answer = self._close(ticket)
-        if answer is not None and not answer.done():
-            answer.set_result(Applied(index, result))
+        future = self._close(ticket)
+        if future is not None and not future.done():
+            future.set_result(Applied(index, result))
 
     def restored(self, index: int) -> None:
         """Fail the committed proposals up to `index`, whose results are unknown because a snapshot replaced them."""
-        for committed in [at for at in self._committed if at <= index]:
-            self._refuse(
+        for committed in [entry_index for entry_index in self._committed if entry_index <= index]:
+            self._fail_ticket(
                 self._committed.pop(committed),
                 OutcomeUnknown("the command took effect, but a snapshot replaced its result; read the state again"),
             )
@@ -92,12 +92,12 @@ class TicketTable:
     def give_up(self, error: FlyqError) -> None:
         """Fail every open ticket, committed or not."""
         self._committed.clear()
-        self.refuse_uncommitted(error)
+        self.fail_uncommitted(error)
 
-    def refuse_uncommitted(self, error: FlyqError) -> None:
+    def fail_uncommitted(self, error: FlyqError) -> None:
         """Fail every ticket that is not committed."""
         for ticket in sorted(self._open.keys() - self._committed.values()):
-            self._refuse(ticket, type(error)(error.message, dict(error.details)))
+            self._fail_ticket(ticket, type(error)(error.message, dict(error.details)))
 
     async def emptied(self) -> None:
         """Wait until every ticket issued before the call is closed."""
@@ -106,16 +106,16 @@ class TicketTable:
             self._waiters.append((self._last, future))
             await future
 
-    def _refuse(self, ticket: int, error: FlyqError) -> None:
-        answer = self._close(ticket)
-        if answer is not None and not answer.done():
-            answer.set_exception(error)
+    def _fail_ticket(self, ticket: int, error: FlyqError) -> None:
+        future = self._close(ticket)
+        if future is not None and not future.done():
+            future.set_exception(error)
 
     def _close(self, ticket: int) -> asyncio.Future[Applied] | None:
-        cost, answer = self._open.pop(ticket, (0, None))
+        cost, result_future = self._open.pop(ticket, (0, None))
         self._bytes -= cost
         while self._waiters and self._waiters[0][0] < next(iter(self._open), self._last + 1):
             future = self._waiters.popleft()[1]
             if not future.done():
                 future.set_result(None)
-        return answer
+        return result_future

@@ -26,7 +26,7 @@ _log = logging.getLogger("flyq.raft")
 T = TypeVar("T")
 
 ROOM_RETRY_SECONDS = 0.2
-ROOM_WARNING_SECONDS = 10.0
+DISK_FULL_WARNING_SECONDS = 10.0
 
 
 class _Call(NamedTuple):
@@ -66,7 +66,7 @@ class ClusterWriter:
         self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._queue: queue.SimpleQueue[_Job] = queue.SimpleQueue()
-        self._no_waiting = threading.Event()
+        self._stop_waiting = threading.Event()
         self._failure: FlyqError | None = None
         self._thread = threading.Thread(target=self._run, name="flyq-raft-writer", daemon=True)
         self._thread.start()
@@ -87,16 +87,16 @@ class ClusterWriter:
 
         From now on, a step that finds the disk full is dropped, along with all later steps until `resume`.
         """
-        self._no_waiting.set()
+        self._stop_waiting.set()
 
     def resume(self) -> None:
         """After a step was dropped on a full disk, write the steps that are queued from now on."""
 
-        def forget_refusal() -> None:
+        def clear_disk_full_error() -> None:
             if isinstance(self._failure, StorageFull):
                 self._failure = None
 
-        self._queue.put(_Call(forget_refusal, self._loop.create_future()))
+        self._queue.put(_Call(clear_disk_full_error, self._loop.create_future()))
 
     async def close(self) -> None:
         """Finish the queued jobs and end the thread. Steps that are waiting for disk space are dropped."""
@@ -123,7 +123,7 @@ class ClusterWriter:
             else:
                 self._run_step(job, StepDone(job.seq, job.generation))
                 job = None
-        self._tell(_set_result, job.done, None)
+        self._call_on_loop(_set_result, job.done, None)
 
     def _run_group(self, first: AppendGroup) -> _Job | None:
         """Write `first` and the appends queued after it as one group. Return the next job, if one was dequeued."""
@@ -131,33 +131,33 @@ class ClusterWriter:
         size = sum(len(entry.command) for entry in entries)
         done = StepDone(first.seq, first.generation)
         hint: NoteCommit | None = None
-        following: _Job | None = None
+        next_job: _Job | None = None
         while size < MAX_GROUP_BYTES:
             try:
-                following = self._queue.get_nowait()
+                next_job = self._queue.get_nowait()
             except queue.Empty:
                 break
-            if isinstance(following, AppendGroup) and following.generation == first.generation:
-                entries += following.entries
-                size += sum(len(entry.command) for entry in following.entries)
-            elif isinstance(following, NoteCommit) and following.generation == first.generation:
-                hint = following
+            if isinstance(next_job, AppendGroup) and next_job.generation == first.generation:
+                entries += next_job.entries
+                size += sum(len(entry.command) for entry in next_job.entries)
+            elif isinstance(next_job, NoteCommit) and next_job.generation == first.generation:
+                hint = next_job
             else:
                 break
-            done = StepDone(following.seq, following.generation)
-            following = None
+            done = StepDone(next_job.seq, next_job.generation)
+            next_job = None
         group = AppendGroup(done.seq, done.generation, tuple(entries))
         self._run_step(group, done)
         if hint is not None and self._failure is None:
             self._run_step(hint, None)
-        return following
+        return next_job
 
     def _run_step(self, step: Step, done: StepDone | None) -> None:
         if self._failure is not None:
             return
         started = self._clock.monotonic()
         try:
-            if not self._executed_with_room(step):
+            if not self._execute_when_space_allows(step):
                 return
         except StorageFull:
             done = StepDone(step.seq, step.generation, refused=True)
@@ -165,30 +165,30 @@ class ClusterWriter:
             self._fail(error)
             return
         if done is not None:
-            spent = None if isinstance(step, NoteCommit) else self._clock.monotonic() - started
-            self._tell(self._on_done, done, spent)
+            elapsed = None if isinstance(step, NoteCommit) else self._clock.monotonic() - started
+            self._call_on_loop(self._on_done, done, elapsed)
 
-    def _executed_with_room(self, step: Step) -> bool:
+    def _execute_when_space_allows(self, step: Step) -> bool:
         """Execute a step, retrying while the disk is full. Return False if it was dropped after `give_up_room`.
 
         A local snapshot is not retried: it raises `StorageFull`, and the node continues without it.
         """
-        warn_at, told = 0.0, False
+        warn_at, notified = 0.0, False
         while True:
             try:
                 self._execute(step)
-            except StorageFull as refusal:
+            except StorageFull as error:
                 if isinstance(step, SaveSnapshot):
                     raise
-                if not told:
-                    told = True
-                    self._tell(self._on_full)
+                if not notified:
+                    notified = True
+                    self._call_on_loop(self._on_full)
                 now = self._clock.monotonic()
-                if now >= warn_at and not self._no_waiting.is_set():
-                    _log.warning("Raft is waiting for disk space: %s", refusal.message)
-                    warn_at = now + ROOM_WARNING_SECONDS
-                if self._no_waiting.wait(ROOM_RETRY_SECONDS):
-                    self._failure = refusal  # later steps must not be written either
+                if now >= warn_at and not self._stop_waiting.is_set():
+                    _log.warning("Raft is waiting for disk space: %s", error.message)
+                    warn_at = now + DISK_FULL_WARNING_SECONDS
+                if self._stop_waiting.wait(ROOM_RETRY_SECONDS):
+                    self._failure = error  # later steps must not be written either
                     return False
             else:
                 return True
@@ -197,20 +197,20 @@ class ClusterWriter:
         try:
             result = call.action()
         except BaseException as error:
-            self._tell(_set_exception, call.done, _named(error))
+            self._call_on_loop(_set_exception, call.done, _as_flyq_error(error))
         else:
-            self._tell(_set_result, call.done, result)
+            self._call_on_loop(_set_result, call.done, result)
 
     def _fail(self, error: BaseException) -> None:
-        self._failure = _named(error)
-        self._tell(self._on_failure, self._failure)
+        self._failure = _as_flyq_error(error)
+        self._call_on_loop(self._on_failure, self._failure)
 
-    def _tell(self, callback: Callable[..., None], *args: Any) -> None:
+    def _call_on_loop(self, callback: Callable[..., None], *args: Any) -> None:
         with contextlib.suppress(RuntimeError):  # the event loop is closed, so nothing is waiting
             self._loop.call_soon_threadsafe(partial(callback, *args))
 
 
-def _named(error: BaseException) -> FlyqError:
+def _as_flyq_error(error: BaseException) -> FlyqError:
     if isinstance(error, FlyqError):
         return error
     failure = StorageFailed(f"the Raft writer failed with {type(error).__name__}: {error}")

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Meta
 
 from flyq.metadata.commands.field_types import MAX_ID as MAX_ID
-from flyq.metadata.commands.field_types import Epoch, Number, PartitionName, TimeMs, TopicId
+from flyq.metadata.commands.field_types import Epoch, PartitionName, PartitionNumber, TimeMs, TopicId
 from flyq.metadata.commands.group_commands import GroupCommand
 from flyq.metadata.commands.security_commands import SecurityCommand
 from flyq.model import cbor
@@ -166,7 +166,7 @@ class IsrProposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """One partition of an `AlterIsr`. `incarnations` are those of the brokers in `isr` as the leader knows them."""
 
     topic_id: TopicId
-    partition: Number
+    partition: PartitionNumber
     leader_epoch: Epoch
     partition_epoch: Epoch
     isr: Annotated[list[BrokerId], Meta(max_length=MAX_BROKERS)]
@@ -184,7 +184,7 @@ class LedPartition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A partition, and the leader epoch that must be current for the command to apply."""
 
     topic_id: TopicId
-    partition: Number
+    partition: PartitionNumber
     leader_epoch: Epoch
 
 
@@ -207,7 +207,7 @@ class UncleanRecover(msgspec.Struct, frozen=True, tag="unclean-recover", forbid_
     """M5: an operator elects `broker_id` for a leaderless partition, and accepts the loss of records that it lacks."""
 
     topic_id: TopicId
-    partition: Number
+    partition: PartitionNumber
     leader_epoch: Epoch
     partition_epoch: Epoch
     broker_id: BrokerId
@@ -220,7 +220,7 @@ class AcknowledgeLoss(msgspec.Struct, frozen=True, tag="acknowledge-loss", forbi
     """M5: clear `data_loss_possible`, unless the partition has another recovery epoch by now. Needs feature level 6."""
 
     topic_id: TopicId
-    partition: Number
+    partition: PartitionNumber
     recovery_epoch: Epoch
 
 
@@ -237,7 +237,7 @@ class PartitionTarget(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     topic_id: TopicId
-    partition: Number
+    partition: PartitionNumber
     replicas: Annotated[list[BrokerId], Meta(max_length=MAX_BROKERS)] | None
     expected: Annotated[list[BrokerId], Meta(max_length=MAX_BROKERS)] | None = None
 
@@ -318,7 +318,7 @@ Command: TypeAlias = (
 )
 
 
-class _Wrapped(msgspec.Struct, frozen=True):
+class _CommandWrapper(msgspec.Struct, frozen=True):
     """A wrapper for speed: msgspec caches a struct's type, but analyses a bare union on each use, 50 times slower."""
 
     command: Command
@@ -338,6 +338,6 @@ def decode_command(data: bytes) -> Command:
         raise InvalidRequest(f"the command has {len(data)} bytes; at most {MAX_COMMAND_BYTES} are allowed")
     value = cbor.decode(data)
     try:
-        return msgspec.convert({"command": value}, _Wrapped).command
+        return msgspec.convert({"command": value}, _CommandWrapper).command
     except msgspec.ValidationError as error:
         raise InvalidRequest(f"invalid metadata command: {str(error)[:300]}") from None

@@ -11,8 +11,8 @@ from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
 MAX_ID = 2**62
 """The bound for indexes, incarnations and times. It exceeds any real value and fits in a signed 64-bit integer."""
 
-Number: TypeAlias = Annotated[int, Meta(ge=0, lt=MAX_PARTITIONS_PER_TOPIC)]
+PartitionNumber: TypeAlias = Annotated[int, Meta(ge=0, lt=MAX_PARTITIONS_PER_TOPIC)]
 Epoch: TypeAlias = Annotated[int, Meta(ge=0, le=2**31 - 1)]
 TopicId: TypeAlias = Annotated[int, Meta(ge=1, le=MAX_ID)]
-PartitionName: TypeAlias = tuple[TopicId, Number]
+PartitionName: TypeAlias = tuple[TopicId, PartitionNumber]
 TimeMs: TypeAlias = Annotated[int, Meta(ge=0, le=MAX_ID)]

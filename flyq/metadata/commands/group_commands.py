@@ -11,7 +11,7 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from flyq.metadata.commands.field_types import MAX_ID, Epoch, Number, PartitionName, TimeMs, TopicId
+from flyq.metadata.commands.field_types import MAX_ID, Epoch, PartitionName, PartitionNumber, TimeMs, TopicId
 from flyq.model.limits import (
     MAX_ASSIGNED_PARTITIONS,
     MAX_COMMIT_ENTRIES,
@@ -36,11 +36,11 @@ TopicNames: TypeAlias = Annotated[
 ]
 Text: TypeAlias = Annotated[str, Meta(max_length=255, pattern=r"^[ -~]*\Z")]
 """Printable ASCII, so that handling it does not depend on the Unicode version (R6)."""
-Assigned: TypeAlias = Annotated[list[PartitionName], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]
+PartitionList: TypeAlias = Annotated[list[PartitionName], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]
 Offset: TypeAlias = Annotated[int, Meta(ge=0, le=MAX_ID)]
-Index: TypeAlias = Annotated[int, Meta(ge=0, le=MAX_ID)]
+RaftIndex: TypeAlias = Annotated[int, Meta(ge=0, le=MAX_ID)]
 RecordEpoch: TypeAlias = Annotated[int, Meta(ge=-1, le=2**31 - 1)]
-OffsetText: TypeAlias = Annotated[bytes, Meta(max_length=MAX_OFFSET_METADATA)]
+OffsetMetadata: TypeAlias = Annotated[bytes, Meta(max_length=MAX_OFFSET_METADATA)]
 
 
 class CreateOffsetsTopic(msgspec.Struct, frozen=True, tag="create-offsets-topic", forbid_unknown_fields=True):
@@ -78,8 +78,8 @@ class SetMember(msgspec.Struct, frozen=True, tag="set-member", forbid_unknown_fi
     leader_epoch: Epoch
     group: GroupId
     member: MemberId
-    previous: Index
-    assigned: Assigned
+    previous: RaftIndex
+    assigned: PartitionList
     topics: TopicNames | None = None
     subscription: Subscription | None = None
 
@@ -95,7 +95,7 @@ class RemoveMember(msgspec.Struct, frozen=True, tag="remove-member", forbid_unkn
     member: MemberId
     time_ms: TimeMs
     away: bool = False
-    joined: Index | None = None
+    joined: RaftIndex | None = None
     """The first epoch of a KIP-848 member, so that a delayed command cannot remove it after it has rejoined."""
 
 
@@ -127,11 +127,11 @@ class CommittedOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
     """
 
     topic_id: TopicId
-    partition: Number
+    partition: PartitionNumber
     offset: Offset
     leader_epoch: RecordEpoch = -1
-    metadata: OffsetText = b""
-    previous: Index | None = None
+    metadata: OffsetMetadata = b""
+    previous: RaftIndex | None = None
 
 
 class Commit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -142,7 +142,7 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
     group: GroupId
     member: MemberId
-    epoch: Index
+    epoch: RaftIndex
     seq: Annotated[int, Meta(ge=1, le=MAX_ID)]
     time_ms: TimeMs
     offsets: Annotated[list[CommittedOffset], Meta(min_length=1, max_length=MAX_COMMIT_ENTRIES)]
@@ -161,11 +161,11 @@ class OffsetReset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     """
 
     topic_id: TopicId
-    partition: Number
+    partition: PartitionNumber
     offset: Offset | None
     leader_epoch: RecordEpoch = -1
-    metadata: OffsetText = b""
-    expected: Index | None = None
+    metadata: OffsetMetadata = b""
+    expected: RaftIndex | None = None
 
 
 class ResetOffsets(msgspec.Struct, frozen=True, tag="reset-offsets", forbid_unknown_fields=True):
@@ -185,10 +185,10 @@ class ExpireOffsets(msgspec.Struct, frozen=True, tag="expire-offsets", forbid_un
     """
 
     leader_epoch: Epoch
-    partition: Number
+    partition: PartitionNumber
     time_ms: TimeMs
     before_ms: TimeMs = 0
-    entries: Annotated[list[tuple[GroupId, TopicId, Number]], Meta(max_length=MAX_COMMIT_ENTRIES)] = []
+    entries: Annotated[list[tuple[GroupId, TopicId, PartitionNumber]], Meta(max_length=MAX_COMMIT_ENTRIES)] = []
     tombstones_below: Offset = 0
     groups: Annotated[list[GroupId], Meta(max_length=MAX_COMMIT_ENTRIES)] = []
     """Groups to remove if they have been unused since `before_ms`. Unused groups are stored from feature level 6."""
@@ -212,7 +212,7 @@ class SetClassicGroup(msgspec.Struct, frozen=True, tag="set-classic-group", forb
 
     leader_epoch: Epoch
     group: GroupId
-    previous: Index
+    previous: RaftIndex
     generation: Generation
     removed: Annotated[list[MemberId], Meta(max_length=MAX_GROUP_MEMBERS)]
     members: Annotated[list[StoredMember], Meta(max_length=MAX_GROUP_MEMBERS)]
@@ -223,10 +223,10 @@ class KafkaOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     """One partition of a `KafkaCommit`. A negative offset other than -2 (earliest) deletes the committed offset."""
 
     topic_id: TopicId
-    partition: Number
+    partition: PartitionNumber
     offset: Int64
     leader_epoch: RecordEpoch = -1
-    metadata: OffsetText = b""
+    metadata: OffsetMetadata = b""
 
 
 COMMIT_NUMBER_BITS = 42
@@ -259,8 +259,8 @@ class DeleteOffsets(msgspec.Struct, frozen=True, tag="delete-offsets", forbid_un
     """Delete offsets even if the group has members. Offsets committed after the Raft index `seen` are kept."""
 
     group: GroupId
-    partitions: Assigned
-    seen: Index
+    partitions: PartitionList
+    seen: RaftIndex
     time_ms: TimeMs
 
 
@@ -268,7 +268,7 @@ class Rewind(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     """Move the group's offset back to `offset`, unless it was committed again after the Raft index `index`."""
 
     group: GroupId
-    index: Index
+    index: RaftIndex
     offset: Offset
 
 
@@ -279,7 +279,7 @@ class RewindOffsets(msgspec.Struct, frozen=True, tag="rewind-offsets", forbid_un
     """
 
     topic_id: TopicId
-    partition: Number
+    partition: PartitionNumber
     leader_epoch: Epoch
     rewinds: Annotated[list[Rewind], Meta(max_length=MAX_COMMIT_ENTRIES)]
 

@@ -9,7 +9,7 @@ import msgspec
 
 from flyq.metadata.commands.commands import FenceBroker, RegisterBroker, SetDiskState, SetFeatureLevel, UnfenceBroker
 from flyq.metadata.commands.reply import Reply
-from flyq.metadata.controller.coordinators import coordinators_after
+from flyq.metadata.controller.coordinators import coordinator_changes
 from flyq.metadata.controller.decision import Decision, change_isr, changed_partitions
 from flyq.metadata.controller.roster import check_not_removed
 from flyq.metadata.image.image import BrokerState, Endpoint, MetadataImage, PartitionState
@@ -28,9 +28,9 @@ from flyq.model.limits import MAX_VOTERS
 
 def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -> Decision:
     """Register a new, higher incarnation of a broker, and re-evaluate its leaderships and ISR memberships (M1)."""
-    known = image.brokers.get(command.broker_id)
-    _check_registration(image, command, known)
-    endpoints = {name: Endpoint(at.host, at.port) for name, at in sorted(command.endpoints.items())}
+    previous = image.brokers.get(command.broker_id)
+    _check_registration(image, command, previous)
+    endpoints = {name: Endpoint(endpoint.host, endpoint.port) for name, endpoint in sorted(command.endpoints.items())}
     broker = BrokerState(
         command.broker_id,
         command.incarnation,
@@ -40,28 +40,28 @@ def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -
         fenced=False,
         level=command.level,
     )
-    directory_replaced = known is not None and (known.incarnation, known.nonce) not in command.tried
+    directory_replaced = previous is not None and (previous.incarnation, previous.nonce) not in command.tried
     lossy, damaged = set(command.lossy), set(command.damaged)
     fenced = image.fenced - {command.broker_id}
 
     def transition(partition: PartitionState, min_insync: int) -> PartitionState:
-        return _reregistered(
+        return _partition_after_registration(
             image, partition, min_insync, command.broker_id, directory_replaced, lossy, damaged, fenced
         )
 
-    records = _each_partition(image, command.broker_id, transition)
-    records += coordinators_after(image, {*image.brokers, broker.broker_id}, fenced, registered=broker.broker_id)
-    # Brokers read the key "old_life", so it keeps that name. It means that the data directory was wiped or restored.
+    records = _update_partitions(image, command.broker_id, transition)
+    records += coordinator_changes(image, {*image.brokers, broker.broker_id}, fenced, registered=broker.broker_id)
+    # The reply key "old_life" is part of the wire format: the data directory was wiped or restored.
     reply = Reply({"incarnation": command.incarnation, "old_life": directory_replaced})
     return (BrokerRegistered(broker), *records), reply
 
 
-def _check_registration(image: MetadataImage, command: RegisterBroker, known: BrokerState | None) -> None:
-    if known is not None and command.incarnation <= known.incarnation:
+def _check_registration(image: MetadataImage, command: RegisterBroker, registered: BrokerState | None) -> None:
+    if registered is not None and command.incarnation <= registered.incarnation:
         raise MetadataConflict(
-            f"broker {command.broker_id} is registered with incarnation {known.incarnation}; incarnation "
+            f"broker {command.broker_id} is registered with incarnation {registered.incarnation}; incarnation "
             f"{command.incarnation} is stale",
-            {"incarnation": known.incarnation},
+            {"incarnation": registered.incarnation},
         )
     check_not_removed(image, command.broker_id)
     if len({*image.brokers, command.broker_id} - image.roster.added) > MAX_VOTERS:
@@ -77,7 +77,7 @@ def _check_registration(image: MetadataImage, command: RegisterBroker, known: Br
         )
 
 
-def _reregistered(
+def _partition_after_registration(
     image: MetadataImage,
     partition: PartitionState,
     min_insync: int,
@@ -89,22 +89,22 @@ def _reregistered(
 ) -> PartitionState:
     """Apply M1 to one partition of which the broker has a replica.
 
-    `directory_replaced` means that the broker's data directory was wiped or restored, which makes all its replicas unclean.
+    `directory_replaced` means that the broker's data directory was wiped or restored, so all its replicas are unclean.
     """
-    name = (partition.topic_id, partition.partition)
-    unclean = directory_replaced or name in lossy or name in damaged
-    counted = broker_id in partition.isr or broker_id in partition.elr
-    without = _without_leader(partition) if partition.leader == broker_id else partition
-    isr = [member for member in without.isr if member != broker_id]
-    settled = change_isr(image, without, isr, min_insync, unclean=broker_id if unclean else None, fenced=fenced)
-    alone = partition.is_sole_replica(broker_id)
-    if not (alone and counted and unclean) or name in damaged:
-        return settled
+    key = (partition.topic_id, partition.partition)
+    unclean = directory_replaced or key in lossy or key in damaged
+    was_electable = broker_id in partition.isr or broker_id in partition.elr
+    demoted = _without_leader(partition) if partition.leader == broker_id else partition
+    isr = [member for member in demoted.isr if member != broker_id]
+    updated = change_isr(image, demoted, isr, min_insync, unclean=broker_id if unclean else None, fenced=fenced)
+    is_sole = partition.is_sole_replica(broker_id)
+    if not (is_sole and was_electable and unclean) or key in damaged:
+        return updated
     # No other replica could ever lead, so serve the remaining records and flag the possible loss.
-    return recovered(settled, broker_id)
+    return elect_unclean(updated, broker_id)
 
 
-def recovered(partition: PartitionState, broker_id: int) -> PartitionState:
+def elect_unclean(partition: PartitionState, broker_id: int) -> PartitionState:
     """Make `broker_id` the leader and only ISR member, in a new recovery epoch (M5).
 
     A new recovery epoch invalidates the high watermarks that the other replicas learned earlier (F5).
@@ -133,23 +133,23 @@ def _without_leader(partition: PartitionState) -> PartitionState:
 
 def fence_broker(image: MetadataImage, index: int, command: FenceBroker) -> Decision:
     """Fence a broker and remove it from every ISR (M2). Fencing a healthy broker costs availability, never safety."""
-    broker = _in_life(image, command.broker_id, command.incarnation)
+    broker = _require_incarnation(image, command.broker_id, command.incarnation)
     if broker.fenced:
         return (), Reply({"fenced": True})
     fenced = image.fenced | {broker.broker_id}
 
-    def leave(partition: PartitionState, min_insync: int) -> PartitionState:
+    def leave_isr(partition: PartitionState, min_insync: int) -> PartitionState:
         isr = [member for member in partition.isr if member != broker.broker_id]
         return change_isr(image, partition, isr, min_insync, fenced=fenced)
 
-    records = _each_partition(image, broker.broker_id, leave)
-    records += coordinators_after(image, image.brokers, fenced)
+    records = _update_partitions(image, broker.broker_id, leave_isr)
+    records += coordinator_changes(image, image.brokers, fenced)
     return (BrokerFencingChanged(broker.broker_id, True), *records), Reply({"fenced": True})
 
 
 def unfence_broker(image: MetadataImage, index: int, command: UnfenceBroker) -> Decision:
     """Unfence a broker, and try to elect a leader for each of its leaderless partitions (M2)."""
-    broker = _in_life(image, command.broker_id, command.incarnation)
+    broker = _require_incarnation(image, command.broker_id, command.incarnation)
     if not broker.fenced:
         return (), Reply({"fenced": False})
     fenced = image.fenced - {broker.broker_id}
@@ -159,8 +159,8 @@ def unfence_broker(image: MetadataImage, index: int, command: UnfenceBroker) -> 
             return partition
         return change_isr(image, partition, partition.isr, min_insync, fenced=fenced)
 
-    records = _each_partition(image, broker.broker_id, elect)
-    records += coordinators_after(image, image.brokers, fenced)
+    records = _update_partitions(image, broker.broker_id, elect)
+    records += coordinator_changes(image, image.brokers, fenced)
     return (BrokerFencingChanged(broker.broker_id, False), *records), Reply({"fenced": False})
 
 
@@ -168,7 +168,7 @@ def set_disk_state(image: MetadataImage, index: int, command: SetDiskState) -> D
     """Record a broker's disk state (M12). Leadership moves away from a full or stalled disk where possible."""
     if image.feature_level < DISK_STATE_LEVEL:
         raise InvalidRequest(f"reporting a disk's state needs feature level {DISK_STATE_LEVEL}")
-    broker = _in_life(image, command.broker_id, command.incarnation)
+    broker = _require_incarnation(image, command.broker_id, command.incarnation)
     if (broker.disk_full, broker.disk_stalled) == (command.full, command.stalled):
         return (), Reply({"changed": False})
     changed = DiskStateChanged(broker.broker_id, command.full, command.stalled)
@@ -179,8 +179,8 @@ def set_disk_state(image: MetadataImage, index: int, command: SetDiskState) -> D
             return partition
         return change_isr(after, partition, partition.isr, min_insync)
 
-    records = _each_partition(after, broker.broker_id, elect)
-    records += coordinators_after(after, after.brokers, after.fenced)
+    records = _update_partitions(after, broker.broker_id, elect)
+    records += coordinator_changes(after, after.brokers, after.fenced)
     return (changed, *records), Reply({"changed": True})
 
 
@@ -190,21 +190,21 @@ def set_feature_level(image: MetadataImage, index: int, command: SetFeatureLevel
         return (), Reply({"level": command.level})
     if command.level < image.feature_level:
         raise InvalidRequest(f"the feature level cannot be lowered from {image.feature_level} to {command.level}")
-    behind = sorted(broker.broker_id for broker in image.brokers.values() if broker.level < command.level)
-    if behind or not image.brokers:
-        raise InvalidRequest(f"brokers {behind} do not support feature level {command.level}; upgrade them first")
+    outdated = sorted(broker.broker_id for broker in image.brokers.values() if broker.level < command.level)
+    if outdated or not image.brokers:
+        raise InvalidRequest(f"brokers {outdated} do not support feature level {command.level}; upgrade them first")
     return (FeatureLevelSet(command.level),), Reply({"level": command.level})
 
 
-def _in_life(image: MetadataImage, broker_id: int, incarnation: int) -> BrokerState:
+def _require_incarnation(image: MetadataImage, broker_id: int, incarnation: int) -> BrokerState:
     broker = image.brokers.get(broker_id)
     if broker is None or broker.incarnation != incarnation:
-        found = "is not registered" if broker is None else f"has incarnation {broker.incarnation}"
-        raise MetadataConflict(f"broker {broker_id} {found}; the request has incarnation {incarnation}")
+        actual = "is not registered" if broker is None else f"has incarnation {broker.incarnation}"
+        raise MetadataConflict(f"broker {broker_id} {actual}; the request has incarnation {incarnation}")
     return broker
 
 
-def _each_partition(
+def _update_partitions(
     image: MetadataImage, broker_id: int, change: Callable[[PartitionState, int], PartitionState]
 ) -> list[Record]:
     """Apply `change(partition, min_insync)` to every partition with a replica on the broker, and return the records."""

@@ -45,25 +45,25 @@ def bump_producer_epoch(image: MetadataImage, index: int, command: BumpProducerE
         raise InvalidRequest(f"producer id {command.producer_id} was never allocated")
     epoch = next_epoch(producers, command.producer_id, command.epoch)
     if epoch is None:
-        fresh = producers.next_id
+        new_id = producers.next_id
         epochs = {pid: e for pid, e in producers.epochs.items() if pid != command.producer_id}
-        after = ProducerIds(fresh + 1, MappingProxyType(_newest(epochs)))
-        return (ProducerIdsChanged(after),), Reply({"producer_id": fresh, "epoch": 0})
+        after = ProducerIds(new_id + 1, MappingProxyType(_evict_oldest(epochs)))
+        return (ProducerIdsChanged(after),), Reply({"producer_id": new_id, "epoch": 0})
     epochs = {pid: e for pid, e in producers.epochs.items() if pid != command.producer_id}
     epochs[command.producer_id] = epoch
-    after = ProducerIds(producers.next_id, MappingProxyType(_newest(epochs)))
+    after = ProducerIds(producers.next_id, MappingProxyType(_evict_oldest(epochs)))
     return (ProducerIdsChanged(after),), Reply({"producer_id": command.producer_id, "epoch": epoch})
 
 
 def next_epoch(producers: ProducerIds, producer_id: int, epoch: int) -> int | None:
     """Return the next epoch of a producer that is at `epoch`, or None if it must get a new id instead."""
     current = producers.epochs.get(producer_id)
-    forgotten = current is None and len(producers.epochs) >= MAX_REMEMBERED_EPOCHS
-    following = max(epoch, current or 0) + 1
-    return None if forgotten or following > MAX_PRODUCER_EPOCH else following
+    maybe_evicted = current is None and len(producers.epochs) >= MAX_REMEMBERED_EPOCHS
+    bumped = max(epoch, current or 0) + 1
+    return None if maybe_evicted or bumped > MAX_PRODUCER_EPOCH else bumped
 
 
-def _newest(epochs: dict[int, int]) -> dict[int, int]:
+def _evict_oldest(epochs: dict[int, int]) -> dict[int, int]:
     """Keep the `MAX_REMEMBERED_EPOCHS` most recently bumped producers, which are last in the dictionary."""
     surplus = len(epochs) - MAX_REMEMBERED_EPOCHS
     return dict(list(epochs.items())[surplus:]) if surplus > 0 else epochs
@@ -86,8 +86,8 @@ def alter_broker_configs(image: MetadataImage, index: int, command: AlterBrokerC
         raise InvalidRequest(f"broker settings need feature level {BROKER_CONFIG_LEVEL}; upgrade all brokers first")
     if command.broker_id != ALL_BROKERS and command.broker_id not in image.brokers:
         raise UnknownBroker(f"there is no broker {command.broker_id}")
-    present = image.broker_configs.get(command.broker_id, {})
-    kept = {key: value for key, value in present.items() if key not in command.remove}
+    current = image.broker_configs.get(command.broker_id, {})
+    kept = {key: value for key, value in current.items() if key not in command.remove}
     configs = dict(sorted((kept | checked_broker_configs(command.set)).items()))
-    changed = configs != present
+    changed = configs != current
     return (BrokerConfigsChanged(command.broker_id, configs),) if changed else (), Reply({"changed": changed})

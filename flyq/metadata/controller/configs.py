@@ -13,26 +13,26 @@ from flyq.model.topic_config import TOPIC_CONFIG_KEYS, canonical_config
 
 
 def altered_configs(
-    present: Mapping[str, str], command: AlterTopicConfigs | AlterClusterConfigs, whose: str, level: int
+    current: Mapping[str, str], command: AlterTopicConfigs | AlterClusterConfigs, resource: str, level: int
 ) -> dict[str, str]:
-    """Return the `present` configuration with `command` applied. `whose` names the topic or cluster in messages.
+    """Return the `current` configuration with `command` applied. `resource` names the topic or cluster in messages.
 
     Raises `InvalidConfig`, or `MetadataConflict` if the command's expected values do not match.
     """
     for key, value in (command.expected or {}).items():
-        if present.get(key) != value:
+        if current.get(key) != value:
             raise MetadataConflict(
-                f"{key} of {whose} is now {present.get(key)!r}, expected {value!r}; read the configuration and retry"
+                f"{key} of {resource} is now {current.get(key)!r}, expected {value!r}; read the configuration and retry"
             )
     of_topic = isinstance(command, AlterTopicConfigs)
     added = checked_configs(command.set, level, of_topic=of_topic)
     for key in command.remove:
         known = key in TOPIC_CONFIG_KEYS or (of_topic and key in KAFKA_ONLY_KEYS)
-        if key not in present and not (known and is_storable(key, level, of_topic=of_topic)):
+        if key not in current and not (known and is_storable(key, level, of_topic=of_topic)):
             raise InvalidConfig(f"unknown topic configuration {key[:100]!r}{did_you_mean(key, TOPIC_CONFIG_KEYS)}")
-    if both := sorted(set(added) & set(command.remove)):
-        raise InvalidConfig(f"{both[0]} cannot be set and removed by one command")
-    return {key: value for key, value in present.items() if key not in command.remove} | added
+    if conflicting := sorted(set(added) & set(command.remove)):
+        raise InvalidConfig(f"{conflicting[0]} cannot be set and removed by one command")
+    return {key: value for key, value in current.items() if key not in command.remove} | added
 
 
 def checked_configs(configs: Mapping[str, str], level: int = 1, *, of_topic: bool = True) -> dict[str, str]:
@@ -43,9 +43,9 @@ def checked_configs(configs: Mapping[str, str], level: int = 1, *, of_topic: boo
     for key, value in configs.items():
         if not (value.isascii() and value.isprintable()):
             raise InvalidConfig(f"{key[:100]}: the value must contain only printable ASCII characters")
-    own, kafka_only = split_kafka_only(configs) if of_topic and level >= KAFKA_LEVEL else (configs, {})
-    own = {key: value.strip() if key in RECORD_SETTINGS else value for key, value in own.items()}
-    for key, value in own.items():
+    native, kafka_only = split_kafka_only(configs) if of_topic and level >= KAFKA_LEVEL else (configs, {})
+    native = {key: value.strip() if key in RECORD_SETTINGS else value for key, value in native.items()}
+    for key, value in native.items():
         if key in RECORD_SETTINGS and level < (needed := needed_level({key: value}, of_topic=of_topic)):
             raise InvalidConfig(f"{key}={value[:100]} needs feature level {needed}; upgrade all brokers first")
-    return dict(sorted((canonical_config(own) | kafka_only).items()))
+    return dict(sorted((canonical_config(native) | kafka_only).items()))

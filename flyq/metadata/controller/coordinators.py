@@ -25,28 +25,29 @@ def create_offsets_topic(image: MetadataImage, index: int, command: CreateOffset
         return (), Reply({"topic_id": groups.topic_id, "partitions": len(groups.partitions)})
     if not set(image.brokers) - image.fenced:
         raise NotEnoughBrokers("no live broker is available to coordinate groups")
-    excluded = _excluded(image.brokers, image.fenced, image.impaired)
+    excluded = _ineligible_brokers(image.brokers, image.fenced, image.impaired)
     partitions = tuple(
-        OffsetsPartition(number, elected(number, image.brokers, excluded), 1) for number in range(command.partitions)
+        OffsetsPartition(number, elect_coordinator(number, image.brokers, excluded), 1)
+        for number in range(command.partitions)
     )
     created = GroupsCreated(GroupsImage(index, partitions))
     return (created,), Reply({"topic_id": index, "partitions": command.partitions})
 
 
-def _excluded(brokers: Iterable[int], fenced: Collection[int], impaired: Collection[int]) -> Collection[int]:
+def _ineligible_brokers(brokers: Iterable[int], fenced: Collection[int], impaired: Collection[int]) -> Collection[int]:
     """Return the brokers that may not coordinate: the fenced ones, and the impaired ones if any broker is healthy."""
-    unfit = {*fenced, *impaired}
-    return fenced if unfit.issuperset(brokers) else unfit
+    unhealthy = {*fenced, *impaired}
+    return fenced if unhealthy.issuperset(brokers) else unhealthy
 
 
-def elected(number: int, brokers: Iterable[int], excluded: Collection[int]) -> int | None:
+def elect_coordinator(number: int, brokers: Iterable[int], excluded: Collection[int]) -> int | None:
     """Return the first broker that is not excluded, in id order from position `number` and wrapping around."""
     ring = sorted(brokers)
     start = number % len(ring) if ring else 0
     return next((broker for broker in ring[start:] + ring[:start] if broker not in excluded), None)
 
 
-def coordinators_after(
+def coordinator_changes(
     image: MetadataImage, brokers: Collection[int], fenced: Collection[int], *, registered: int | None = None
 ) -> tuple[Record, ...]:
     """Return the records for the coordinator changes that the new `brokers` and `fenced` sets cause.
@@ -56,11 +57,11 @@ def coordinators_after(
     if image.groups is None:
         return ()
     changes = []
-    excluded = _excluded(brokers, fenced, image.impaired - {registered})
+    excluded = _ineligible_brokers(brokers, fenced, image.impaired - {registered})
     for partition in image.groups.partitions:
         coordinator = partition.coordinator
         if coordinator is None or coordinator in excluded:
-            coordinator = elected(partition.number, brokers, excluded)
+            coordinator = elect_coordinator(partition.number, brokers, excluded)
         if coordinator != partition.coordinator or (registered is not None and coordinator == registered):
             changes.append(CoordinatorChange(partition.number, coordinator, partition.leader_epoch + 1))
     return (CoordinatorsChanged(tuple(changes)),) if changes else ()

@@ -32,8 +32,8 @@ def change_isr(
 
 def changed_partitions(topic: TopicState, partitions: Sequence[PartitionState]) -> list[Record]:
     """Return one record for those of `partitions` that differ from the topic's, or no record if none does."""
-    moved = tuple(new for new in partitions if new is not topic.partitions[new.partition])
-    return [PartitionsChanged(topic.topic_id, moved)] if moved else []
+    changed = tuple(new for new in partitions if new is not topic.partitions[new.partition])
+    return [PartitionsChanged(topic.topic_id, changed)] if changed else []
 
 
 def apply_min_insync(image: MetadataImage, topic: TopicState, configs: Mapping[str, str]) -> list[Record]:

@@ -31,7 +31,7 @@ class PartitionDraft:
 
     def __init__(self, partition: OffsetsPartition, index: int) -> None:
         self.index = index
-        self.grown = 0
+        self.size_delta = 0
         """The change in the estimated size of the partition's groups, in bytes."""
         self.written: list[WrittenOffset] = []
         self._before = partition
@@ -49,9 +49,9 @@ class PartitionDraft:
             draft = self._groups[group_id] = GroupDraft(group_id, self._before.groups.get(group_id), self)
         return draft
 
-    def check_room(self, more: int) -> None:
-        """Raise `GroupFull` if `more` bytes would take the partition's group state over its limit."""
-        if more > 0 and self._before.size + self.grown + more > MAX_OFFSETS_PARTITION_BYTES:
+    def check_capacity(self, extra_bytes: int) -> None:
+        """Raise `GroupFull` if `extra_bytes` bytes would take the partition's group state over its limit."""
+        if extra_bytes > 0 and self._before.size + self.size_delta + extra_bytes > MAX_OFFSETS_PARTITION_BYTES:
             raise GroupFull(
                 f"the group state in __consumer_offsets partition {self._before.number} has reached the limit of "
                 f"{MAX_OFFSETS_PARTITION_BYTES} bytes; delete unused groups"
@@ -59,11 +59,11 @@ class PartitionDraft:
 
     def record(self, image: MetadataImage, tombstones_below: int = 0) -> tuple[GroupsChanged, ...]:
         """Return the record of the pending changes, or an empty tuple if there are none."""
-        groups, size = [], self._before.size + self.grown
+        groups, size = [], self._before.size + self.size_delta
         # Unused groups without a configuration must not take the space that active ones need.
-        has_room = size <= MAX_OFFSETS_PARTITION_BYTES // 2
+        has_spare_capacity = size <= MAX_OFFSETS_PARTITION_BYTES // 2
         for group_id, draft in self._groups.items():
-            keep = draft.is_configured or (has_room and draft.before is not None)
+            keep = draft.is_configured or (has_spare_capacity and draft.before is not None)
             after = draft.after(keep_unused=keep and image.feature_level >= UNUSED_GROUPS_LEVEL)
             if after is not draft.before:
                 groups.append((group_id, after))
@@ -113,7 +113,7 @@ class GroupDraft:
     def configure(self, configs: Mapping[str, str], time_ms: int) -> None:
         """Replace the configuration. Raises `GroupFull` if there is no room for a new group."""
         if self.before is None:
-            self._partition.check_room(group_cost(self.group_id, GroupState(configs=configs)))
+            self._partition.check_capacity(group_cost(self.group_id, GroupState(configs=configs)))
         self.configs, self._changed_ms = configs, max(self._changed_ms, time_ms)
 
     @property
@@ -139,10 +139,10 @@ class GroupDraft:
         """Whether a Kafka client was a member before this command."""
         return any(member.kafka or member.classic for member in self._base.members.values())
 
-    def of_instance(self, instance: bytes) -> MemberState | None:
+    def static_member(self, instance: bytes) -> MemberState | None:
         """Return the static member with this instance id, if any."""
-        name = self._instances[instance] if instance in self._instances else self._base.instances.get(instance)
-        return None if name is None else self.member(name)
+        member_id = self._instances[instance] if instance in self._instances else self._base.instances.get(instance)
+        return None if member_id is None else self.member(member_id)
 
     def owner(self, key: PartitionKey) -> bytes | None:
         """Return the id of the member to which the partition is assigned, if any."""
@@ -151,10 +151,10 @@ class GroupDraft:
     def set_member(self, member: MemberState) -> None:
         """Add or replace a member. Raises `GroupFull`."""
         before = self.member(member.member_id)
-        more = member_cost(member) - (member_cost(before) if before else 0)
-        self._partition.check_room(more + (0 if self.before else 1_000))
-        self._partition.grown += more
-        self._own(member.member_id, before.assigned if before else {}, member.assigned)
+        extra_bytes = member_cost(member) - (member_cost(before) if before else 0)
+        self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))
+        self._partition.size_delta += extra_bytes
+        self._update_owners(member.member_id, before.assigned if before else {}, member.assigned)
         if before is None:
             self.member_count += 1
         if member.instance is not None:
@@ -163,8 +163,8 @@ class GroupDraft:
 
     def remove_member(self, member: MemberState, time_ms: int) -> None:
         """Remove a member, which must be in the group."""
-        self._partition.grown -= member_cost(member)
-        self._own(member.member_id, member.assigned, {})
+        self._partition.size_delta -= member_cost(member)
+        self._update_owners(member.member_id, member.assigned, {})
         self._members[member.member_id] = None
         if member.instance is not None:
             self._instances[member.instance] = None
@@ -172,7 +172,9 @@ class GroupDraft:
         if not self.member_count:
             self._emptied_ms = max(time_ms, 1)
 
-    def _own(self, member_id: bytes, before: Mapping[PartitionKey, int], after: Mapping[PartitionKey, int]) -> None:
+    def _update_owners(
+        self, member_id: bytes, before: Mapping[PartitionKey, int], after: Mapping[PartitionKey, int]
+    ) -> None:
         for key in before:
             if key not in after:
                 self._owners[key] = None
@@ -207,17 +209,17 @@ class GroupDraft:
     def write(self, key: PartitionKey, entry: OffsetEntry) -> None:
         """Store a committed offset. Its `log_offset` must be the partition's `next_offset`. Raises `GroupFull`."""
         before = self.entry(key)
-        more = entry_cost(entry) - (entry_cost(before) if before else 0)
-        self._partition.check_room(more + (0 if self.before else 1_000))
-        self._partition.grown += more
+        extra_bytes = entry_cost(entry) - (entry_cost(before) if before else 0)
+        self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))
+        self._partition.size_delta += extra_bytes
         self._offsets[key] = entry
         self._partition.written.append(WrittenOffset(self.group_id, *key, entry, entry.time_ms))
 
-    def erase(self, key: PartitionKey, time_ms: int) -> None:
+    def delete_offset(self, key: PartitionKey, time_ms: int) -> None:
         """Delete a committed offset, if it exists, and write a tombstone."""
         before = self.entry(key)
         if before is not None:
-            self._partition.grown -= entry_cost(before)
+            self._partition.size_delta -= entry_cost(before)
             self._offsets[key] = None
             self._changed_ms = max(self._changed_ms, time_ms)
             self._partition.written.append(WrittenOffset(self.group_id, *key, None, max(time_ms, before.time_ms)))
@@ -226,7 +228,7 @@ class GroupDraft:
         """Remember the (topic id, time of deletion) of a topic that the group consumed. None forgets it."""
         before = len(self._deleted_topics)
         self._deleted_topics = self._deleted_topics.changed({name: deleted})
-        self._partition.grown += DELETED_TOPIC_COST * (len(self._deleted_topics) - before)
+        self._partition.size_delta += DELETED_TOPIC_COST * (len(self._deleted_topics) - before)
 
     # -- outcome --------------------------------------------------------------------------------------------
 

@@ -40,7 +40,7 @@ def check_kafka_level(image: MetadataImage) -> None:
         raise InvalidRequest(f"groups of Kafka clients need feature level {KAFKA_LEVEL}; upgrade all brokers")
 
 
-def coordinated(partition: OffsetsPartition, leader_epoch: int, index: int) -> PartitionDraft:
+def coordinator_draft(partition: OffsetsPartition, leader_epoch: int, index: int) -> PartitionDraft:
     """Return a draft of the partition for a command from its coordinator in `leader_epoch`.
 
     Raises `NotCoordinator` if that epoch is not current, which fences an earlier coordinator's commands in flight (O4).
@@ -57,7 +57,7 @@ def coordinated(partition: OffsetsPartition, leader_epoch: int, index: int) -> P
 def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision:
     """Add a member. It starts without partitions, unless it inherits those of an absent static member."""
     partition = groups_of(image).partition_of(command.group)
-    draft = coordinated(partition, command.leader_epoch, index)
+    draft = coordinator_draft(partition, command.leader_epoch, index)
     group = draft.group(command.group)
     if command.subscription is not None:
         check_kafka_level(image)
@@ -66,15 +66,15 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
         error = InvalidRequest if command.subscription is None else InconsistentGroupProtocol
         raise error("the group has members that use Kafka's classic protocol; stop them or use another group")
     group.classic, group.classic_index = None, 0
-    known = group.member(command.member)
-    if known is not None:
-        return (), Reply({"epoch": known.epoch})
-    began = group.member_count == 0
-    assigned = _inherited(group, command.instance, index)
-    most = number_of(group.configs, MAX_MEMBERS)
-    if group.member_count >= most:
-        raise GroupFull(f"the group is full: at most {most} members are allowed")
-    if began and command.assignor:
+    existing = group.member(command.member)
+    if existing is not None:
+        return (), Reply({"epoch": existing.epoch})
+    is_first_member = group.member_count == 0
+    assigned = _inherit_assignment(group, command.instance, index)
+    max_members = number_of(group.configs, MAX_MEMBERS)
+    if group.member_count >= max_members:
+        raise GroupFull(f"the group is full: at most {max_members} members are allowed")
+    if is_first_member and command.assignor:
         group.configs = {**group.configs, **checked_group_configs({ASSIGNOR: command.assignor})}
     topics = _shared_topics(group, tuple(sorted(set(command.topics))))
     group.set_member(
@@ -94,12 +94,12 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
     return draft.record(image), Reply({"epoch": index})
 
 
-def _inherited(group: GroupDraft, instance: bytes | None, epoch: int) -> dict[PartitionKey, int]:
+def _inherit_assignment(group: GroupDraft, instance: bytes | None, epoch: int) -> dict[PartitionKey, int]:
     """Remove the absent static member with this instance id, and return its assignment for its successor.
 
     Raises `UnreleasedInstance` if that member has not left.
     """
-    holder = None if instance is None else group.of_instance(instance)
+    holder = None if instance is None else group.static_member(instance)
     if instance is None or holder is None:
         return {}
     if not holder.away:
@@ -122,7 +122,7 @@ def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision
 
     Assigning another member's partition fails. A move takes two commands: one revokes the partition, one assigns it.
     """
-    draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
+    draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     member = group.member(command.member)
     if member is None or member.away:
@@ -152,7 +152,7 @@ def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision
 
 def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> Decision:
     """Remove a member. With `away`, only mark a static member as absent: it keeps its instance id and assignment."""
-    draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
+    draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     member = group.member(command.member)
     if member is None or command.joined != (member.kafka.joined if member.kafka else None):
@@ -168,24 +168,24 @@ def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> De
 
 def set_group(image: MetadataImage, index: int, command: SetGroup) -> Decision:
     """Compare-and-set the group's configuration."""
-    draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
+    draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     if command.time_ms is not None and image.feature_level < UNUSED_GROUPS_LEVEL:
         raise InvalidRequest(f"creating a group by configuring it needs feature level {UNUSED_GROUPS_LEVEL}")
     if group.before is None and command.time_ms is None:
         raise UnknownGroup(f"group {group_text(command.group):.300} does not exist")
-    present = group.configs
+    current = group.configs
     for key, value in (command.expected or {}).items():
-        if present.get(key) != value:
+        if current.get(key) != value:
             raise MetadataConflict(
-                f"{key} of the group is now {present.get(key)!r}, expected {value!r}; read the configuration and retry"
+                f"{key} of the group is now {current.get(key)!r}, expected {value!r}; read the configuration and retry"
             )
     added = checked_group_configs(command.set)
-    if both := sorted(set(added) & set(command.remove)):
-        raise InvalidConfig(f"{both[0]} cannot be set and removed by one command")
-    kept = {key: value for key, value in present.items() if key not in command.remove}
+    if conflicting := sorted(set(added) & set(command.remove)):
+        raise InvalidConfig(f"{conflicting[0]} cannot be set and removed by one command")
+    kept = {key: value for key, value in current.items() if key not in command.remove}
     after = dict(sorted((kept | added).items()))
-    if after == dict(present):
+    if after == dict(current):
         return (), Reply({"configs": after})
     group.configure(after, command.time_ms or 0)
     return draft.record(image), Reply({"configs": after})

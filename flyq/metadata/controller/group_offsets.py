@@ -21,7 +21,7 @@ from flyq.metadata.commands.group_commands import (
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
-from flyq.metadata.controller.group_membership import coordinated, groups_of
+from flyq.metadata.controller.group_membership import coordinator_draft, groups_of
 from flyq.metadata.image.group_image import OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
@@ -69,30 +69,30 @@ def apply_commits(
         if draft is None:
             draft = drafts[partition.number] = PartitionDraft(partition, index)
         group = draft.group(commit.group)
-        results.append([apply(image, draft, group, commit, wanted) for wanted in commit.offsets])
+        results.append([apply(image, draft, group, commit, requested) for requested in commit.offsets])
     records = [record for _, draft in sorted(drafts.items()) for record in draft.record(image)]
     return tuple(records), Reply({"results": results})
 
 
 def _commit(
-    image: MetadataImage, draft: PartitionDraft, group: GroupDraft, commit: Commit, wanted: CommittedOffset
+    image: MetadataImage, draft: PartitionDraft, group: GroupDraft, commit: Commit, requested: CommittedOffset
 ) -> tuple[int, int]:
-    key = (wanted.topic_id, wanted.partition)
+    key = (requested.topic_id, requested.partition)
     current = group.entry(key)
-    there = current.index if current is not None else 0
+    current_index = current.index if current is not None else 0
     if current is not None and current.member == commit.member and current.seq >= commit.seq:
-        return OK_CODE, there  # a retry of a commit that was applied, or that the same member has superseded
-    code = missing_partition(image, key) or (
-        _refused_member(group, commit, key)
-        if wanted.previous is None
-        else _refused_nonmember(image, group, commit, wanted.previous, current)
+        return OK_CODE, current_index  # a retry of a commit that was applied, or that the same member has superseded
+    code = check_partition_exists(image, key) or (
+        _check_member_commit(group, commit, key)
+        if requested.previous is None
+        else _check_nonmember_commit(image, group, commit, requested.previous, current)
     )
     if code != OK_CODE:
-        return code, there
+        return code, current_index
     entry = OffsetEntry(
-        wanted.offset,
-        wanted.leader_epoch,
-        wanted.metadata,
+        requested.offset,
+        requested.leader_epoch,
+        requested.metadata,
         commit.time_ms,
         commit.member,
         commit.seq,
@@ -102,29 +102,29 @@ def _commit(
     try:
         group.write(key, entry)
     except GroupFull:
-        return GroupFull.code, there
+        return GroupFull.code, current_index
     return OK_CODE, draft.index
 
 
-def missing_partition(image: MetadataImage, key: tuple[int, int]) -> int:
+def check_partition_exists(image: MetadataImage, key: tuple[int, int]) -> int:
     """Return the error code for a topic or partition that does not exist, or `OK_CODE`."""
     if image.topic_by_id(key[0]) is None:
         return UnknownTopicId.code
     return UnknownPartition.code if image.partition(PartitionId(*key)) is None else OK_CODE
 
 
-def _refused_member(group: GroupDraft, commit: Commit, key: tuple[int, int]) -> int:
+def _check_member_commit(group: GroupDraft, commit: Commit, key: tuple[int, int]) -> int:
     """Return the error code that rejects a member's commit to the partition, or `OK_CODE`."""
     member = group.member(commit.member)
     if member is None or member.away:
         return UnknownMember.code
-    since = member.assigned.get(key)
-    if since is None:
+    assigned_epoch = member.assigned.get(key)
+    if assigned_epoch is None:
         return NotOwner.code
-    return OK_CODE if since <= commit.epoch <= member.epoch else StaleMemberEpoch.code
+    return OK_CODE if assigned_epoch <= commit.epoch <= member.epoch else StaleMemberEpoch.code
 
 
-def _refused_nonmember(
+def _check_nonmember_commit(
     image: MetadataImage, group: GroupDraft, commit: Commit, previous: int, current: OffsetEntry | None
 ) -> int:
     """Return the error code that rejects a non-member's commit, or `OK_CODE`.
@@ -132,22 +132,22 @@ def _refused_nonmember(
     A start offset (a commit by `START_MEMBER`) is stored only if the partition has no committed offset. A non-member
     that expects no committed offset may overwrite a start offset.
     """
-    there = current.index if current is not None else 0
+    current_index = current.index if current is not None else 0
     if image.feature_level >= START_OFFSETS_LEVEL:
         if commit.member == START_MEMBER:
             if current is None and group.had_kafka_members:
                 return GroupHasMembers.code  # Kafka clients would mistake it for a commit and skip records
             return OK_CODE if current is None else OffsetConflict.code
         if previous == 0 and current is not None and current.member == START_MEMBER:
-            there = 0
-    return _refused_stranger(group, previous, there)
+            current_index = 0
+    return _check_compare_and_set(group, previous, current_index)
 
 
-def _refused_stranger(group: GroupDraft, previous: int, there: int) -> int:
+def _check_compare_and_set(group: GroupDraft, previous: int, current_index: int) -> int:
     """Check a non-member's commit: the group must be empty, and `previous` must be the current entry's Raft index."""
     if group.member_count:
         return GroupHasMembers.code
-    return OK_CODE if previous == there else OffsetConflict.code
+    return OK_CODE if previous == current_index else OffsetConflict.code
 
 
 def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> Decision:
@@ -155,8 +155,8 @@ def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> De
 
     No commit in flight can overwrite the reset: former members are rejected, and non-members use compare-and-set.
     """
-    draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
-    group = _without_members(draft, command.group)
+    draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
+    group = _require_empty_group(draft, command.group)
     for reset in command.offsets:
         _reset(image, draft, group, reset, command.time_ms)
     return draft.record(image), Reply({"offsets": len(command.offsets), "index": index})
@@ -165,19 +165,19 @@ def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> De
 def _reset(image: MetadataImage, draft: PartitionDraft, group: GroupDraft, reset: OffsetReset, time_ms: int) -> None:
     key = (reset.topic_id, reset.partition)
     current = group.entry(key)
-    there = current.index if current is not None else 0
-    if reset.expected is not None and reset.expected != there:
+    current_index = current.index if current is not None else 0
+    if reset.expected is not None and reset.expected != current_index:
         raise OffsetConflict(
             f"the committed offset of partition {key[0]}/{key[1]} has changed since it was read (its Raft index is "
-            f"{there}, expected {reset.expected}); read it again and retry",
-            {"index": there},
+            f"{current_index}, expected {reset.expected}); read it again and retry",
+            {"index": current_index},
         )
     if reset.offset is None:
-        group.erase(key, time_ms)
+        group.delete_offset(key, time_ms)
         return
-    if code := missing_partition(image, key):
-        kind = UnknownTopicId if code == UnknownTopicId.code else UnknownPartition
-        raise kind(f"partition {key[0]}/{key[1]} does not exist")
+    if code := check_partition_exists(image, key):
+        error_type = UnknownTopicId if code == UnknownTopicId.code else UnknownPartition
+        raise error_type(f"partition {key[0]}/{key[1]} does not exist")
     group.write(
         key,
         OffsetEntry(reset.offset, reset.leader_epoch, reset.metadata, time_ms, b"", 0, draft.index, draft.next_offset),
@@ -215,7 +215,7 @@ def rewind_offsets(image: MetadataImage, index: int, command: RewindOffsets) -> 
     return tuple(records), Reply({"changed": changed})
 
 
-def _without_members(draft: PartitionDraft, group_id: bytes) -> GroupDraft:
+def _require_empty_group(draft: PartitionDraft, group_id: bytes) -> GroupDraft:
     group = draft.group(group_id)
     if group.member_count:
         raise GroupHasMembers(
@@ -227,8 +227,8 @@ def _without_members(draft: PartitionDraft, group_id: bytes) -> GroupDraft:
 
 def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Decision:
     """Delete an empty group, and write a tombstone for each of its offsets."""
-    draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
-    group = _without_members(draft, command.group)
+    draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
+    group = _require_empty_group(draft, command.group)
     if group.before is None:
         raise UnknownGroup(f"group {group_text(command.group):.300} does not exist")
     group.remove_if_unused()
@@ -236,7 +236,7 @@ def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Deci
         group.set_deleted_topic(name, None)
     keys = group.all_keys()
     for key in keys:
-        group.erase(key, command.time_ms)
+        group.delete_offset(key, command.time_ms)
     return draft.record(image), Reply({"offsets": len(keys)})
 
 
@@ -252,16 +252,16 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
             f"__consumer_offsets has {len(groups.partitions)} partitions; partition {command.partition} does not exist"
         )
     partition = groups.partitions[command.partition]
-    draft = coordinated(partition, command.leader_epoch, index)
+    draft = coordinator_draft(partition, command.leader_epoch, index)
     expired = 0
-    for group_id, *name in command.entries:
+    for group_id, *topic_partition in command.entries:
         if groups.partition_of(group_id) is not partition:
             continue
-        group, key = draft.group(group_id), (name[0], name[1])
+        group, key = draft.group(group_id), (topic_partition[0], topic_partition[1])
         entry = group.entry(key)
         if entry is None or group.member_count or max(entry.time_ms, group.emptied_ms) >= command.before_ms:
             continue
-        group.erase(key, command.time_ms)
+        group.delete_offset(key, command.time_ms)
         group.remove_if_unused()
         expired += 1
     for group_id in command.groups:
@@ -277,10 +277,10 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
 
 def _expire_deleted_topics(partition: OffsetsPartition, draft: PartitionDraft, command: ExpireOffsets) -> None:
     """Forget the expired deleted topics that the command's entries name by their former topic id."""
-    named = {(group_id, topic_id) for group_id, topic_id, _ in command.entries}
-    for group_id in sorted({group_id for group_id, _ in named}):
+    listed = {(group_id, topic_id) for group_id, topic_id, _ in command.entries}
+    for group_id in sorted({group_id for group_id, _ in listed}):
         group = partition.groups.get(group_id)
         for topic_id, name in group.expired_topics(command.before_ms).items() if group is not None else ():
-            if (group_id, topic_id) in named:
+            if (group_id, topic_id) in listed:
                 draft.group(group_id).set_deleted_topic(name, None)
                 draft.group(group_id).remove_if_unused()

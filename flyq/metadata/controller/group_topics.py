@@ -54,7 +54,7 @@ def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: 
 
     def change(draft: PartitionDraft, group: GroupDraft) -> None:
         for key in sorted(group.keys_of_topic(topic.topic_id)):
-            group.erase(key, time_ms)
+            group.delete_offset(key, time_ms)
         if (
             image.feature_level >= START_OFFSETS_LEVEL
             and group.before

@@ -23,35 +23,35 @@ def apply_isr_change(
     `min_insync` is the effective min.insync.replicas. `unclean` is a broker whose replica may have lost records, and is
     excluded from the ELR. Only ISR and ELR members are elected, and an `impaired` broker only as a last resort (M12).
     """
-    known = {*partition.isr, *partition.elr}
+    electable = {*partition.isr, *partition.elr}
     isr = set(new_isr)
-    elr = set() if len(isr) >= min_insync else known - isr - {unclean}
+    elr = set() if len(isr) >= min_insync else electable - isr - {unclean}
     leader = partition.leader
     order = tuple(sorted(partition.replicas, key=impaired.__contains__)) if impaired else partition.replicas
     if leader not in isr or leader in fenced:
-        leader = _first(order, isr, fenced)
-        if not isr and leader is None and (leader := _first(order, elr, fenced)) is not None:
+        leader = _first_unfenced(order, isr, fenced)
+        if not isr and leader is None and (leader := _first_unfenced(order, elr, fenced)) is not None:
             isr, elr = {leader}, elr - {leader}
             if len(isr) >= min_insync:
                 elr = set()
-    elif leader in impaired and (successor := _first(order, isr, fenced)) not in impaired:
+    elif leader in impaired and (successor := _first_unfenced(order, isr, fenced)) not in impaired:
         leader = successor
-    settled = msgspec.structs.replace(
-        partition, isr=_ordered(partition, isr), elr=_ordered(partition, elr), leader=leader
+    updated = msgspec.structs.replace(
+        partition, isr=_in_replica_order(partition, isr), elr=_in_replica_order(partition, elr), leader=leader
     )
-    if settled == partition:
+    if updated == partition:
         return partition
     return msgspec.structs.replace(
-        settled,
+        updated,
         leader_epoch=partition.leader_epoch + (leader != partition.leader),
         partition_epoch=partition.partition_epoch + 1,
     )
 
 
-def _first(order: tuple[int, ...], members: Collection[int], fenced: Collection[int]) -> int | None:
+def _first_unfenced(order: tuple[int, ...], members: Collection[int], fenced: Collection[int]) -> int | None:
     return next((broker for broker in order if broker in members and broker not in fenced), None)
 
 
-def _ordered(partition: PartitionState, members: Collection[int]) -> tuple[int, ...]:
+def _in_replica_order(partition: PartitionState, members: Collection[int]) -> tuple[int, ...]:
     """Return `members` in replica order, so that equal sets are equal tuples on every broker."""
     return tuple(broker for broker in partition.replicas if broker in members)

@@ -14,8 +14,8 @@ from flyq.metadata.commands.group_commands import (
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
-from flyq.metadata.controller.group_membership import check_kafka_level, coordinated, groups_of
-from flyq.metadata.controller.group_offsets import apply_commits, missing_partition
+from flyq.metadata.controller.group_membership import check_kafka_level, coordinator_draft, groups_of
+from flyq.metadata.controller.group_offsets import apply_commits, check_partition_exists
 from flyq.metadata.image.group_image import ClassicMember, MemberState, OffsetEntry, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
@@ -38,7 +38,7 @@ from flyq.model.messages.group import Generation
 def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup) -> Decision:
     """Store the coordinator's state of a classic group, or a part of it."""
     check_kafka_level(image)
-    draft = coordinated(groups_of(image).partition_of(command.group), command.leader_epoch, index)
+    draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     if group.classic is None and group.member_count:
         raise InconsistentGroupProtocol("the group has members that do not use the classic protocol")
@@ -49,25 +49,25 @@ def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup
     for member_id in command.removed:
         if (member := group.member(member_id)) is not None:
             group.remove_member(member, command.time_ms)
-    for new in command.members:
-        known = group.member(new.member)
-        holder = known if new.instance is None else group.of_instance(new.instance)
-        if holder is not known or (known is not None and known.instance != new.instance):
+    for stored in command.members:
+        existing = group.member(stored.member)
+        holder = existing if stored.instance is None else group.static_member(stored.instance)
+        if holder is not existing or (existing is not None and existing.instance != stored.instance):
             raise InvalidRequest(
                 "a group instance id cannot be shared by two members, and a member cannot change its own"
             )
         group.set_member(
             MemberState(
-                new.member,
+                stored.member,
                 0,
                 {},
                 (),
-                new.rebalance_timeout_ms,
-                new.session_ms,
-                new.instance,
-                new.client_id,
-                new.host,
-                classic=ClassicMember(new.protocols, new.assignment),
+                stored.rebalance_timeout_ms,
+                stored.session_ms,
+                stored.instance,
+                stored.client_id,
+                stored.host,
+                classic=ClassicMember(stored.protocols, stored.assignment),
             )
         )
     group.classic, group.classic_index = command.generation, index
@@ -81,23 +81,27 @@ def commit_kafka_offsets(image: MetadataImage, index: int, command: CommitKafkaO
 
 
 def _commit(
-    image: MetadataImage, draft: PartitionDraft, group: GroupDraft, commit: KafkaCommit, wanted: KafkaOffset
+    image: MetadataImage, draft: PartitionDraft, group: GroupDraft, commit: KafkaCommit, requested: KafkaOffset
 ) -> tuple[int, int]:
-    key = (wanted.topic_id, wanted.partition)
-    if code := _check_coordinator(image, commit) or missing_partition(image, key) or _check_member(group, commit, key):
+    key = (requested.topic_id, requested.partition)
+    if (
+        code := _check_coordinator(image, commit)
+        or check_partition_exists(image, key)
+        or _check_member(group, commit, key)
+    ):
         return code, 0
     seq = (commit.leader_epoch << COMMIT_NUMBER_BITS | commit.number) % MAX_ID
     current = group.entry(key)
     if current is not None and _is_superseded(seq, current):
         return OK_CODE, current.index
-    earliest = wanted.offset == KAFKA_EARLIEST_OFFSET
-    if wanted.offset < 0 and not earliest:
-        group.erase(key, commit.time_ms)
+    earliest = requested.offset == KAFKA_EARLIEST_OFFSET
+    if requested.offset < 0 and not earliest:
+        group.delete_offset(key, commit.time_ms)
         return OK_CODE, 0
     entry = OffsetEntry(
-        0 if earliest else wanted.offset,
-        wanted.leader_epoch,
-        wanted.metadata,
+        0 if earliest else requested.offset,
+        requested.leader_epoch,
+        requested.metadata,
         commit.time_ms,
         KAFKA_EARLIEST_MEMBER if earliest else KAFKA_MEMBER,
         seq,
@@ -129,7 +133,7 @@ def _check_member(group: GroupDraft, commit: KafkaCommit, key: PartitionKey) -> 
     member = group.member(commit.member)
     if group.classic is None:
         return UnknownMember.code if member is None or member.away else _check_epoch(group, member, commit, key)
-    if commit.instance is not None and (holder := group.of_instance(commit.instance)) is not member:
+    if commit.instance is not None and (holder := group.static_member(commit.instance)) is not member:
         return UnknownMember.code if holder is None else FencedInstance.code
     if member is None:
         return UnknownMember.code
@@ -161,5 +165,5 @@ def delete_offsets(image: MetadataImage, index: int, command: DeleteOffsets) -> 
     group = draft.group(command.group)
     for key in command.partitions:
         if (entry := group.entry(key)) is not None and entry.index <= command.seen:
-            group.erase(key, command.time_ms)
+            group.delete_offset(key, command.time_ms)
     return draft.record(image), Reply()

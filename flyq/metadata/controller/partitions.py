@@ -20,7 +20,7 @@ from flyq.metadata.commands.commands import (
     UncleanRecover,
 )
 from flyq.metadata.commands.reply import Reply
-from flyq.metadata.controller.brokers import recovered
+from flyq.metadata.controller.brokers import elect_unclean
 from flyq.metadata.controller.decision import Decision, change_isr
 from flyq.metadata.controller.reassignments import complete_if_ready
 from flyq.metadata.image.image import MetadataImage, PartitionState
@@ -29,8 +29,8 @@ from flyq.model.errors import InvalidRequest, MetadataConflict, NotEnoughReplica
 from flyq.model.feature_levels import DATA_LOSS_LEVEL
 from flyq.model.ids import PartitionId
 
-Named = TypeVar("Named", IsrProposal, LedPartition)
-Transition = Callable[[PartitionState, int, Named], PartitionState]
+EntryT = TypeVar("EntryT", IsrProposal, LedPartition)
+Transition = Callable[[PartitionState, int, EntryT], PartitionState]
 
 
 def alter_isr(image: MetadataImage, index: int, command: AlterIsr) -> Decision:
@@ -47,7 +47,7 @@ def alter_isr(image: MetadataImage, index: int, command: AlterIsr) -> Decision:
         ):
             return partition
         changed = partition
-        if command.broker_id in proposal.isr and _may_join(image, partition, proposal):
+        if command.broker_id in proposal.isr and _may_join_isr(image, partition, proposal):
             changed = complete_if_ready(image, change_isr(image, partition, proposal.isr, min_insync))
         if changed is not partition:
             return changed
@@ -56,7 +56,7 @@ def alter_isr(image: MetadataImage, index: int, command: AlterIsr) -> Decision:
     return _decide_each(image, command.proposals, transition)
 
 
-def _may_join(image: MetadataImage, partition: PartitionState, proposal: IsrProposal) -> bool:
+def _may_join_isr(image: MetadataImage, partition: PartitionState, proposal: IsrProposal) -> bool:
     """Whether every added member is an unfenced replica that is still in the incarnation that the leader saw."""
     if not set(proposal.isr) <= set(partition.replicas):
         return False
@@ -70,8 +70,8 @@ def _may_join(image: MetadataImage, partition: PartitionState, proposal: IsrProp
 def resign(image: MetadataImage, index: int, command: Resign) -> Decision:
     """Remove the leader from the ISR of each partition that has another unfenced ISR or ELR member (M4)."""
 
-    def transition(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
-        if partition.leader != command.broker_id or partition.leader_epoch != named.leader_epoch:
+    def transition(partition: PartitionState, min_insync: int, entry: LedPartition) -> PartitionState:
+        if partition.leader != command.broker_id or partition.leader_epoch != entry.leader_epoch:
             return partition
         others = {*partition.isr, *partition.elr} - {command.broker_id}
         if not others - image.fenced:
@@ -92,15 +92,15 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
     if broker is None or broker.incarnation != command.incarnation:
         raise MetadataConflict(f"broker {command.broker_id} is not registered with incarnation {command.incarnation}")
 
-    def transition(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
-        if command.broker_id not in partition.replicas or partition.leader_epoch != named.leader_epoch:
+    def transition(partition: PartitionState, min_insync: int, entry: LedPartition) -> PartitionState:
+        if command.broker_id not in partition.replicas or partition.leader_epoch != entry.leader_epoch:
             return partition
         isr = [member for member in partition.isr if member != command.broker_id]
-        settled = change_isr(image, partition, isr, min_insync, unclean=command.broker_id)
-        if settled.leader_epoch != partition.leader_epoch:
-            return settled
+        updated = change_isr(image, partition, isr, min_insync, unclean=command.broker_id)
+        if updated.leader_epoch != partition.leader_epoch:
+            return updated
         return msgspec.structs.replace(
-            settled, leader_epoch=settled.leader_epoch + 1, partition_epoch=settled.partition_epoch + 1
+            updated, leader_epoch=updated.leader_epoch + 1, partition_epoch=updated.partition_epoch + 1
         )
 
     return _decide_each(image, command.partitions, transition)
@@ -109,19 +109,19 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
 def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -> Decision:
     """Elect each partition's first replica if it is in the ISR, unfenced and not impaired (M8)."""
 
-    def transition(partition: PartitionState, min_insync: int, named: LedPartition) -> PartitionState:
-        first = partition.replicas[0]
+    def transition(partition: PartitionState, min_insync: int, entry: LedPartition) -> PartitionState:
+        preferred = partition.replicas[0]
         if (
-            partition.leader_epoch != named.leader_epoch
-            or partition.leader == first
-            or first not in partition.isr
-            or first in image.fenced
-            or first in image.impaired
+            partition.leader_epoch != entry.leader_epoch
+            or partition.leader == preferred
+            or preferred not in partition.isr
+            or preferred in image.fenced
+            or preferred in image.impaired
         ):
             return partition
         return msgspec.structs.replace(
             partition,
-            leader=first,
+            leader=preferred,
             leader_epoch=partition.leader_epoch + 1,
             partition_epoch=partition.partition_epoch + 1,
         )
@@ -148,7 +148,7 @@ def unclean_recover(image: MetadataImage, index: int, command: UncleanRecover) -
         raise MetadataConflict(
             f"broker {command.broker_id} is fenced, or is not registered with incarnation {command.incarnation}"
         )
-    after = recovered(partition, command.broker_id)
+    after = elect_unclean(partition, command.broker_id)
     return (PartitionsChanged(partition.topic_id, (after,)),), Reply({"leader_epoch": after.leader_epoch})
 
 
@@ -170,7 +170,7 @@ def acknowledge_loss(image: MetadataImage, index: int, command: AcknowledgeLoss)
     return (PartitionsChanged(partition.topic_id, (after,)),), Reply({"changed": True})
 
 
-def _decide_each(image: MetadataImage, entries: Iterable[Named], transition: Transition[Named]) -> Decision:
+def _decide_each(image: MetadataImage, entries: Iterable[EntryT], transition: Transition[EntryT]) -> Decision:
     """Apply `transition` for each entry in order, so that an entry sees the effects of earlier ones.
 
     The reply has one `changed` flag per entry.

@@ -18,13 +18,15 @@ def place(brokers: Sequence[BrokerState], first: int, count: int, replication_fa
     """
     ring = _ring(brokers)
     size = len(ring)
-    placed = []
+    assignment = []
     for number in range(first, first + count):
         leader = ring[number % size]
         shift = number // size % max(size - 1, 1)
         others = [ring[(number + 1 + (shift + step) % (size - 1)) % size] for step in range(size - 1)]
-        placed.append(tuple(broker.broker_id for broker in _choose([leader], others, replication_factor)))
-    return placed
+        assignment.append(
+            tuple(broker.broker_id for broker in _choose_across_racks([leader], others, replication_factor))
+        )
+    return assignment
 
 
 def place_behind(brokers: Sequence[BrokerState], leader: int, at_least: int) -> int:
@@ -57,21 +59,23 @@ def place_on_usable(
     for number, replicas in enumerate(place(usable, first, count, min(replication_factor, len(usable))), first):
         shift = number % len(avoided)
         chosen = [image.brokers[broker] for broker in replicas]
-        chosen = _choose(chosen, avoided[shift:] + avoided[:shift], replication_factor)
+        chosen = _choose_across_racks(chosen, avoided[shift:] + avoided[:shift], replication_factor)
         assignment.append([broker.broker_id for broker in chosen])
     return assignment
 
 
-def _choose(initial: Sequence[BrokerState], others: Sequence[BrokerState], count: int) -> list[BrokerState]:
+def _choose_across_racks(
+    initial: Sequence[BrokerState], others: Sequence[BrokerState], count: int
+) -> list[BrokerState]:
     chosen, racks = list(initial), set(map(_rack, initial))
-    left = []
+    skipped = []
     for broker in others:
         if len(chosen) < count and _rack(broker) not in racks:
             chosen.append(broker)
             racks.add(_rack(broker))
         else:
-            left.append(broker)
-    return chosen + left[: count - len(chosen)]
+            skipped.append(broker)
+    return chosen + skipped[: count - len(chosen)]
 
 
 def _ring(brokers: Sequence[BrokerState]) -> list[BrokerState]:
@@ -80,8 +84,8 @@ def _ring(brokers: Sequence[BrokerState]) -> list[BrokerState]:
     for broker in sorted(brokers, key=lambda b: b.broker_id):
         racks.setdefault(_rack(broker), []).append(broker)
     columns = list(racks.values())
-    deepest = max((len(column) for column in columns), default=0)
-    return [column[row] for row in range(deepest) for column in columns if row < len(column)]
+    row_count = max((len(column) for column in columns), default=0)
+    return [column[row] for row in range(row_count) for column in columns if row < len(column)]
 
 
 def _rack(broker: BrokerState) -> tuple[int, str]:

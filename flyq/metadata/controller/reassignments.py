@@ -60,16 +60,16 @@ def _retarget(
     if entry.expected is not None and original not in (tuple(entry.expected), target):
         raise MetadataConflict(f"the replicas are now {list(original)}, not {entry.expected}; make a new plan")
     _check_target(image, state, target)
-    wanted = None
+    requested = None
     if target != original:
         throttle = command.throttle if command.throttle is not None else current.throttle if current else 0
         started_ms = current.started_ms if current and current.target == target else command.time_ms
-        wanted = Reassignment(original, target, throttle, started_ms)
-    if wanted == current:
+        requested = Reassignment(original, target, throttle, started_ms)
+    if requested == current:
         return state
     replicas = original + tuple(broker for broker in target if broker not in original)
     _check_removal(image, state, replicas)
-    return _with_replicas(image, state, replicas, wanted, state.leader)
+    return _with_replicas(image, state, replicas, requested, state.leader)
 
 
 def _check_target(image: MetadataImage, state: PartitionState, target: tuple[int, ...]) -> None:
@@ -79,8 +79,8 @@ def _check_target(image: MetadataImage, state: PartitionState, target: tuple[int
         raise InvalidRequest(f"the replica list {list(target)} names a broker twice")
     for broker in target:
         if broker not in state.replicas and broker not in eligible_brokers(image):
-            why = "is being decommissioned" if broker in image.brokers else "is not registered"
-            raise InvalidRequest(f"broker {broker} {why}")
+            reason = "is being decommissioned" if broker in image.brokers else "is not registered"
+            raise InvalidRequest(f"broker {broker} {reason}")
 
 
 def _check_removal(image: MetadataImage, state: PartitionState, kept: tuple[int, ...]) -> None:
@@ -128,7 +128,11 @@ def _with_replicas(
     after = replace(state, replicas=replicas, reassignment=reassignment, leader=leader)
     after = change_isr(image, after, [broker for broker in state.isr if broker in replicas], image.min_insync(after))
     epoch = state.leader_epoch + (bool(dropped) or after.leader != state.leader)
-    removed = [(broker, at) for broker, at in state.removed if broker not in replicas and broker in image.brokers]
+    removed = [
+        (broker, removed_epoch)
+        for broker, removed_epoch in state.removed
+        if broker not in replicas and broker in image.brokers
+    ]
     return replace(
         after,
         leader_epoch=epoch,

@@ -6,7 +6,7 @@ import msgspec
 
 from flyq.metadata.commands.commands import AddBroker, DrainBroker, RemoveBroker
 from flyq.metadata.commands.reply import Reply
-from flyq.metadata.controller.coordinators import coordinators_after
+from flyq.metadata.controller.coordinators import coordinator_changes
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.image.image import MetadataImage, Roster
 from flyq.metadata.image.records import RosterChanged
@@ -25,17 +25,17 @@ def add_broker(image: MetadataImage, index: int, command: AddBroker) -> Decision
         raise InvalidRequest(f"broker {broker_id} already exists; choose another id, or use `brokers replace`")
     if len({*image.brokers, *roster.added, broker_id}) > MAX_BROKERS:
         raise InvalidRequest(f"cannot add broker {broker_id}: a cluster can have at most {MAX_BROKERS} brokers")
-    return _changed(image, msgspec.structs.replace(roster, added=roster.added | {broker_id}))
+    return _roster_decision(image, msgspec.structs.replace(roster, added=roster.added | {broker_id}))
 
 
 def drain_broker(image: MetadataImage, index: int, command: DrainBroker) -> Decision:
     """Stop or resume placing new replicas on a broker."""
     roster, broker_id = image.roster, command.broker_id
     if command.draining and broker_id in roster.removed:
-        return _changed(image, roster)
-    _check_added(image, broker_id)
+        return _roster_decision(image, roster)
+    _check_is_observer(image, broker_id)
     if not command.draining:
-        return _changed(image, msgspec.structs.replace(roster, draining=roster.draining - {broker_id}))
+        return _roster_decision(image, msgspec.structs.replace(roster, draining=roster.draining - {broker_id}))
     remaining = len(image.brokers.keys() - roster.draining - {broker_id})
     for name in image.topics:
         needed = max(len(partition.target) for partition in image.topics_by_name[name].partitions)
@@ -44,23 +44,25 @@ def drain_broker(image: MetadataImage, index: int, command: DrainBroker) -> Deci
                 f"topic {name!r} has replication factor {needed}, but only {remaining} brokers would remain; lower it "
                 "or add a broker first"
             )
-    return _changed(image, msgspec.structs.replace(roster, draining=roster.draining | {broker_id}))
+    return _roster_decision(image, msgspec.structs.replace(roster, draining=roster.draining | {broker_id}))
 
 
 def remove_broker(image: MetadataImage, index: int, command: RemoveBroker) -> Decision:
     """Remove a drained broker permanently. Its groups get other coordinators."""
     roster, broker_id = image.roster, command.broker_id
     if broker_id in roster.removed:
-        return _changed(image, roster)
-    _check_added(image, broker_id)
+        return _roster_decision(image, roster)
+    _check_is_observer(image, broker_id)
     if broker_id not in roster.draining:
         raise InvalidRequest(f"broker {broker_id} cannot be removed because it is not draining; drain it first")
-    held = sum(broker_id in p.replicas for topic in image.topics_by_id.values() for p in topic.partitions)
-    if held:
-        raise MetadataConflict(f"broker {broker_id} still has replicas ({held}); move them first", {"replicas": held})
-    gone = {broker_id}
-    after = Roster(roster.added - gone, roster.draining - gone, roster.removed | gone)
-    coordinators = coordinators_after(image, image.brokers.keys() - gone, image.fenced | gone)
+    replica_count = sum(broker_id in p.replicas for topic in image.topics_by_id.values() for p in topic.partitions)
+    if replica_count:
+        raise MetadataConflict(
+            f"broker {broker_id} still has replicas ({replica_count}); move them first", {"replicas": replica_count}
+        )
+    removed = {broker_id}
+    after = Roster(roster.added - removed, roster.draining - removed, roster.removed | removed)
+    coordinators = coordinator_changes(image, image.brokers.keys() - removed, image.fenced | removed)
     return (RosterChanged(after), *coordinators), Reply({"changed": True})
 
 
@@ -70,12 +72,12 @@ def check_not_removed(image: MetadataImage, broker_id: int) -> None:
         raise InvalidRequest(f"broker {broker_id} was decommissioned, and its id cannot be used again")
 
 
-def _check_added(image: MetadataImage, broker_id: int) -> None:
+def _check_is_observer(image: MetadataImage, broker_id: int) -> None:
     check_not_removed(image, broker_id)
     if broker_id not in image.roster.added:
         raise UnknownBroker(f"broker {broker_id} does not exist or is not an observer")
 
 
-def _changed(image: MetadataImage, roster: Roster) -> Decision:
+def _roster_decision(image: MetadataImage, roster: Roster) -> Decision:
     changed = roster != image.roster
     return (RosterChanged(roster),) if changed else (), Reply({"changed": changed})

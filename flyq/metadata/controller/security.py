@@ -60,29 +60,29 @@ EXPIRED_FOR_MS = 30 * 24 * 60 * 60 * 1000
 
 def switch_security(image: MetadataImage, index: int, command: SwitchSecurity) -> Decision:
     """Enable or disable access control, and optionally create the super user or set its password."""
-    view = _view(image)
+    view = _security_view(image)
     if command.first and view.index:
         raise MetadataConflict("security is already initialized; authenticate as an existing user")
     changed: dict[str, Any] = {"enabled": command.enabled, "secret": view.secret or command.secret}
     if command.super_user is not None:
         name = check_user_name(command.super_user)
-        known = view.user(name)
-        created_ms = known.created_ms if known is not None else command.time_ms
+        existing = view.user(name)
+        created_ms = existing.created_ms if existing is not None else command.time_ms
         user = User(name, _credential(command.scram), created_ms, index, _sha512(image, command.scram_sha512))
         changed["users"] = {**view.users, name: user}
-        changed["acls"] = _with(view.acls, [_everything(user_principal(name))])
-    return _changed(view, index, {"enabled": command.enabled}, **changed)
+        changed["acls"] = _merge_acls(view.acls, [_allow_all_acl(user_principal(name))])
+    return _security_decision(view, index, {"enabled": command.enabled}, **changed)
 
 
 def create_user(image: MetadataImage, index: int, command: CreateUser) -> Decision:
     """Create a user. Raises `UserExists` or `InvalidName`."""
-    view = _view(image)
+    view = _security_view(image)
     name = check_user_name(command.name)
     if view.user(name) is not None:
         raise UserExists(f"user {name} already exists")
-    _check_room(view.users, MAX_USERS, "users")
+    _check_limit(view.users, MAX_USERS, "users")
     user = User(name, _credential(command.scram), command.time_ms, index, _sha512(image, command.scram_sha512))
-    return _changed(view, index, users=_copy(view.users) | {name: user})
+    return _security_decision(view, index, users=_copy(view.users) | {name: user})
 
 
 def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision:
@@ -90,8 +90,8 @@ def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision
 
     Connections that authenticated with the old password must authenticate again.
     """
-    view = _view(image)
-    user = _user(view, command.name)
+    view = _security_view(image)
+    user = _require_user(view, command.name)
     scram, sha512 = user.scram, user.scram_sha512
     if scram and sha512 and not user.separate_passwords:
         scram = sha512 = None  # both come from one password, so keeping either would keep the old password valid
@@ -100,34 +100,36 @@ def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision
     if command.only is not ScramHash.SHA_256:
         sha512 = _sha512(image, command.scram_sha512)
     user = User(user.name, scram, user.created_ms, index, sha512, bool(command.only and scram and sha512))
-    return _changed(view, index, users=_copy(view.users) | {user.name: user})
+    return _security_decision(view, index, users=_copy(view.users) | {user.name: user})
 
 
 def delete_user(image: MetadataImage, index: int, command: DeleteUser) -> Decision:
     """Delete a user with its tokens, ACLs and quotas. Raises `UnknownUser`."""
-    view = _view(image)
-    name = _user(view, command.name).name
+    view = _security_view(image)
+    name = _require_user(view, command.name).name
     principal = user_principal(name)
-    clients = join_subject(principal, "")
-    return _changed(
+    client_prefix = join_subject(principal, "")
+    return _security_decision(
         view,
         index,
         users=_without(view.users, name),
         tokens={token_id: token for token_id, token in view.tokens.items() if token.principal != principal},
         acls=tuple(acl for acl in view.acls if acl.principal != principal),
-        quotas={key: quota for key, quota in view.quotas.items() if key != principal and not key.startswith(clients)},
+        quotas={
+            key: quota for key, quota in view.quotas.items() if key != principal and not key.startswith(client_prefix)
+        },
     )
 
 
 def create_token(image: MetadataImage, index: int, command: CreateToken) -> Decision:
     """Create a token and remove long-expired ones. Raises `UnknownUser`, or `MetadataConflict` if the id is in use."""
-    view = _view(image)
-    principal = user_principal(_user(view, command.user).name)
+    view = _security_view(image)
+    principal = user_principal(_require_user(view, command.user).name)
     if view.token(command.token_id) is not None:
         raise MetadataConflict(f"token {command.token_id} already exists; use another id")
-    oldest = command.time_ms - EXPIRED_FOR_MS
-    tokens = {key: token for key, token in view.tokens.items() if not 0 < token.expires_ms < oldest}
-    _check_room(tokens, MAX_TOKENS, "tokens")
+    cutoff_ms = command.time_ms - EXPIRED_FOR_MS
+    tokens = {key: token for key, token in view.tokens.items() if not 0 < token.expires_ms < cutoff_ms}
+    _check_limit(tokens, MAX_TOKENS, "tokens")
     tokens[command.token_id] = Token(
         command.token_id,
         principal,
@@ -137,60 +139,62 @@ def create_token(image: MetadataImage, index: int, command: CreateToken) -> Deci
         command.time_ms,
         command.note,
     )
-    return _changed(view, index, tokens=tokens)
+    return _security_decision(view, index, tokens=tokens)
 
 
 def alter_token(image: MetadataImage, index: int, command: AlterToken) -> Decision:
     """Change a token's expiry, scopes or note. Raises `UnknownToken`."""
-    view = _view(image)
-    wanted = {
+    view = _security_view(image)
+    requested = {
         "expires_ms": command.expires_ms,
         "scopes": None if command.scopes is None else tuple(command.scopes),
         "note": command.note,
     }
-    changes = {field: value for field, value in wanted.items() if value is not None}
-    token = msgspec.structs.replace(_token(view, command.token_id), **changes)
-    return _changed(view, index, tokens={**view.tokens, token.token_id: token})
+    changes = {field: value for field, value in requested.items() if value is not None}
+    token = msgspec.structs.replace(_require_token(view, command.token_id), **changes)
+    return _security_decision(view, index, tokens={**view.tokens, token.token_id: token})
 
 
 def delete_token(image: MetadataImage, index: int, command: DeleteToken) -> Decision:
     """Delete a token. Raises `UnknownToken`."""
-    view = _view(image)
-    return _changed(view, index, tokens=_without(view.tokens, _token(view, command.token_id).token_id))
+    view = _security_view(image)
+    return _security_decision(
+        view, index, tokens=_without(view.tokens, _require_token(view, command.token_id).token_id)
+    )
 
 
 def alter_acls(image: MetadataImage, index: int, command: AlterAcls) -> Decision:
     """Remove ACLs, then add ACLs. The reply has the counts `added` and `removed`. Raises `InvalidName`."""
-    view = _view(image)
+    view = _security_view(image)
     unwanted = set(map(_acl, command.remove))
     kept = tuple(acl for acl in view.acls if acl not in unwanted) if unwanted else view.acls
-    acls = _with(kept, map(_acl, command.add))
+    acls = _merge_acls(kept, map(_acl, command.add))
     if len(acls) > MAX_ACLS:
         raise InvalidRequest(TOO_MANY_ACLS)
     reply = {"added": len(acls) - len(kept), "removed": len(view.acls) - len(kept)}
-    return _changed(view, index, reply, acls=acls) if acls != view.acls else ((), Reply(reply))
+    return _security_decision(view, index, reply, acls=acls) if acls != view.acls else ((), Reply(reply))
 
 
 def alter_quota(image: MetadataImage, index: int, command: AlterQuota) -> Decision:
     """Remove and set the limits of a quota. The reply has the resulting `limits`."""
-    view = _view(image)
-    known = view.quotas.get(command.subject)
-    present = dict(known.limits) if known is not None else {}
-    limits = {name: value for name, value in present.items() if name not in command.remove} | command.set
+    view = _security_view(image)
+    existing = view.quotas.get(command.subject)
+    current = dict(existing.limits) if existing is not None else {}
+    limits = {name: value for name, value in current.items() if name not in command.remove} | command.set
     limits = dict(sorted(limits.items()))
-    if limits == present:
+    if limits == current:
         return (), Reply({"limits": limits})
     quotas = _without(view.quotas, command.subject)
     if limits:
-        _check_room(quotas, MAX_QUOTAS, "quotas")
+        _check_limit(quotas, MAX_QUOTAS, "quotas")
         quotas[command.subject] = Quota(command.subject, MappingProxyType(limits))
-    return _changed(view, index, {"limits": limits}, quotas=quotas)
+    return _security_decision(view, index, {"limits": limits}, quotas=quotas)
 
 
 # -- helpers ----------------------------------------------------------------------------------------------
 
 
-def _view(image: MetadataImage) -> SecurityView:
+def _security_view(image: MetadataImage) -> SecurityView:
     """Return the security state. Raises `InvalidRequest` if the feature level is too low to change it (M9)."""
     if image.feature_level < SECURITY_LEVEL:
         raise InvalidRequest(
@@ -199,7 +203,9 @@ def _view(image: MetadataImage) -> SecurityView:
     return image.security
 
 
-def _changed(view: SecurityView, index: int, reply: Mapping[str, Any] | None = None, **changed: Any) -> Decision:
+def _security_decision(
+    view: SecurityView, index: int, reply: Mapping[str, Any] | None = None, **changed: Any
+) -> Decision:
     for field, value in changed.items():
         if isinstance(value, dict):
             changed[field] = MappingProxyType(value)
@@ -227,21 +233,21 @@ def super_users(view: SecurityView) -> set[str]:
             and acl.operation in (Operation.ALL, Operation.ALTER)
         ):
             denied.add(acl.principal)
-    found = {ANONYMOUS} & allowed
+    principals = {ANONYMOUS} & allowed
     if EVERY_USER not in denied:
-        named = map(user_principal, view.users) if EVERY_USER in allowed else allowed - {ANONYMOUS}
-        found |= {principal for principal in named if principal.removeprefix(USER_PREFIX) in view.users}
-    return found - denied
+        candidates = map(user_principal, view.users) if EVERY_USER in allowed else allowed - {ANONYMOUS}
+        principals |= {principal for principal in candidates if principal.removeprefix(USER_PREFIX) in view.users}
+    return principals - denied
 
 
-def _everything(principal: str) -> Acl:
+def _allow_all_acl(principal: str) -> Acl:
     return Acl(principal, Operation.ALL, ResourceKind.ALL, "*")
 
 
-def _with(acls: tuple[Acl, ...], more: Iterable[Acl]) -> tuple[Acl, ...]:
-    """Return `acls` and `more`, sorted and without duplicates."""
-    known = set(acls)
-    return tuple(sorted([*acls, *{acl for acl in more if acl not in known}]))  # cheap: `acls` is already sorted
+def _merge_acls(acls: tuple[Acl, ...], added: Iterable[Acl]) -> tuple[Acl, ...]:
+    """Return `acls` and `added`, sorted and without duplicates."""
+    existing = set(acls)
+    return tuple(sorted([*acls, *{acl for acl in added if acl not in existing}]))  # cheap: `acls` is already sorted
 
 
 def _without(items: Mapping[str, Any], key: str) -> dict[str, Any]:
@@ -255,19 +261,19 @@ def _copy(items: Mapping[str, Any]) -> dict[str, Any]:
     return items.copy() if isinstance(items, MappingProxyType) else dict(items)
 
 
-def _check_room(items: Mapping[str, object], most: int, what: str) -> None:
-    if len(items) >= most:
-        raise InvalidRequest(f"a cluster can have at most {most} {what}; delete some first")
+def _check_limit(items: Mapping[str, object], limit: int, kind: str) -> None:
+    if len(items) >= limit:
+        raise InvalidRequest(f"a cluster can have at most {limit} {kind}; delete some first")
 
 
-def _user(view: SecurityView, name: str) -> User:
+def _require_user(view: SecurityView, name: str) -> User:
     user = view.user(name)
     if user is None:
         raise UnknownUser(f"user {name[:100]!r} does not exist")
     return user
 
 
-def _token(view: SecurityView, token_id: str) -> Token:
+def _require_token(view: SecurityView, token_id: str) -> Token:
     token = view.token(token_id)
     if token is None:
         raise UnknownToken(f"token {token_id} does not exist")

@@ -38,13 +38,13 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
         raise InternalTopic(f"the name {name!r} is reserved for an internal topic")
     if image.feature_level < name_level(name):
         raise InternalTopic(f"the name {name!r} needs feature level {name_level(name)}; upgrade all brokers first")
-    if (living := image.topic(name)) is not None:
-        raise TopicExists(f"topic {name!r} already exists", {"topic_id": living.topic_id})
+    if (existing := image.topic(name)) is not None:
+        raise TopicExists(f"topic {name!r} already exists", {"topic_id": existing.topic_id})
     if not 1 <= command.partitions <= MAX_PARTITIONS_PER_TOPIC:
         raise InvalidPartitions(
             f"a topic must have 1 to {MAX_PARTITIONS_PER_TOPIC} partitions, not {command.partitions}"
         )
-    _check_cluster_room(image, command.partitions)
+    _check_partition_limit(image, command.partitions)
     brokers = len(image.assignable)
     if not 1 <= command.replication_factor <= brokers:
         raise InvalidReplicationFactor(
@@ -53,10 +53,10 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
         )
     configs = MappingProxyType(_initial_configs(image, command))
     empty = TopicState(name, index, configs, (), command.time_ms)
-    ring = image.assignable
-    replicas = place(ring, image.partition_count, command.partitions, command.replication_factor)
+    assignable = image.assignable
+    replicas = place(assignable, image.partition_count, command.partitions, command.replication_factor)
     if command.replicas is not msgspec.UNSET:
-        replicas = _assigned(image, command.replicas, command.partitions, command.replication_factor)
+        replicas = _checked_assignment(image, command.replicas, command.partitions, command.replication_factor)
     topic = msgspec.structs.replace(empty, partitions=_new_partitions(image, empty, 0, replicas))
     offsets = topic_created(image, index, topic)
     return (TopicCreated(topic), *offsets), Reply({"topic_id": index, "partitions": command.partitions})
@@ -75,14 +75,14 @@ def _initial_configs(image: MetadataImage, command: CreateTopic) -> dict[str, st
 
 
 def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Decision:
-    topic = _living(image, command.topic_id)
+    topic = _require_topic(image, command.topic_id)
     offsets = topic_deleted(image, index, topic, command.time_ms)
     return (TopicDeleted(topic.topic_id), *offsets), Reply({"topic_id": topic.topic_id})
 
 
 def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicConfigs) -> Decision:
     """Compare-and-set the configuration. If min.insync.replicas changes, recompute the affected ELRs (M0, M5)."""
-    topic = _living(image, command.topic_id)
+    topic = _require_topic(image, command.topic_id)
     configs = altered_configs(topic.configs, command, f"topic {topic.name!r}", image.feature_level)
     if configs == topic.configs:
         return (), Reply({"configs": configs})
@@ -92,7 +92,7 @@ def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicCon
 
 
 def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> Decision:
-    topic = _living(image, command.topic_id)
+    topic = _require_topic(image, command.topic_id)
     count = len(topic.partitions)
     if count != command.expected_count:
         raise MetadataConflict(
@@ -104,7 +104,7 @@ def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> 
             f"topic {topic.name!r} has {count} partitions; the new count must be higher and at most "
             f"{MAX_PARTITIONS_PER_TOPIC}, not {command.count_total}"
         )
-    _check_cluster_room(image, command.count_total - count)
+    _check_partition_limit(image, command.count_total - count)
     brokers = image.assignable
     if topic.replication_factor > len(brokers):
         raise InvalidReplicationFactor(
@@ -113,13 +113,15 @@ def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> 
     first = place_behind(brokers, topic.partitions[-1].replicas[0], image.partition_count)
     replicas = place(brokers, first, command.count_total - count, topic.replication_factor)
     if command.replicas is not msgspec.UNSET:
-        replicas = _assigned(image, command.replicas, command.count_total - count, topic.replication_factor)
+        replicas = _checked_assignment(image, command.replicas, command.count_total - count, topic.replication_factor)
     partitions = _new_partitions(image, topic, count, replicas)
     offsets = partitions_added(image, index, topic, command.count_total)
     return (PartitionsAdded(topic.topic_id, partitions), *offsets), Reply({"partitions": command.count_total})
 
 
-def _assigned(image: MetadataImage, assignment: list[list[int]], count: int, factor: int) -> list[tuple[int, ...]]:
+def _checked_assignment(
+    image: MetadataImage, assignment: list[list[int]], count: int, factor: int
+) -> list[tuple[int, ...]]:
     if image.feature_level < KAFKA_LEVEL:
         raise InvalidRequest(f"replica assignments need feature level {KAFKA_LEVEL}; upgrade all brokers first")
     if len(assignment) != count:
@@ -136,7 +138,7 @@ def _assigned(image: MetadataImage, assignment: list[list[int]], count: int, fac
 
 
 def _new_partitions(
-    image: MetadataImage, topic: TopicState, first: int, placed: list[tuple[int, ...]]
+    image: MetadataImage, topic: TopicState, first: int, assignment: list[tuple[int, ...]]
 ) -> tuple[PartitionState, ...]:
     """Build partitions numbered from `first` (M7).
 
@@ -144,17 +146,17 @@ def _new_partitions(
     epoch 1.
     """
     fenced, configs = image.fenced, image.effective_configs(topic)
-    made = []
-    for number, replicas in enumerate(placed, first):
+    partitions = []
+    for number, replicas in enumerate(assignment, first):
         unfenced = [broker for broker in replicas if broker not in fenced]
         if not unfenced:
             raise NotEnoughBrokers(f"none of brokers {list(replicas)} is live; partition {number} would have no leader")
-        blank = PartitionState(topic.topic_id, number, replicas, replicas, (), None, 0, 0)
-        made.append(change_isr(image, blank, unfenced, min_insync_of(configs, len(replicas))))
-    return tuple(made)
+        leaderless = PartitionState(topic.topic_id, number, replicas, replicas, (), None, 0, 0)
+        partitions.append(change_isr(image, leaderless, unfenced, min_insync_of(configs, len(replicas))))
+    return tuple(partitions)
 
 
-def _living(image: MetadataImage, topic_id: int) -> TopicState:
+def _require_topic(image: MetadataImage, topic_id: int) -> TopicState:
     topic = image.topic_by_id(topic_id)
     if image.groups is not None and image.groups.topic_id == topic_id:
         raise InternalTopic(f"topic {OFFSETS_TOPIC!r} is internal and cannot be changed")
@@ -163,9 +165,9 @@ def _living(image: MetadataImage, topic_id: int) -> TopicState:
     return topic
 
 
-def _check_cluster_room(image: MetadataImage, more: int) -> None:
-    if image.partition_count + more > MAX_PARTITIONS_PER_CLUSTER:
+def _check_partition_limit(image: MetadataImage, added: int) -> None:
+    if image.partition_count + added > MAX_PARTITIONS_PER_CLUSTER:
         raise InvalidPartitions(
-            f"the cluster has {image.partition_count} partitions; {more} more would exceed the limit of "
+            f"the cluster has {image.partition_count} partitions; {added} more would exceed the limit of "
             f"{MAX_PARTITIONS_PER_CLUSTER}"
         )

@@ -55,8 +55,8 @@ def delta_between(before: MetadataImage, after: MetadataImage, records: Iterable
     If the `records` between them are given, only the topics that they name are compared, unless the cluster defaults
     changed. Without records (after a restart or a snapshot install), all topics are compared.
     """
-    everywhere = records is None or before.configs != after.configs
-    topic_ids = {*before.topics_by_id, *after.topics_by_id} if everywhere else _named(records or ())
+    compare_all = records is None or before.configs != after.configs
+    topic_ids = {*before.topics_by_id, *after.topics_by_id} if compare_all else _affected_topic_ids(records or ())
     appeared: list[Placed] = []
     vanished: list[Placed] = []
     moved: list[Moved] = []
@@ -71,8 +71,8 @@ def delta_between(before: MetadataImage, after: MetadataImage, records: Iterable
     brokers = [
         broker_id
         for broker_id in sorted({*before.brokers, *after.brokers})
-        if (old_one := before.brokers.get(broker_id)) is not (new_one := after.brokers.get(broker_id))
-        and old_one != new_one
+        if (old_broker := before.brokers.get(broker_id)) is not (new_broker := after.brokers.get(broker_id))
+        and old_broker != new_broker
     ]
     return Delta(tuple(appeared), tuple(vanished), tuple(moved), tuple(reconfigured), tuple(brokers))
 
@@ -85,41 +85,43 @@ def _compare(
     moved: list[Moved],
 ) -> None:
     """Compare two states of a topic by position, which works because a topic never loses partitions."""
-    olds = old.partitions if old is not None else ()
-    news = new.partitions if new is not None else ()
+    old_partitions = old.partitions if old is not None else ()
+    new_partitions = new.partitions if new is not None else ()
     if new is not None:
-        moved += [Moved(new, a, b) for a, b in zip(olds, news, strict=False) if a is not b and a != b]
-        appeared += [Placed(new, partition) for partition in news[len(olds) :]]
+        moved += [
+            Moved(new, a, b) for a, b in zip(old_partitions, new_partitions, strict=False) if a is not b and a != b
+        ]
+        appeared += [Placed(new, partition) for partition in new_partitions[len(old_partitions) :]]
     if old is not None:
-        vanished += [Placed(old, partition) for partition in olds[len(news) :]]
+        vanished += [Placed(old, partition) for partition in old_partitions[len(new_partitions) :]]
 
 
-def joined(deltas: Iterable[Delta], most: int) -> list[Delta]:
-    """Merge consecutive deltas that delete no partitions, until a merged delta has `most` or more new partitions."""
-    found: list[Delta] = []
+def joined(deltas: Iterable[Delta], max_created: int) -> list[Delta]:
+    """Merge consecutive deltas that delete no partitions, until a merged delta creates at least `max_created`."""
+    merged: list[Delta] = []
     for delta in deltas:
-        last = found[-1] if found else None
-        if last is None or last.vanished or delta.vanished or len(last.appeared) >= most:
-            found.append(delta)
+        last = merged[-1] if merged else None
+        if last is None or last.vanished or delta.vanished or len(last.appeared) >= max_created:
+            merged.append(delta)
         else:
-            found[-1] = Delta(
+            merged[-1] = Delta(
                 last.appeared + delta.appeared,
                 (),
                 last.moved + delta.moved,
                 last.reconfigured + delta.reconfigured,
                 tuple(sorted({*last.brokers, *delta.brokers})),
             )
-    return found
+    return merged
 
 
-def _named(records: Iterable[Record]) -> set[int]:
-    found = set()
+def _affected_topic_ids(records: Iterable[Record]) -> set[int]:
+    topic_ids = set()
     for record in records:
         if isinstance(record, TopicCreated):
-            found.add(record.topic.topic_id)
+            topic_ids.add(record.topic.topic_id)
         elif isinstance(record, TopicRecord):
-            found.add(record.topic_id)
-    return found
+            topic_ids.add(record.topic_id)
+    return topic_ids
 
 
 class GroupsDelta(NamedTuple):
@@ -146,19 +148,21 @@ def groups_delta(before: MetadataImage, after: MetadataImage, records: Iterable[
     """Return the group changes from `before` to `after`. `records` is None if `after` came from a snapshot."""
     if after.groups is None or (records is not None and before.groups is after.groups):
         return NO_GROUPS_DELTA
-    olds = before.groups.partitions if before.groups else ()
-    moved = tuple(
-        new.number for new in after.groups.partitions if new.number >= len(olds) or _has_moved(olds[new.number], new)
+    old_partitions = before.groups.partitions if before.groups else ()
+    coordinators = tuple(
+        new.number
+        for new in after.groups.partitions
+        if new.number >= len(old_partitions) or _coordinator_changed(old_partitions[new.number], new)
     )
     if records is None:
-        return GroupsDelta(moved, (), (), restored=True)
+        return GroupsDelta(coordinators, (), (), restored=True)
     changed = [record for record in records if isinstance(record, GroupsChanged)]
     return GroupsDelta(
-        moved,
+        coordinators,
         tuple((record.partition, group_id) for record in changed for group_id, _ in record.groups),
         tuple(record for record in changed if record.written),
     )
 
 
-def _has_moved(old: OffsetsPartition, new: OffsetsPartition) -> bool:
+def _coordinator_changed(old: OffsetsPartition, new: OffsetsPartition) -> bool:
     return old is not new and (old.coordinator, old.leader_epoch) != (new.coordinator, new.leader_epoch)

@@ -46,9 +46,9 @@ def checked_group_configs(configs: Mapping[str, str]) -> dict[str, str]:
             continue
         if key not in NUMBERS:
             raise InvalidConfig(f"unknown group configuration {key[:100]!r}{did_you_mean(key, GROUP_CONFIG_KEYS)}")
-        _, least, most = NUMBERS[key]
-        if not _NUMBER.match(value) or not least <= int(value) <= most:
-            raise InvalidConfig(f"{key} must be a number from {least} to {most}, not {value[:100]!r}")
+        _, minimum, maximum = NUMBERS[key]
+        if not _NUMBER.match(value) or not minimum <= int(value) <= maximum:
+            raise InvalidConfig(f"{key} must be a number from {minimum} to {maximum}, not {value[:100]!r}")
         checked[key] = str(int(value))
     return checked
 

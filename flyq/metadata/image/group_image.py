@@ -94,7 +94,7 @@ class MemberState(msgspec.Struct, frozen=True):
 
 
 NO_MEMBERS: PersistentMap[bytes, MemberState] = PersistentMap()
-NO_NAMES: PersistentMap[bytes, bytes] = PersistentMap()
+NO_INSTANCES: PersistentMap[bytes, bytes] = PersistentMap()
 NO_OWNERS: PersistentMap[PartitionKey, bytes] = PersistentMap()
 NO_OFFSETS: PersistentMap[PartitionKey, OffsetEntry] = PersistentMap()
 NO_DELETED_TOPICS: PersistentMap[str, tuple[int, int]] = PersistentMap()
@@ -115,7 +115,7 @@ class GroupState(msgspec.Struct, frozen=True):
     members: PersistentMap[bytes, MemberState] = NO_MEMBERS
     offsets: PersistentMap[PartitionKey, OffsetEntry] = NO_OFFSETS
     owners: PersistentMap[PartitionKey, bytes] = NO_OWNERS
-    instances: PersistentMap[bytes, bytes] = NO_NAMES
+    instances: PersistentMap[bytes, bytes] = NO_INSTANCES
     configs: Mapping[str, str] = NO_CONFIGS
     emptied_ms: int = 0
     deleted_topics: PersistentMap[str, tuple[int, int]] = NO_DELETED_TOPICS

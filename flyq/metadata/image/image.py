@@ -189,7 +189,7 @@ class MetadataImage:
         self.security = security
         """Users, tokens, ACLs and quotas. Successive images share this object until it changes."""
 
-    def _but(self, index: int, **changed: Any) -> MetadataImage:
+    def _replace(self, index: int, **changed: Any) -> MetadataImage:
         """Return a copy of this image at `index`, with the given fields replaced."""
         parts: dict[str, Any] = {
             "brokers": self.brokers,
@@ -273,18 +273,18 @@ class MetadataImage:
 
     def with_broker(self, index: int, broker: BrokerState) -> MetadataImage:
         """Return a copy with `broker` added or replaced."""
-        return self._but(index, brokers={**self.brokers, broker.broker_id: broker})
+        return self._replace(index, brokers={**self.brokers, broker.broker_id: broker})
 
     def with_roster(self, index: int, roster: Roster) -> MetadataImage:
         """Return a copy with this roster, and without the removed brokers and their settings."""
         brokers = {key: broker for key, broker in self.brokers.items() if key not in roster.removed}
         configs = {key: values for key, values in self.broker_configs.items() if key not in roster.removed}
-        return self._but(index, roster=roster, brokers=brokers, broker_configs=configs)
+        return self._replace(index, roster=roster, brokers=brokers, broker_configs=configs)
 
     def with_broker_configs(self, index: int, broker_id: int, configs: Mapping[str, str]) -> MetadataImage:
         """Return a copy with the settings of one broker, or of `ALL_BROKERS`, replaced."""
         changed = {**self.broker_configs, broker_id: configs}
-        return self._but(index, broker_configs={key: values for key, values in changed.items() if values})
+        return self._replace(index, broker_configs={key: values for key, values in changed.items() if values})
 
     def with_topic(self, index: int, topic: TopicState) -> MetadataImage:
         """Return a copy with `topic` added or replaced."""
@@ -297,31 +297,31 @@ class MetadataImage:
             before = by_id.get(topic.topic_id)
             count += len(topic.partitions) - (len(before.partitions) if before else 0)
             by_name[topic.name] = by_id[topic.topic_id] = topic
-        return self._but(index, topics_by_name=by_name, topics_by_id=by_id, partition_count=count)
+        return self._replace(index, topics_by_name=by_name, topics_by_id=by_id, partition_count=count)
 
     def without_topic(self, index: int, topic: TopicState) -> MetadataImage:
         """Return a copy without `topic`, which must exist."""
         by_name, by_id = dict(self.topics_by_name), dict(self.topics_by_id)
         del by_name[topic.name], by_id[topic.topic_id]
         count = self.partition_count - len(topic.partitions)
-        return self._but(index, topics_by_name=by_name, topics_by_id=by_id, partition_count=count)
+        return self._replace(index, topics_by_name=by_name, topics_by_id=by_id, partition_count=count)
 
     def with_configs(self, index: int, configs: Mapping[str, str]) -> MetadataImage:
         """Return a copy with the cluster-wide topic defaults replaced."""
-        return self._but(index, configs=configs)
+        return self._replace(index, configs=configs)
 
     def with_producers(self, index: int, producers: ProducerIds) -> MetadataImage:
         """Return a copy with the producer id state replaced."""
-        return self._but(index, producers=producers)
+        return self._replace(index, producers=producers)
 
     def with_feature_level(self, index: int, level: int) -> MetadataImage:
         """Return a copy at this feature level."""
-        return self._but(index, feature_level=level)
+        return self._replace(index, feature_level=level)
 
     def with_groups(self, index: int, groups: GroupsImage) -> MetadataImage:
         """Return a copy with the consumer groups replaced."""
-        return self._but(index, groups=groups)
+        return self._replace(index, groups=groups)
 
     def with_security(self, index: int, security: SecurityView) -> MetadataImage:
         """Return a copy with the users, tokens, ACLs and quotas replaced."""
-        return self._but(index, security=security)
+        return self._replace(index, security=security)

@@ -9,24 +9,24 @@ from flyq.metadata.image.image import MetadataImage, PartitionState
 
 def why_leaderless(image: MetadataImage, state: PartitionState) -> str:
     """Name the unavailable replicas that could be elected (M0). If there are none, suggest unclean recovery (M5)."""
-    complete = [broker for broker in state.replicas if broker in state.isr or broker in state.elr]
-    nothing = "it has no leader and cannot be read or written: "
-    if complete:
-        waits = " and ".join(state_of(image, broker) for broker in complete)
-        who = "it" if len(complete) == 1 else "one of them"
-        return f"{nothing}{waits}; when {who} returns, a leader is elected and no acknowledged record is lost"
+    electable = [broker for broker in state.replicas if broker in state.isr or broker in state.elr]
+    prefix = "it has no leader and cannot be read or written: "
+    if electable:
+        states = " and ".join(state_of(image, broker) for broker in electable)
+        subject = "it" if len(electable) == 1 else "one of them"
+        return f"{prefix}{states}; when {subject} returns, a leader is elected and no acknowledged record is lost"
     live = unfenced(image, state.replicas)
-    gone = [broker for broker in state.replicas if broker not in live]
+    unavailable = [broker for broker in state.replicas if broker not in live]
     parts = ["no replica is known to hold every acknowledged record"]
-    if gone:
-        parts.append(" and ".join(state_of(image, broker) for broker in gone))
+    if unavailable:
+        parts.append(" and ".join(state_of(image, broker) for broker in unavailable))
     if live:
-        has = "has" if len(live) == 1 else "have"
+        verb = "has" if len(live) == 1 else "have"
         parts.append(
-            f"to continue with the records that {_brokers(live)} still {has} and lose the rest, run `flyq admin "
-            "partitions recover`"
+            f"to continue with the records that {_format_brokers(live)} still {verb} and lose the rest, run "
+            "`flyq admin partitions recover`"
         )
-    return nothing + "; ".join(parts)
+    return prefix + "; ".join(parts)
 
 
 def unfenced(image: MetadataImage, brokers: Collection[int]) -> list[int]:
@@ -41,5 +41,5 @@ def state_of(image: MetadataImage, broker: int) -> str:
     return f"broker {broker} is fenced (no heartbeat)" if broker in image.fenced else f"broker {broker} is live"
 
 
-def _brokers(ids: Collection[int]) -> str:
+def _format_brokers(ids: Collection[int]) -> str:
     return ("broker " if len(ids) == 1 else "brokers ") + ", ".join(map(str, sorted(ids)))

@@ -1,6 +1,6 @@
 """An immutable map with structural sharing: updating one of 100,000 entries copies a few dozen.
 
-Keys are hashed into small dictionaries, whose number grows with the map. Iteration order is undefined.
+Keys are hashed into slots (small dictionaries), whose number grows with the map. Iteration order is undefined.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ V = TypeVar("V")
 D = TypeVar("D")
 
 MOST = 48
-"""The maximum average number of keys per dictionary. Above it, the number of dictionaries is multiplied by `STEP`."""
-STEP = 8
+"""The maximum average number of keys per slot. Above it, the number of slots is multiplied by `GROWTH_FACTOR`."""
+GROWTH_FACTOR = 8
 
 
 class PersistentMap(Generic[K, V]):
@@ -25,15 +25,15 @@ class PersistentMap(Generic[K, V]):
     __slots__ = ("_count", "_slots")
 
     def __init__(self, items: Iterable[tuple[K, V]] = ()) -> None:
-        found = dict(items)
-        self._count = len(found)
-        self._slots = _spread(found.items(), _width(len(found), 1))
+        entries = dict(items)
+        self._count = len(entries)
+        self._slots = _hash_into_slots(entries.items(), _slot_count(len(entries), 1))
 
     @classmethod
-    def _made(cls, slots: tuple[dict[K, V], ...], count: int) -> PersistentMap[K, V]:
-        made = cls.__new__(cls)
-        made._slots, made._count = slots, count
-        return made
+    def _from_slots(cls, slots: tuple[dict[K, V], ...], count: int) -> PersistentMap[K, V]:
+        instance = cls.__new__(cls)
+        instance._slots, instance._count = slots, count
+        return instance
 
     @overload
     def get(self, key: K) -> V | None: ...
@@ -86,16 +86,16 @@ class PersistentMap(Generic[K, V]):
         if not changes:
             return self
         if len(self._slots) == 1:
-            only = dict(self._slots[0])
+            slot = dict(self._slots[0])
             for key, value in changes.items():
                 if value is None:
-                    only.pop(key, None)
+                    slot.pop(key, None)
                 else:
-                    only[key] = value
-            if len(only) <= MOST:
-                return PersistentMap._made((only,), len(only))
-            return PersistentMap(only.items())
-        return self._changed_some(changes)
+                    slot[key] = value
+            if len(slot) <= MOST:
+                return PersistentMap._from_slots((slot,), len(slot))
+            return PersistentMap(slot.items())
+        return self._copy_affected_slots(changes)
 
     def changed_keys(self, other: PersistentMap[K, V]) -> set[K]:
         """Return the keys whose value is not the same object in both maps. Shared dictionaries are skipped."""
@@ -104,37 +104,39 @@ class PersistentMap(Generic[K, V]):
         pairs = compress(zip(self._slots, other._slots, strict=True), map(is_not, self._slots, other._slots))
         return {key for a, b in pairs for key in a.keys() | b.keys() if a.get(key) is not b.get(key)}
 
-    def _changed_some(self, changes: Mapping[K, V | None]) -> PersistentMap[K, V]:
+    def _copy_affected_slots(self, changes: Mapping[K, V | None]) -> PersistentMap[K, V]:
         slots, mask, count = list(self._slots), len(self._slots) - 1, self._count
         copied: set[int] = set()
         for key, value in changes.items():
-            at = hash(key) & mask
-            if at not in copied:
-                copied.add(at)
-                slots[at] = dict(slots[at])
-            slot = slots[at]
+            index = hash(key) & mask
+            if index not in copied:
+                copied.add(index)
+                slots[index] = dict(slots[index])
+            slot = slots[index]
             before = len(slot)
             if value is None:
                 slot.pop(key, None)
             else:
                 slot[key] = value
             count += len(slot) - before
-        width = _width(count, len(slots))
+        width = _slot_count(count, len(slots))
         if width == len(slots):
-            return PersistentMap._made(tuple(slots), count)
-        return PersistentMap._made(_spread((item for slot in slots for item in slot.items()), width), count)
+            return PersistentMap._from_slots(tuple(slots), count)
+        return PersistentMap._from_slots(
+            _hash_into_slots((item for slot in slots for item in slot.items()), width), count
+        )
 
 
-def _width(count: int, width: int) -> int:
+def _slot_count(count: int, width: int) -> int:
     """Return the number of dictionaries for `count` keys, given the current `width`. Hysteresis prevents thrashing."""
     while count > MOST * width:
-        width *= STEP
-    while width > 1 and count * STEP * 2 < MOST * width:
-        width //= STEP
+        width *= GROWTH_FACTOR
+    while width > 1 and count * GROWTH_FACTOR * 2 < MOST * width:
+        width //= GROWTH_FACTOR
     return width
 
 
-def _spread(items: Iterable[tuple[K, V]], width: int) -> tuple[dict[K, V], ...]:
+def _hash_into_slots(items: Iterable[tuple[K, V]], width: int) -> tuple[dict[K, V], ...]:
     slots: tuple[dict[K, V], ...] = tuple({} for _ in range(width))
     for key, value in items:
         slots[hash(key) & (width - 1)][key] = value

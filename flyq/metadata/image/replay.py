@@ -36,7 +36,7 @@ from flyq.model.limits import MAX_OFFSETS_EPOCHS
 def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
     """Apply one record of the command at `index`. `handle` must have derived the record from this image."""
     if isinstance(record, PartitionsChanged | ConfigsChanged | PartitionsAdded):
-        return image.with_topic(index, _changed(image.topics_by_id[record.topic_id], record))
+        return image.with_topic(index, _changed_topic(image.topics_by_id[record.topic_id], record))
     if isinstance(record, GroupsChanged | CoordinatorsChanged | GroupsCreated):
         return image.with_groups(index, _replay_groups(image.groups, record))
     if isinstance(record, TopicCreated):
@@ -74,7 +74,7 @@ def replay_all(image: MetadataImage, index: int, records: Iterable[Record]) -> M
     for record in records:
         if isinstance(record, PartitionsChanged):
             topic = changed.get(record.topic_id) or image.topics_by_id[record.topic_id]
-            changed[record.topic_id] = _changed(topic, record)
+            changed[record.topic_id] = _changed_topic(topic, record)
             continue
         if changed:
             image = image.with_topics(index, changed.values())
@@ -83,7 +83,7 @@ def replay_all(image: MetadataImage, index: int, records: Iterable[Record]) -> M
     return image.with_topics(index, changed.values()) if changed else image
 
 
-def _changed(topic: TopicState, record: ConfigsChanged | PartitionsAdded | PartitionsChanged) -> TopicState:
+def _changed_topic(topic: TopicState, record: ConfigsChanged | PartitionsAdded | PartitionsChanged) -> TopicState:
     if isinstance(record, ConfigsChanged):
         return msgspec.structs.replace(topic, configs=MappingProxyType(dict(record.configs)))
     if isinstance(record, PartitionsAdded):
@@ -120,14 +120,14 @@ def _changed_offsets_partition(partition: OffsetsPartition, record: GroupsChange
     if record.tombstones_below:
         tombstones = tombstones.without_below(record.tombstones_below)
     if record.written:
-        erased = [
+        new_tombstones = [
             Tombstone(w.group, w.topic_id, w.partition, log_offset, w.time_ms)
             for log_offset, w in enumerate(record.written, record.base_offset)
             if w.entry is None
         ]
-        tombstones = tombstones.with_more(erased)
+        tombstones = tombstones.with_more(new_tombstones)
         if not epochs or epochs[-1][0] != record.leader_epoch:
-            epochs = _remembered((*epochs, (record.leader_epoch, record.base_offset)))
+            epochs = _trim_epochs((*epochs, (record.leader_epoch, record.base_offset)))
     return OffsetsPartition(
         partition.number,
         partition.coordinator,
@@ -140,7 +140,7 @@ def _changed_offsets_partition(partition: OffsetsPartition, record: GroupsChange
     )
 
 
-def _remembered(epochs: tuple[tuple[int, int], ...]) -> tuple[tuple[int, int], ...]:
+def _trim_epochs(epochs: tuple[tuple[int, int], ...]) -> tuple[tuple[int, int], ...]:
     """Limit the epoch history to `MAX_OFFSETS_EPOCHS` entries by merging the oldest epoch into the next one."""
     if len(epochs) <= MAX_OFFSETS_EPOCHS:
         return epochs

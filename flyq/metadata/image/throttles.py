@@ -24,8 +24,8 @@ def replica_rates(image: MetadataImage, state: PartitionState, follower: int) ->
     def rate(broker: int | None, rate_key: str, replicas_key: str) -> int | None:
         if broker is None or not keys.lists_replica(configs.get(replicas_key, ""), state.partition, broker):
             return None
-        own, defaults = (image.broker_configs.get(key, {}) for key in (broker, keys.ALL_BROKERS))
-        value = int(own.get(rate_key, defaults.get(rate_key, keys.UNLIMITED)))
+        overrides, defaults = (image.broker_configs.get(key, {}) for key in (broker, keys.ALL_BROKERS))
+        value = int(overrides.get(rate_key, defaults.get(rate_key, keys.UNLIMITED)))
         return None if value == keys.UNLIMITED else value
 
     return Rates(
@@ -39,7 +39,7 @@ def throttled_replicas(image: MetadataImage, leader: int) -> dict[tuple[Partitio
 
     A follower's rate is divided equally among all leaders that send throttled data to it.
     """
-    own: dict[tuple[PartitionId, int], Rates] = {}
+    throttled: dict[tuple[PartitionId, int], Rates] = {}
     senders: defaultdict[int, set[int | None]] = defaultdict(set)
     for topic in image.topics_by_id.values() if image.broker_configs else ():
         if not (topic.configs.get(keys.LEADER_REPLICAS) or topic.configs.get(keys.FOLLOWER_REPLICAS)):
@@ -52,8 +52,8 @@ def throttled_replicas(image: MetadataImage, leader: int) -> dict[tuple[Partitio
                 if rates.follower is not None:
                     senders[follower].add(state.leader)
                 if state.leader == leader and rates != (None, None):
-                    own[state.id, follower] = rates
+                    throttled[state.id, follower] = rates
     return {
         key: Rates(rates.leader, rates.follower and max(1, rates.follower // len(senders[key[1]])))
-        for key, rates in own.items()
+        for key, rates in throttled.items()
     }

@@ -29,9 +29,9 @@ class Tombstones:
 
     __slots__ = ("_chunks", "_count")
 
-    def __init__(self, all_of_them: Sequence[Tombstone] = ()) -> None:
-        self._chunks = tuple(tuple(all_of_them[at : at + CHUNK]) for at in range(0, len(all_of_them), CHUNK))
-        self._count = len(all_of_them)
+    def __init__(self, tombstones: Sequence[Tombstone] = ()) -> None:
+        self._chunks = tuple(tuple(tombstones[index : index + CHUNK]) for index in range(0, len(tombstones), CHUNK))
+        self._count = len(tombstones)
 
     def __len__(self) -> int:
         return self._count
@@ -51,10 +51,10 @@ class Tombstones:
         return f"Tombstones({list(self)!r})"
 
     @classmethod
-    def _made(cls, chunks: tuple[tuple[Tombstone, ...], ...], count: int) -> Tombstones:
-        made = cls.__new__(cls)
-        made._chunks, made._count = chunks, count
-        return made
+    def _from_chunks(cls, chunks: tuple[tuple[Tombstone, ...], ...], count: int) -> Tombstones:
+        instance = cls.__new__(cls)
+        instance._chunks, instance._count = chunks, count
+        return instance
 
     def with_more(self, newer: Sequence[Tombstone]) -> Tombstones:
         """Return a copy with `newer` appended. The oldest chunks beyond `MAX_OFFSETS_TOMBSTONES` are dropped."""
@@ -65,26 +65,26 @@ class Tombstones:
         if chunks and len(chunks[-1]) < CHUNK:
             chunks, last = chunks[:-1], chunks[-1]
         tail = (*last, *newer)
-        more = tuple(tail[at : at + CHUNK] for at in range(0, len(tail), CHUNK))
+        new_chunks = tuple(tail[index : index + CHUNK] for index in range(0, len(tail), CHUNK))
         count = self._count + len(newer)
-        chunks = (*chunks, *more)
+        chunks = (*chunks, *new_chunks)
         while count - len(chunks[0]) >= MAX_OFFSETS_TOMBSTONES:
             count -= len(chunks[0])
             chunks = chunks[1:]
-        return Tombstones._made(chunks, count)
+        return Tombstones._from_chunks(chunks, count)
 
     def without_below(self, log_offset: int) -> Tombstones:
         """Return only the tombstones at or after `log_offset`."""
-        gone, count, chunks = 0, self._count, self._chunks
-        while gone < len(chunks) and chunks[gone][-1].log_offset < log_offset:
-            count -= len(chunks[gone])
-            gone += 1
-        rest = chunks[gone:]
+        dropped, count, chunks = 0, self._count, self._chunks
+        while dropped < len(chunks) and chunks[dropped][-1].log_offset < log_offset:
+            count -= len(chunks[dropped])
+            dropped += 1
+        rest = chunks[dropped:]
         if rest and rest[0][0].log_offset < log_offset:
             kept = tuple(tombstone for tombstone in rest[0] if tombstone.log_offset >= log_offset)
             count -= len(rest[0]) - len(kept)
             rest = (kept, *rest[1:])
-        return self if count == self._count else Tombstones._made(rest, count)
+        return self if count == self._count else Tombstones._from_chunks(rest, count)
 
 
 NO_TOMBSTONES = Tombstones()

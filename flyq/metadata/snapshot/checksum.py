@@ -38,12 +38,12 @@ class ImageChecksum:
             return self._last[1]
         hashes, total = {}, 0
         for key, value, fields in _parts(image):
-            known = self._hashes.get(key)
-            if known is None or known[0] is not value:
+            cached = self._hashes.get(key)
+            if cached is None or cached[0] is not value:
                 digest = hashlib.blake2b(_encode([key[0], fields()]), digest_size=8).digest()
-                known = value, int.from_bytes(digest)
-            hashes[key] = known
-            total = (total + known[1]) % 2**62
+                cached = value, int.from_bytes(digest)
+            hashes[key] = cached
+            total = (total + cached[1]) % 2**62
             yield
         self._hashes, self._last = hashes, (image, total)
         return total
@@ -68,6 +68,6 @@ def _cluster_fields(image: MetadataImage) -> list[object]:
         dict(image.configs),
         [broker_fields(broker) for _, broker in sorted(image.brokers.items())],
         [sorted(ids) for ids in (image.roster.added, image.roster.draining, image.roster.removed)],
-        [(each.coordinator, each.leader_epoch, each.next_offset) for each in offsets_partitions],
+        [(partition.coordinator, partition.leader_epoch, partition.next_offset) for partition in offsets_partitions],
         *broker_config_fields(image),
     ]

@@ -30,8 +30,8 @@ import msgspec
 from flyq.metadata.image.group_image import (
     NO_CONFIGS,
     NO_DELETED_TOPICS,
+    NO_INSTANCES,
     NO_MEMBERS,
-    NO_NAMES,
     NO_OFFSETS,
     NO_OWNERS,
     ClassicMember,
@@ -112,12 +112,12 @@ def _partition_fields(partition: OffsetsPartition) -> list[Any]:
         partition.leader_epoch,
         partition.next_offset,
         partition.epochs,
-        [group_fields(group_id, group) for group_id, group in sorted(partition.groups.items(), key=_first)],
+        [group_fields(group_id, group) for group_id, group in sorted(partition.groups.items(), key=_by_key)],
         [(t.group, t.topic_id, t.partition, t.log_offset, t.time_ms) for t in partition.tombstones],
     ]
 
 
-def _first(item: tuple[Any, Any]) -> Any:
+def _by_key(item: tuple[Any, Any]) -> Any:
     return item[0]
 
 
@@ -135,22 +135,22 @@ def group_fields(group_id: bytes, group: GroupState) -> list[Any]:
             m.client_id,
             m.host,
             m.away,
-            *(_plain((m.kafka, m.classic)) if m.kafka or m.classic else ()),
+            *(_to_builtins((m.kafka, m.classic)) if m.kafka or m.classic else ()),
         ]
-        for _, m in sorted(group.members.items(), key=_first)
+        for _, m in sorted(group.members.items(), key=_by_key)
     ]
     offsets = [
         (*key, e.offset, e.leader_epoch, e.metadata, e.time_ms, e.member, e.seq, e.index, e.log_offset)
-        for key, e in sorted(group.offsets.items(), key=_first)
+        for key, e in sorted(group.offsets.items(), key=_by_key)
     ]
     fields = [group_id, group.emptied_ms, dict(sorted(group.configs.items())), members, offsets]
     deleted = [(name, *topic) for name, topic in sorted(group.deleted_topics.items())]
     if group.classic is not None:
-        return [*fields, deleted, _plain(group.classic), group.classic_index]
+        return [*fields, deleted, _to_builtins(group.classic), group.classic_index]
     return [*fields, deleted] if deleted else fields
 
 
-def _plain(value: object) -> Any:
+def _to_builtins(value: object) -> Any:
     return msgspec.to_builtins(value, builtin_types=(bytes,))
 
 
@@ -158,7 +158,7 @@ def groups_from(row: GroupsRow) -> GroupsImage:
     """Build the groups from a decoded row. Raises `CorruptState` if the row is inconsistent."""
     if not row.partitions:
         raise CorruptState("the metadata snapshot has groups without offsets partitions")
-    image = GroupsImage(row.topic_id, tuple(_partition(number, found) for number, found in enumerate(row.partitions)))
+    image = GroupsImage(row.topic_id, tuple(_partition(number, item) for number, item in enumerate(row.partitions)))
     for partition in image.partitions:
         if any(image.partition_of(group_id) is not partition for group_id in partition.groups):
             raise CorruptState("the metadata snapshot has a group in the wrong offsets partition")
@@ -166,15 +166,15 @@ def groups_from(row: GroupsRow) -> GroupsImage:
 
 
 def _partition(number: int, row: OffsetsPartitionRow) -> OffsetsPartition:
-    groups = PersistentMap((found.group_id, _group(found)) for found in row.groups)
-    tombstones = Tombstones([Tombstone(*found) for found in row.tombstones])
-    taken = [entry.log_offset for group in groups.values() for entry in group.offsets.values()]
-    taken += [tombstone.log_offset for tombstone in tombstones]
+    groups = PersistentMap((item.group_id, _group(item)) for item in row.groups)
+    tombstones = Tombstones([Tombstone(*item) for item in row.tombstones])
+    log_offsets = [entry.log_offset for group in groups.values() for entry in group.offsets.values()]
+    log_offsets += [tombstone.log_offset for tombstone in tombstones]
     epochs = tuple(row.epochs)
     if (
         len(groups) != len(row.groups)
-        or len(set(taken)) != len(taken)
-        or not all(0 <= log_offset < row.next_offset for log_offset in taken)
+        or len(set(log_offsets)) != len(log_offsets)
+        or not all(0 <= log_offset < row.next_offset for log_offset in log_offsets)
         or any(a[0] >= b[0] or a[1] >= b[1] for a, b in pairwise(epochs))
         or (epochs and not (epochs[0][1] == 0 and epochs[-1][0] <= row.leader_epoch))
         or (row.next_offset > 0) != bool(epochs)
@@ -227,7 +227,7 @@ def _group(row: GroupRow) -> GroupState:
         PersistentMap(members.items()) if members else NO_MEMBERS,
         PersistentMap(offsets.items()) if offsets else NO_OFFSETS,
         PersistentMap(owners.items()) if owners else NO_OWNERS,
-        PersistentMap(instances.items()) if instances else NO_NAMES,
+        PersistentMap(instances.items()) if instances else NO_INSTANCES,
         row.configs or NO_CONFIGS,
         row.emptied_ms,
         PersistentMap(deleted.items()) if deleted else NO_DELETED_TOPICS,

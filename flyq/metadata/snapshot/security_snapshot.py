@@ -71,8 +71,8 @@ def security_from(row: SecurityRow) -> SecurityView:
         )
         for u in row.users
     }  # fmt: skip
-    tokens = {found[0]: Token(*found[:3], tuple(found[3]), *found[4:]) for found in row.tokens}
-    acls = tuple(Acl(*found) for found in row.acls)
+    tokens = {item[0]: Token(*item[:3], tuple(item[3]), *item[4:]) for item in row.tokens}
+    acls = tuple(Acl(*item) for item in row.acls)
     quotas = {subject: Quota(subject, MappingProxyType(limits)) for subject, limits in row.quotas}
     if (
         (len(users), len(tokens), len(quotas)) != (len(row.users), len(row.tokens), len(row.quotas))

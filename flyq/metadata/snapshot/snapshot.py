@@ -127,7 +127,7 @@ def topic_fields(t: TopicState) -> list[Any]:
 
 def broker_fields(b: BrokerState) -> list[Any]:
     """Convert a broker to plain values for the snapshot."""
-    endpoints = {name: [at.host, at.port] for name, at in b.endpoints.items()}
+    endpoints = {name: [endpoint.host, endpoint.port] for name, endpoint in b.endpoints.items()}
     disk = [b.disk_full, b.disk_stalled]
     return [b.broker_id, b.incarnation, b.nonce, endpoints, b.rack, b.fenced, b.level, *(disk if any(disk) else [])]
 
@@ -157,58 +157,58 @@ def decode_image(data: bytes) -> MetadataImage:
                 f"the metadata snapshot has format version {value[0]!r}, but this FlyQ reads 1 to {VERSION}; start the"
                 " version that wrote it"
             )
-        found = msgspec.convert(value, _Snapshot)
+        row = msgspec.convert(value, _Snapshot)
     except (MalformedCbor, msgspec.ValidationError) as error:
         raise CorruptState(f"the metadata snapshot cannot be read: {str(error)[:300]}") from None
-    brokers = {broker.broker_id: _broker(broker) for broker in found.brokers}
-    topics = [_topic(topic) for topic in found.topics]
+    brokers = {broker.broker_id: _broker(broker) for broker in row.brokers}
+    topics = [_topic(topic) for topic in row.topics]
     by_name = {topic.name: topic for topic in topics}
     by_id = {topic.topic_id: topic for topic in topics}
-    if found.version < _WITH_ROSTER and (
-        (found.version == _WITH_SECURITY) != (found.security is not None)
-        or (found.version < _WITH_SECURITY and (found.version == _WITHOUT_SECURITY) != (found.groups is not None))
+    if row.version < _WITH_ROSTER and (
+        (row.version == _WITH_SECURITY) != (row.security is not None)
+        or (row.version < _WITH_SECURITY and (row.version == _WITHOUT_SECURITY) != (row.groups is not None))
     ):
         raise CorruptState(
-            f"the groups or security section of the metadata snapshot does not match its version {found.version}"
+            f"the groups or security section of the metadata snapshot does not match its version {row.version}"
         )
-    if len(brokers) != len(found.brokers) or len(by_name) != len(topics) or len(by_id) != len(topics):
+    if len(brokers) != len(row.brokers) or len(by_name) != len(topics) or len(by_id) != len(topics):
         raise CorruptState("the metadata snapshot lists a broker or topic twice")
     return MetadataImage(
-        found.cluster_id,
-        index=found.index,
+        row.cluster_id,
+        index=row.index,
         brokers=brokers,
         topics_by_name=by_name,
         topics_by_id=by_id,
         partition_count=sum(len(topic.partitions) for topic in topics),
-        configs=found.configs,
-        producers=ProducerIds(found.producers[0], MappingProxyType(dict(found.producers[1]))),
-        feature_level=found.feature_level,
-        groups=groups_from(found.groups) if found.groups is not None else None,
-        security=security_from(found.security) if found.security is not None else NO_SECURITY,
-        roster=Roster(*found.roster) if found.roster else None,
-        broker_configs=dict(found.broker_configs),
+        configs=row.configs,
+        producers=ProducerIds(row.producers[0], MappingProxyType(dict(row.producers[1]))),
+        feature_level=row.feature_level,
+        groups=groups_from(row.groups) if row.groups is not None else None,
+        security=security_from(row.security) if row.security is not None else NO_SECURITY,
+        roster=Roster(*row.roster) if row.roster else None,
+        broker_configs=dict(row.broker_configs),
     )
 
 
-def _broker(found: _Broker) -> BrokerState:
-    endpoints = {name: Endpoint(host, port) for name, (host, port) in found.endpoints.items()}
+def _broker(row: _Broker) -> BrokerState:
+    endpoints = {name: Endpoint(host, port) for name, (host, port) in row.endpoints.items()}
     return BrokerState(
-        found.broker_id,
-        found.incarnation,
-        found.nonce,
+        row.broker_id,
+        row.incarnation,
+        row.nonce,
         MappingProxyType(endpoints),
-        found.rack,
-        found.fenced,
-        found.level,
-        found.disk_full,
-        found.disk_stalled,
+        row.rack,
+        row.fenced,
+        row.level,
+        row.disk_full,
+        row.disk_stalled,
     )
 
 
-def _topic(found: _Topic) -> TopicState:
+def _topic(row: _Topic) -> TopicState:
     partitions = tuple(
         PartitionState(
-            found.topic_id,
+            row.topic_id,
             number,
             p.replicas,
             p.isr,
@@ -221,8 +221,8 @@ def _topic(found: _Topic) -> TopicState:
             Reassignment(*p.reassignment) if p.reassignment else None,
             p.removed,
         )
-        for number, p in enumerate(found.partitions)
+        for number, p in enumerate(row.partitions)
     )
     if not partitions or any(not p.replicas for p in partitions):
-        raise CorruptState(f"the metadata snapshot has a topic {found.name[:300]!r} without partitions or replicas")
-    return TopicState(found.name, found.topic_id, MappingProxyType(found.configs), partitions, found.created_ms)
+        raise CorruptState(f"the metadata snapshot has a topic {row.name[:300]!r} without partitions or replicas")
+    return TopicState(row.name, row.topic_id, MappingProxyType(row.configs), partitions, row.created_ms)

@@ -20,7 +20,7 @@ class Election:
     ) -> None:
         self._config, self._state, self._peers, self._library = state.config, state, peers, library
         self._random = random
-        self.founding = Founding(state)
+        self.first_election = Founding(state)
         self.role = Role.FOLLOWER
         self.leader: int | None = None
         self.round = 0
@@ -29,7 +29,7 @@ class Election:
         self._pre_votes: set[int] = set()
         self._request: VoteRequest | None = None
         # A leader may still hold a lease based on this node's responses before the restart. Term 0 has no leader.
-        self._heard_at = now if state.term else now - self._config.election_min_ms * MS
+        self._last_leader_contact = now if state.term else now - self._config.election_min_ms * MS
         self._timeout_at = now
         if peers.by_id:
             self.reset_timer(now)
@@ -73,12 +73,12 @@ class Election:
                 f"nodes {self.leader} and {leader} both lead term {self._state.term}: a data directory was restored or"
                 " copied; stop both brokers and keep all data directories: either may hold acknowledged commands"
             )
-        self.leader, self._heard_at = leader, now
+        self.leader, self._last_leader_contact = leader, now
         self.reset_timer(now)
 
-    def heard_leader(self, now: int) -> bool:
+    def has_recent_leader_contact(self, now: int) -> bool:
         """Whether a message from a leader arrived within the minimum election timeout."""
-        return now - self._heard_at < self._config.election_min_ms * MS
+        return now - self._last_leader_contact < self._config.election_min_ms * MS
 
     def on_vote_request(self, peer: int, request: VoteRequest, now: int, *, leader_active: bool) -> None:
         """Grant or refuse a vote. A refusal is sent too, so that the candidate learns this node's term."""
@@ -86,11 +86,11 @@ class Election:
         # Defect disruptive-vote: any candidate deposes a live leader, whose lease may still be valid.
         if not leader_active or (request.transfer and not request.pre):
             if state.full:
-                granted = self.founding.may_vote(peer, request) and self._library.grants_vote(peer, request)
+                granted = self.first_election.may_vote(peer, request) and self._library.grants_vote(peer, request)
             elif request.term > term and not request.pre:
                 self._library.set_term(request.term, None)
         if granted and request.pre:
-            self.founding.on_pre_vote_granted(peer, request)
+            self.first_election.on_pre_vote_granted(peer, request)
         voted = granted and not request.pre
         if state.term != term:
             self.step_down(now)
@@ -102,7 +102,7 @@ class Election:
 
     # -- campaigning ------------------------------------------------------------------------------------------
 
-    def _eligible(self) -> bool:
+    def _can_campaign(self) -> bool:
         state = self._state
         return state.full and not state.term_pending() and not state.writer_stalled and state.installing is None
 
@@ -111,7 +111,7 @@ class Election:
         self.reset_timer(now)
         if self._config.observer:
             self.step_down(now)
-        elif self._eligible():
+        elif self._can_campaign():
             # Defect no-prevote: an isolated node keeps raising its term, and deposes the leader when it returns.
             self._library.step_down()
             self._start_round(Role.PRE_CANDIDATE, (self._state.log.last_index, self._state.log.last_term))
@@ -119,7 +119,7 @@ class Election:
 
     def on_timeout_now(self, peer: int, term: int) -> None:
         """Campaign without a PreVote, if PySyncObj confirms that the request comes from the current leader."""
-        if self.role is Role.FOLLOWER and self._eligible() and (last := self._library.campaign(peer, term)):
+        if self.role is Role.FOLLOWER and self._can_campaign() and (last := self._library.campaign(peer, term)):
             self._start_round(Role.CANDIDATE, last, transfer=True)
 
     def _start_round(self, role: Role, last: tuple[int, int] | None, *, transfer: bool = False) -> None:
@@ -148,7 +148,7 @@ class Election:
 
     def _count_pre_vote(self, node: int, now: int) -> None:
         self._pre_votes.add(node)
-        if len(self._pre_votes) >= self._peers.majority and self.founding.may_campaign(len(self._pre_votes), now):
+        if len(self._pre_votes) >= self._peers.majority and self.first_election.may_campaign(len(self._pre_votes), now):
             self._start_round(Role.CANDIDATE, self._library.campaign())
 
     def on_term_durable(self, now: int) -> None:

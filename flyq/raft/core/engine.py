@@ -13,9 +13,9 @@ from flyq.raft.messages import Message
 class Engine:
     """Timestamps events and batches the proposals that arrive between two ticks."""
 
-    def __init__(self, config: RaftConfig, boot: LoadedState, clock: Clock, random: Callable[[], float]) -> None:
+    def __init__(self, config: RaftConfig, loaded: LoadedState, clock: Clock, random: Callable[[], float]) -> None:
         self._clock = clock
-        self.machine = Machine(config, boot, self.now(), random)
+        self.machine = Machine(config, loaded, self.now(), random)
         self._queued: list[Propose] = []
 
     def now(self) -> int:

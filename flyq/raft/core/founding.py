@@ -19,7 +19,7 @@ class Founding:
         self._pre_voted: dict[int, int] = {}  # by candidate, the last round in which it was granted a PreVote
         self._majority_since: int | None = None
 
-    def missed(self, message: Message) -> bool:
+    def missed_first_election(self, message: Message) -> bool:
         """Whether this node is new and the message shows that the cluster has already elected a leader."""
         if not self._state.new:
             return False
@@ -49,4 +49,4 @@ class Founding:
             return True
         if self._majority_since is None:
             self._majority_since = now
-        return now - self._majority_since >= config.founding_wait_ms * MS
+        return now - self._majority_since >= config.first_election_wait_ms * MS

@@ -26,7 +26,7 @@ class Leader:
         inherited = state.log.slice(state.commit + 1, state.log.last_index - 1)  # the last entry is the no-op
         self.pending = PendingTable(self._config.max_pending_bytes, inherited)
         self._elected_at = self._heartbeat_at = now
-        self._confirmed = dict.fromkeys(peers.by_id, -1)  # the newest send time that each follower echoed
+        self._acked_send_times = dict.fromkeys(peers.by_id, -1)  # the newest send time that each follower echoed
         self.transferring = False
         """Set for the rest of the term: the lease is released and proposals are rejected."""
         self._targets: list[int] = []
@@ -62,7 +62,7 @@ class Leader:
         voter = peer in self.progress
         # Defect receipt-time: responses buffered during a stall keep a deposed leader alive.
         if voter and not response.rejoin:
-            self._confirmed[peer] = max(self._confirmed[peer], min(response.sent_at, now))
+            self._acked_send_times[peer] = max(self._acked_send_times[peer], min(response.sent_at, now))
         progress = self.progress[peer] if voter else self.observers[peer]
         if isinstance(response, AppendReply):
             before = max(progress.match, self._state.commit)
@@ -84,7 +84,7 @@ class Leader:
         """Restart replication to the peer, and replace it if it was the transfer target and has disconnected."""
         self.progress[peer].on_connection_changed(restarted=restarted)
         if restarted:
-            self._confirmed[peer] = -1
+            self._acked_send_times[peer] = -1
         if peer in self._targets and peer not in self._peers.connected():
             self._targets.remove(peer)
             self._add_target()
@@ -109,7 +109,7 @@ class Leader:
         return not self.transferring and confirmed >= self._elected_at and now - confirmed < self._config.lease_ms * MS
 
     def _quorum_time(self, now: int) -> int:
-        return sorted(self._confirmed.values())[1 - self._peers.majority] if self._confirmed else now
+        return sorted(self._acked_send_times.values())[1 - self._peers.majority] if self._acked_send_times else now
 
     def deadline(self) -> int:
         """When `tick` is next due."""
@@ -121,7 +121,7 @@ class Leader:
         """Handle timeouts, and return whether the node remains the leader."""
         self._outcomes += self.pending.expire(now)
         if self._state.writer_stalled and self.progress:  # RF1c
-            if (successor := self._most_current(self._successors())) is not None:
+            if (successor := self._most_up_to_date(self._successors())) is not None:
                 self._peers.send(successor, TimeoutNow(self._state.term))
             return False
         if self.transferring:
@@ -129,8 +129,8 @@ class Leader:
                 return False
             if now >= self._second_target_at and len(self._targets) == 1:  # the first target or its disk may be hung
                 self._add_target()
-        silence = now - max(self._quorum_time(now), self._elected_at)
-        return not check_quorum or silence < self._config.fallback_ms * MS
+        since_quorum_contact = now - max(self._quorum_time(now), self._elected_at)
+        return not check_quorum or since_quorum_contact < self._config.fallback_ms * MS
 
     # -- leadership transfer ----------------------------------------------------------------------------------
 
@@ -152,12 +152,12 @@ class Leader:
     def _successors(self) -> list[int]:
         return [peer for peer in self._peers.connected() if not self.progress[peer].rejoin]
 
-    def _most_current(self, peers: list[int]) -> int | None:
-        return max(peers, key=lambda peer: (self.progress[peer].match, self._confirmed[peer]), default=None)
+    def _most_up_to_date(self, peers: list[int]) -> int | None:
+        return max(peers, key=lambda peer: (self.progress[peer].match, self._acked_send_times[peer]), default=None)
 
     def _add_target(self, preferred: int | None = None) -> None:
         eligible = [peer for peer in self._successors() if peer not in self._targets]
-        target = preferred if preferred in eligible else self._most_current(eligible)
+        target = preferred if preferred in eligible else self._most_up_to_date(eligible)
         if target is not None:
             self._targets.append(target)
             self._send_timeout_now(target)

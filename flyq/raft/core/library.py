@@ -143,7 +143,7 @@ class _SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]
 
 # The library accepts only a file name for its journal.
 _create_journal = syncobj.createJournal
-syncobj.createJournal = lambda given: given if isinstance(given, _Journal) else _create_journal(given)
+syncobj.createJournal = lambda source: source if isinstance(source, _Journal) else _create_journal(source)
 
 
 class Library:
@@ -168,10 +168,12 @@ class Library:
             connectionTimeout=5 * _NEVER,
             leaderFallbackTimeout=5 * _NEVER,
         )
-        own = self._nodes.get(state.config.node_id)  # None makes it a read-only node, which never votes or campaigns
+        own_node = self._nodes.get(
+            state.config.node_id
+        )  # None makes it a read-only node, which never votes or campaigns
         # The constructor reconfigures a resolver that the application's own PySyncObj objects share.
         dns_settings = vars(globalDnsResolver()).copy()
-        self._raft = raft = _SyncObj(own, self._nodes.values(), conf, transport=self._transport)
+        self._raft = raft = _SyncObj(own_node, self._nodes.values(), conf, transport=self._transport)
         vars(globalDnsResolver()).update(dns_settings)
         raft._poller = SimpleNamespace(poll=_ignore)
         raft._SyncObj__serializer = SimpleNamespace(cancelTransmisstion=_ignore)
@@ -179,7 +181,7 @@ class Library:
         raft._SyncObj__raftLastApplied = 0
         self.next: dict[int, int] = raft._SyncObj__raftNextIndex
         self.match: dict[int, int] = raft._SyncObj__raftMatchIndex
-        self._transport._onNodeConnected(own)  # the library campaigns only while connected to some node
+        self._transport._onNodeConnected(own_node)  # the library campaigns only while connected to some node
 
     def _deliver(self, peer: int, message: dict[str, Any]) -> list[dict[str, Any]]:
         self._transport._onMessageReceived(self._nodes[peer], message)
@@ -210,16 +212,16 @@ class Library:
         self._raft._SyncObj__raftState = pysyncobj._RAFT_STATE.FOLLOWER
         self._raft._SyncObj__raftLeader = None
 
-    def campaign(self, asked_by: int | None = None, term: int = 0) -> tuple[int, int] | None:
-        """Start an election by firing the library's timer, or by delivering a TimeoutNow from `asked_by` for `term`.
+    def campaign(self, requested_by: int | None = None, term: int = 0) -> tuple[int, int] | None:
+        """Start an election by firing the library's timer, or with a TimeoutNow from `requested_by` for `term`.
 
         Return the vote request's last log index and term, or None if there is no request to send. The library may
         ignore a TimeoutNow.
         """
-        if asked_by is None:
+        if requested_by is None:
             self._raft._SyncObj__raftElectionDeadline = -_NEVER
         else:
-            self._deliver(asked_by, {"type": "timeout_now", "term": term})
+            self._deliver(requested_by, {"type": "timeout_now", "term": term})
         # Defect sole-voter-commit: a sole voter wins and commits its no-op in this tick, before it is durable.
         self._raft._SyncObj__raftCommitIndex = _UNLIMITED
         self._raft.doTick()

@@ -47,19 +47,19 @@ _TERM_NOT_ADOPTED = (
 
 
 class Machine:
-    """One node's Raft state machine. `boot` is the state loaded from disk. `random` returns numbers in [0, 1)."""
+    """One node's Raft state machine. `loaded` is the state loaded from disk. `random` returns numbers in [0, 1)."""
 
-    def __init__(self, config: RaftConfig, boot: LoadedState, now: int, random: Callable[[], float]) -> None:
+    def __init__(self, config: RaftConfig, loaded: LoadedState, now: int, random: Callable[[], float]) -> None:
         self.config, self.id = config.validate(), config.node_id
         self._now, self._random = now, random
-        self._state = state = PersistentState(config, boot)
+        self._state = state = PersistentState(config, loaded)
         self._peers, self._library = Peers(state), Library(state)
         self._election = Election(state, self._peers, self._library, now, random)
         self._follower = Follower(state, self._peers, self._library)
         self._leader: Leader | None = None
-        self._loss_accepted = boot.loss_accepted
-        self._rejoin = None if boot.full or config.observer else self._new_rejoin(loss_accepted=boot.loss_accepted)
-        if config.observer and not boot.full:  # an observer needs no rejoin: it never votes or counts for commits
+        self._loss_accepted = loaded.loss_accepted
+        self._rejoin = None if loaded.full or config.observer else self._new_rejoin(loss_accepted=loaded.loss_accepted)
+        if config.observer and not loaded.full:  # an observer needs no rejoin: it never votes or counts for commits
             state.set_marker(True)
         self.log, self.peers, self.others = state.log, self._peers.by_id, tuple(self._peers.by_id)
         self._outcomes: list[Outcome] = []
@@ -94,7 +94,9 @@ class Machine:
     def propose(self, proposals: Iterable[events.Propose]) -> None:
         """Process several `Propose` events at once. They are never forwarded to the leader (RF13)."""
         if self._leader is None or self._leader.transferring:
-            self._outcomes += [Outcome(each.ticket, Result.NOT_LEADER, leader=self.leader) for each in proposals]
+            self._outcomes += [
+                Outcome(proposal.ticket, Result.NOT_LEADER, leader=self.leader) for proposal in proposals
+            ]
         else:
             self._leader.propose(proposals)
 
@@ -120,7 +122,7 @@ class Machine:
             due.append(self._leader.deadline())
         elif not self._state.term_pending():
             due.append(self._election.deadline())
-        return min((at for at in due if at is not None), default=self._now + self.config.heartbeat_ms * MS)
+        return min((time for time in due if time is not None), default=self._now + self.config.heartbeat_ms * MS)
 
     # -- events -----------------------------------------------------------------------------------------------
 
@@ -158,7 +160,7 @@ class Machine:
 
     def _on_message(self, peer: int, message: messages.Message, now: int) -> None:
         state, election = self._state, self._election
-        if election.founding.missed(message):
+        if election.first_election.missed_first_election(message):
             self._begin_rejoin(now)
         # Defect response-term-ignored: a higher term in a response does not make a node step down.
         # A new node keeps its term until it votes, so that it is still new after a restart (RF22).
@@ -171,7 +173,7 @@ class Machine:
         elif isinstance(message, (messages.Append, messages.SnapshotChunk)):
             self._on_leader_message(peer, message, now)
         elif isinstance(message, messages.VoteRequest):
-            active = election.heard_leader(now) if self._leader is None else not self._leader.transferring
+            active = election.has_recent_leader_contact(now) if self._leader is None else not self._leader.transferring
             election.on_vote_request(peer, message, now, leader_active=active)
         elif isinstance(message, messages.VoteReply):
             election.on_vote_reply(peer, message, now)

@@ -15,8 +15,8 @@ class Peer(msgspec.Struct):
     life: bytes | None = None
     last_life: bytes | None = None
     incarnation: int = 0
-    incarnation_life: bytes | None = None
-    rejoined_life: bytes | None = None
+    incarnation_process_id: bytes | None = None
+    rejoined_process_id: bytes | None = None
     """The id of a process that is rejoining or has rejoined, and so is not sent a `RejoinDemand`."""
 
 
@@ -41,24 +41,24 @@ class Peers:
         """The ids of the connected voters."""
         return [node for node, peer in self.by_id.items() if peer.life is not None]
 
-    def connect(self, hello: PeerUp) -> bool:
+    def connect(self, event: PeerUp) -> bool:
         """Record a connection, and return whether the peer has restarted or is rejoining.
 
         A peer that runs on an older copy of its data directory is sent a `RejoinDemand` (RF19).
         """
-        peer = self.by_id[hello.peer]
-        restarted = hello.rejoin or hello.life != peer.last_life
+        peer = self.by_id[event.peer]
+        restarted = event.rejoin or event.life != peer.last_life
         if restarted:
-            self._held = {key: held for key, held in self._held.items() if key[0] != hello.peer}
-        peer.life = peer.last_life = hello.life
-        if hello.rejoin:
-            peer.rejoined_life = hello.life
-        reused = hello.incarnation == peer.incarnation and peer.incarnation_life not in (None, hello.life)
-        if hello.life != peer.rejoined_life and (reused or hello.incarnation < peer.incarnation):
+            self._held = {key: held for key, held in self._held.items() if key[0] != event.peer}
+        peer.life = peer.last_life = event.life
+        if event.rejoin:
+            peer.rejoined_process_id = event.life
+        reused = event.incarnation == peer.incarnation and peer.incarnation_process_id not in (None, event.life)
+        if event.life != peer.rejoined_process_id and (reused or event.incarnation < peer.incarnation):
             if not self._state.config.observer:
-                self.send(hello.peer, RejoinDemand(self._state.term, hello.incarnation))
-        elif hello.incarnation >= peer.incarnation:
-            peer.incarnation, peer.incarnation_life = hello.incarnation, hello.life
+                self.send(event.peer, RejoinDemand(self._state.term, event.incarnation))
+        elif event.incarnation >= peer.incarnation:
+            peer.incarnation, peer.incarnation_process_id = event.incarnation, event.life
         return restarted
 
     def disconnect(self, node: int) -> None:
@@ -69,11 +69,11 @@ class Peers:
         """Record an incarnation found in the metadata."""
         peer = self.by_id[node]
         if incarnation > peer.incarnation:
-            peer.incarnation, peer.incarnation_life = incarnation, None
+            peer.incarnation, peer.incarnation_process_id = incarnation, None
 
     def note_rejoining(self, node: int) -> None:
         """Record that the connected process has begun to rejoin."""
-        self.by_id[node].rejoined_life = self.by_id[node].life
+        self.by_id[node].rejoined_process_id = self.by_id[node].life
 
     def send(self, node: int, message: Message, after: int = 0) -> None:
         """Send a message once the current term and write step number `after` are durable.

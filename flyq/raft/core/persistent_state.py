@@ -29,17 +29,17 @@ class PersistentState:
     Each change also queues a numbered step (a write), which is durable once `done_seq` reaches its number.
     """
 
-    def __init__(self, config: RaftConfig, boot: LoadedState) -> None:
+    def __init__(self, config: RaftConfig, loaded: LoadedState) -> None:
         self.config = config
-        self.term, self.vote = boot.term, boot.vote
-        self.full = boot.full
+        self.term, self.vote = loaded.term, loaded.vote
+        self.full = loaded.full
         """Whether the node is a full member. False while it rejoins (RF18)."""
-        self.new = boot.new and not config.observer
+        self.new = loaded.new and not config.observer
         """True until the node first votes or begins to rejoin (RF22)."""
-        self.snapshot = boot.snapshot
-        base = boot.snapshot or SnapshotData(0, 0, b"")
-        self.log = RaftLog(base.index, base.term, boot.entries)
-        self.commit = self._noted_commit = max(base.index, min(boot.commit, self.log.last_index))
+        self.snapshot = loaded.snapshot
+        base = loaded.snapshot or SnapshotData(0, 0, b"")
+        self.log = RaftLog(base.index, base.term, loaded.entries)
+        self.commit = self._hinted_commit = max(base.index, min(loaded.commit, self.log.last_index))
         self.durable = self._queued_index = self.log.last_index
         self.generation = 0
         """Incremented when entries are removed, so that earlier writes no longer raise `durable` (RF1)."""
@@ -150,8 +150,8 @@ class PersistentState:
     def take_steps(self, now: int) -> list[Step]:
         """Return the steps that the writer has not been given yet."""
         self._queue_appends()
-        if self.commit > self._noted_commit and self.installing is None:
-            self._noted_commit = self.commit
+        if self.commit > self._hinted_commit and self.installing is None:
+            self._hinted_commit = self.commit
             self._queue(NoteCommit(self._seq + 1, self.generation, self.commit))
         if not self._queued:
             return []
@@ -174,7 +174,7 @@ class PersistentState:
                 self.undurable_bytes -= total_cost(step.entries)
             elif isinstance(step, InstallSnapshot):
                 self.installing, self.snapshot = None, step.snapshot
-                self.commit = self._noted_commit = max(self.commit, step.snapshot.index)
+                self.commit = self._hinted_commit = max(self.commit, step.snapshot.index)
             elif isinstance(step, SetMarker):
                 self.full = step.full
             if not (done.refused and step.seq == done.seq):

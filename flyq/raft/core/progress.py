@@ -11,7 +11,7 @@ from flyq.raft.core.snapshot_sender import SnapshotSender
 from flyq.raft.journal_format import Entry
 from flyq.raft.messages import AppendReply
 
-UNANSWERED_PROBES = 4
+MAX_UNACKNOWLEDGED_PROBES = 4
 """A follower with a hung disk cannot store a new term, so it cannot respond (RF1b). After this many probes without any
 response the leader streams entries anyway, so that the broker still learns that its partitions have new leaders."""
 
@@ -32,7 +32,7 @@ class Progress:
         """When the follower last had the whole log. Like `responded_at`, it is used only for monitoring."""
         self._last_index_at_response = 0
         self._streaming = self._probe_sent = False
-        self._unanswered: int | None = 0  # None once the follower has responded or reconnected in this term
+        self._unacknowledged_probes: int | None = 0  # None once the follower has responded or reconnected in this term
         self._sent_commit = 0
         self._in_flight: deque[tuple[int, int]] = deque()  # the last index and size of each append
         self._in_flight_bytes = 0
@@ -48,9 +48,9 @@ class Progress:
         first = next_index[peer]
         if self.sender is None and first <= state.log.base_index:
             self.sender = SnapshotSender(state)
-        if heartbeat and self._unanswered is not None:
-            self._unanswered += 1
-            self._streaming |= self._unanswered > UNANSWERED_PROBES
+        if heartbeat and self._unacknowledged_probes is not None:
+            self._unacknowledged_probes += 1
+            self._streaming |= self._unacknowledged_probes > MAX_UNACKNOWLEDGED_PROBES
         if self.sender is not None:
             if chunk := self.sender.next_chunk(now, heartbeat):
                 self._peers.send(peer, chunk)
@@ -77,7 +77,7 @@ class Progress:
 
     def on_reply(self, response: AppendReply) -> None:
         """Update the match index and the window. A rejoining follower's entries do not count (RF18)."""
-        self.rejoin, self._unanswered = response.rejoin, None
+        self.rejoin, self._unacknowledged_probes = response.rejoin, None
         if response.rejoin:
             self._library.reset_match(self._peer)
         elif response.matched > self.match:
@@ -111,7 +111,7 @@ class Progress:
 
     def on_connection_changed(self, *, restarted: bool) -> None:
         """Restart replication, as messages in flight are lost. A restarted follower may also have lost its disk."""
-        self._unanswered = None
+        self._unacknowledged_probes = None
         if restarted:
             self._library.reset_match(self._peer)
             self.rejoin = False

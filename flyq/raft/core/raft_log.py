@@ -56,16 +56,16 @@ class RaftLog:
 
     def batch(self, first: int, max_bytes: int, max_entries: int) -> tuple[tuple[Entry, ...], int]:
         """Return entries from `first` on, within the limits, and their cost. The first may exceed `max_bytes`."""
-        at = first - self.base_index - 1
-        size, stop = 0, at
-        end = min(len(self._entries), at + max_entries)
+        position = first - self.base_index - 1
+        size, stop = 0, position
+        end = min(len(self._entries), position + max_entries)
         while stop < end:
-            more = len(self._entries[stop].command) + ENTRY_COST
-            if size + more > max_bytes and stop > at:
+            entry_size = len(self._entries[stop].command) + ENTRY_COST
+            if size + entry_size > max_bytes and stop > position:
                 break
-            size += more
+            size += entry_size
             stop += 1
-        return tuple(self._entries[at:stop]), size
+        return tuple(self._entries[position:stop]), size
 
     def truncate_from(self, index: int) -> None:
         """Remove the entries from `index` on."""
@@ -89,13 +89,13 @@ class RaftLog:
 
     def tail_start(self, max_bytes: int) -> int:
         """Return the smallest index after which the entries cost at most `max_bytes` in total."""
-        size, at = 0, len(self._entries)
-        while at > 0:
-            size += cost(self._entries[at - 1])
+        size, position = 0, len(self._entries)
+        while position > 0:
+            size += cost(self._entries[position - 1])
             if size > max_bytes:
                 break
-            at -= 1
-        return self.base_index + at
+            position -= 1
+        return self.base_index + position
 
     def reset(self, index: int, term: int) -> None:
         """Empty the log and restart it after a snapshot at `index` and `term`."""

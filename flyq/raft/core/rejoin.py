@@ -54,7 +54,7 @@ class Rejoin:
         """Record a peer's term, and store a vote once enough peers have responded (steps 1 and 2)."""
         if self._vote_seq is None and response.nonce == self._nonce:
             self._responses[peer] = response
-            members = sum(not each.rejoin for each in self._responses.values())
+            members = sum(not reply.rejoin for reply in self._responses.values())
             if len(self._responses) == len(self._peers.by_id) and members >= self._peers.majority:
                 self._store_vote(now)
 
@@ -85,10 +85,10 @@ class Rejoin:
 
         If there is no leader, this node's vote is needed to elect one, so it becomes a full member at once.
         """
-        present = [self._responses[peer] for peer in self._peers.connected() if peer in self._responses]
-        if len(present) + 1 < self._peers.majority or all(response.rejoin for response in present):
+        responses = [self._responses[peer] for peer in self._peers.connected() if peer in self._responses]
+        if len(responses) + 1 < self._peers.majority or all(response.rejoin for response in responses):
             return
-        if not self._election.heard_leader(now):
+        if not self._election.has_recent_leader_contact(now):
             self._store_vote(now, UNSEEN_TERMS)
             self.marker_seq = self._state.set_marker(True)
         elif self._vote_seq is None:

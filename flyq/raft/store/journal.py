@@ -32,7 +32,7 @@ RandomBytes: TypeAlias = Callable[[int], bytes]
 HeaderCheck: TypeAlias = Callable[[JournalHeader, int], None]
 
 
-def check_room(fs: FileSystem, path: str, size: int) -> None:
+def check_free_space(fs: FileSystem, path: str, size: int) -> None:
     """Raise `StorageFull` if writing `size` bytes to the disk of `path` would leave less than RAFT_DISK_MARGIN free.
 
     A write that is refused in advance is recoverable, unlike one that fails.
@@ -46,14 +46,14 @@ def check_room(fs: FileSystem, path: str, size: int) -> None:
 
 
 def replace(fs: FileSystem, path: str, data: bytes) -> None:
-    """Replace a file durably. Raises `StorageFull`, with nothing changed, if the disk filled after `check_room`."""
+    """Replace a file durably. Raises `StorageFull`, with nothing changed, if the disk is full."""
     try:
         write_durably(fs, path, data)
     except NothingReplaced as error:
-        raise _filled(path) from error
+        raise _disk_full_error(path) from error
 
 
-def _filled(path: str) -> StorageFull:
+def _disk_full_error(path: str) -> StorageFull:
     return StorageFull(f"the disk of {path} is full: nothing was written; free some space and try again")
 
 
@@ -82,13 +82,13 @@ class Journal:
         parts = [encode_header(header)]
         positions: list[int] = []
         if entries:
-            at = header.size
-            group = encode_group(header.salt, at, header.base_index, entries)
+            position = header.size
+            group = encode_group(header.salt, position, header.base_index, entries)
             parts.append(group)
-            at += len(group) - sum(_record_size(entry) for entry in entries)
+            position += len(group) - sum(_record_size(entry) for entry in entries)
             for entry in entries:
-                positions.append(at)
-                at += _record_size(entry)
+                positions.append(position)
+                position += _record_size(entry)
         end = entries[-1] if entries else None
         end_index, end_term = (end.index, end.term) if end else (header.base_index, header.base_term)
         parts.append(encode_group(header.salt, sum(map(len, parts)), end_index))
@@ -106,21 +106,21 @@ class Journal:
         file is synced and any torn write is truncated in place.
         """
         data = fs.read_bytes(path, limit=MAX_JOURNAL_BYTES)
-        found = scan(data, path)
-        end, end_index = found.end, found.header.base_index + len(found.entries)
-        check(found.header, end_index)
-        seal = encode_group(found.header.salt, end, end_index)
+        scanned = scan(data, path)
+        end, end_index = scanned.end, scanned.header.base_index + len(scanned.entries)
+        check(scanned.header, end_index)
+        seal = encode_group(scanned.header.salt, end, end_index)
         try:
-            check_room(fs, path, end + len(seal))
+            check_free_space(fs, path, end + len(seal))
             replace(fs, path, data[:end] + seal)
             sealed = True
         except StorageFull:
             sealed = False
-        end_term = found.entries[-1].term if found.entries else found.header.base_term
-        journal = cls(fs, path, found.header, found.positions, end_term)
+        end_term = scanned.entries[-1].term if scanned.entries else scanned.header.base_term
+        journal = cls(fs, path, scanned.header, scanned.positions, end_term)
         if not sealed:
-            journal._cut(end)
-        return journal, found.entries
+            journal._truncate(end)
+        return journal, scanned.entries
 
     @property
     def header(self) -> JournalHeader:
@@ -156,12 +156,12 @@ class Journal:
         After `StorageFull` nothing has changed. After `OSError` the journal is unusable.
         """
         group = encode_group(self._header.salt, self._size, self.end_index, entries)
-        check_room(self._fs, self._path, len(group))
-        at = self._size + len(group) - sum(_record_size(entry) for entry in entries)
+        check_free_space(self._fs, self._path, len(group))
+        position = self._size + len(group) - sum(_record_size(entry) for entry in entries)
         self._write(group)
         for entry in entries:
-            self._positions.append(at)
-            at += _record_size(entry)
+            self._positions.append(position)
+            position += _record_size(entry)
         self._end_term = entries[-1].term
         self._sealed = False
 
@@ -175,9 +175,9 @@ class Journal:
             raise ValueError(
                 f"index {index} is outside the journal's range, {self._header.base_index} to {self.end_index}"
             )
-        at = index - self._header.base_index - 1
-        self._cut(self._positions[at])
-        del self._positions[at:]
+        slot = index - self._header.base_index - 1
+        self._truncate(self._positions[slot])
+        del self._positions[slot:]
         self._end_term = end_term
 
     def seal(self) -> None:
@@ -190,7 +190,7 @@ class Journal:
             return
         group = encode_group(self._header.salt, self._size, self.end_index)
         with contextlib.suppress(StorageFull):
-            check_room(self._fs, self._path, len(group))
+            check_free_space(self._fs, self._path, len(group))
             self._write(group)
             self._sealed = True
 
@@ -203,9 +203,9 @@ class Journal:
         keep = self._read(index + 1, self.end_index + 1) if self.term_at(index) == term else []
         header = JournalHeader(self._header.cluster_id, index, term, salt)
         with self._writing():
-            fresh = Journal.create(self._fs, self._path, header, keep)
+            new_journal = Journal.create(self._fs, self._path, header, keep)
         self.close()
-        return fresh
+        return new_journal
 
     def close(self) -> None:
         """Close the file; idempotent."""
@@ -213,28 +213,28 @@ class Journal:
 
     def _read(self, start: int, stop: int) -> list[Entry]:
         """Read the records from `start` up to, but not including, `stop`."""
-        wanted = self._positions[start - self._header.base_index - 1 : stop - self._header.base_index - 1]
-        if not wanted:
+        positions = self._positions[start - self._header.base_index - 1 : stop - self._header.base_index - 1]
+        if not positions:
             return []
-        behind = stop - self._header.base_index - 1
-        end = self._positions[behind] if behind < len(self._positions) else self._size
-        data = bytes(self._file.pread(end - wanted[0], wanted[0]))
-        found = [record_at(data, at - wanted[0], self._header.salt) for at in wanted]
-        entries = [entry for entry in found if entry is not None]
+        stop_slot = stop - self._header.base_index - 1
+        end = self._positions[stop_slot] if stop_slot < len(self._positions) else self._size
+        data = bytes(self._file.pread(end - positions[0], positions[0]))
+        decoded = [record_at(data, position - positions[0], self._header.salt) for position in positions]
+        entries = [entry for entry in decoded if entry is not None]
         if [entry.index for entry in entries] != list(range(start, stop)):
             raise CorruptState(f"{self._path} was damaged while the broker was running; {RESTORE}")
         return entries
 
     def _write(self, data: bytes) -> None:
         with self._writing():
-            if not self._fits(data):
+            if not self._try_append(data):
                 self._file.truncate(self._size)
                 self._file.sync()
-                raise _filled(self._path)
+                raise _disk_full_error(self._path)
             self._size += len(data)
             self._file.sync()
 
-    def _fits(self, data: bytes) -> bool:
+    def _try_append(self, data: bytes) -> bool:
         """Append `data`. Return False if the disk is full, in which case part of it may have been written."""
         try:
             return self._file.append([data]) == len(data)
@@ -243,7 +243,7 @@ class Journal:
                 raise
             return False
 
-    def _cut(self, end: int) -> None:
+    def _truncate(self, end: int) -> None:
         with self._writing():
             if end < self._size:
                 self._file.truncate(end)

@@ -26,7 +26,7 @@ from flyq.raft.machine_types import (
     StoreTerm,
     Truncate,
 )
-from flyq.raft.store.journal import RandomBytes, check_room, replace
+from flyq.raft.store.journal import RandomBytes, check_free_space, replace
 from flyq.raft.store.marker import encode_marker
 from flyq.raft.store.store import RaftStore, rejoin_advice
 from flyq.raft.store.term_file import MAX_TERM_FILE_BYTES, TermVote, decode_term, encode_term
@@ -53,7 +53,7 @@ class MemberStore(RaftStore):
         super().__init__(fs, directory, cluster_id, node_id, random_bytes=random_bytes)
         self._term_path = f"{directory}/term"
         self._copied_path = f"{directory}/{COPIED_FILE}"
-        self._whole_files.append(self._term_path)
+        self._atomic_files.append(self._term_path)
         self._has_peers = has_peers
 
     # -- start ------------------------------------------------------------------------------------------------
@@ -63,12 +63,12 @@ class MemberStore(RaftStore):
 
         Raises `InvalidRequest` if the directory already has a marker or Raft state.
         """
-        with self._translated():
+        with self._translate_os_errors():
             if self._fs.exists(self._marker_path):
                 raise InvalidRequest(f"{self._directory} already belongs to a cluster; nothing was changed")
             if self._has_state():
                 raise InvalidRequest(f"{self._directory} already contains Raft state; nothing was changed")
-            self._make_missing()
+            self._create_missing_files()
             replace(self._fs, self._marker_path, encode_marker(self._identity))
             self._fs.sync_dir(self._directory.rpartition("/")[0])
 
@@ -80,15 +80,15 @@ class MemberStore(RaftStore):
         Raises:
             FlyqError: `CorruptState`, `ForeignFolder`, `ReadOnlyFolder`, `StorageFull` or `StorageFailed`.
         """
-        with self._advised(), self._translated():
+        with self._with_rejoin_advice(), self._translate_os_errors():
             full = self._fs.exists(self._marker_path)
-            loss_accepted = self._take_acceptance()
+            loss_accepted = self._consume_accept_loss_file()
             if full:
                 self._check_marker()
                 self._require(self._journal_path)
                 self._require(self._term_path)
             else:
-                self._make_missing()
+                self._create_missing_files()
             state = self._load_term()
             hint = self._hints.load() if full else 0  # a rejoining node may lack committed entries
             snapshot, entries = self._load(hint)
@@ -101,7 +101,7 @@ class MemberStore(RaftStore):
         fs = self._fs
         return fs.exists(self._copied_path) and fs.read_bytes(self._copied_path) == fs.read_bytes(self._term_path)
 
-    def _take_acceptance(self) -> bool:
+    def _consume_accept_loss_file(self) -> bool:
         """Remove the accept-loss file and return whether it existed. It must not also apply to a later incident."""
         path = f"{self._directory}/{ACCEPT_LOSS_FILE}"
         if not self._fs.exists(path):
@@ -110,7 +110,7 @@ class MemberStore(RaftStore):
         self._fs.sync_dir(self._directory)
         return True
 
-    def _make_missing(self) -> None:
+    def _create_missing_files(self) -> None:
         if not self._fs.exists(self._journal_path):
             self._create_journal()
         if not self._fs.exists(self._term_path):
@@ -130,7 +130,7 @@ class MemberStore(RaftStore):
                 skipped instead.
             StorageFailed: The error is fatal (RF2).
         """
-        with self._advised(), self._translated():
+        with self._with_rejoin_advice(), self._translate_os_errors():
             match step:
                 case AppendGroup():
                     self._append(step.entries)
@@ -147,20 +147,20 @@ class MemberStore(RaftStore):
 
     def _write_term(self, state: TermVote) -> None:
         data = encode_term(*self._identity, state)
-        check_room(self._fs, self._term_path, len(data))
+        check_free_space(self._fs, self._term_path, len(data))
         replace(self._fs, self._term_path, data)
 
     def _set_marker(self, full: bool) -> None:
         if full:
             data = encode_marker(self._identity)
-            check_room(self._fs, self._marker_path, len(data))
+            check_free_space(self._fs, self._marker_path, len(data))
             replace(self._fs, self._marker_path, data)
         else:
             self._fs.unlink(self._marker_path)
             self._fs.sync_dir(self._directory)
 
     @contextlib.contextmanager
-    def _advised(self) -> Iterator[None]:
+    def _with_rejoin_advice(self) -> Iterator[None]:
         """If the node has peers, make `CorruptState` errors recommend a rejoin instead of restoring a backup."""
         try:
             yield

@@ -24,8 +24,8 @@ def read_log(fs: FileSystem, directory: str) -> tuple[Snapshot | None, list[Entr
         snapshot = decode_snapshot(fs.read_bytes(path, limit=MAX_SNAPSHOT_BYTES), path)
     if fs.exists(path := f"{directory}/journal"):
         entries = scan(fs.read_bytes(path, limit=MAX_JOURNAL_BYTES), path).entries
-    covered = snapshot.index if snapshot else 0
-    return snapshot, [entry for entry in entries if entry.index > covered and entry.kind == KIND_COMMAND]
+    snapshot_index = snapshot.index if snapshot else 0
+    return snapshot, [entry for entry in entries if entry.index > snapshot_index and entry.kind == KIND_COMMAND]
 
 
 def recover(fs: FileSystem, directory: str, cluster_id: str, node_id: int) -> None:

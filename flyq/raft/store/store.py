@@ -18,7 +18,7 @@ from flyq.model.limits import MAX_CLUSTER_ID, MAX_JOURNAL_BYTES, MAX_SNAPSHOT_BY
 from flyq.raft.hints import Hints
 from flyq.raft.journal_format import RESTORE, SALT_SIZE, Entry, JournalHeader, scan
 from flyq.raft.machine_types import AppendGroup, LoadedState, NoteCommit, SaveSnapshot, SnapshotData, Step
-from flyq.raft.store.journal import Journal, RandomBytes, check_room, replace
+from flyq.raft.store.journal import Journal, RandomBytes, check_free_space, replace
 from flyq.raft.store.marker import MAX_MARKER_BYTES, Marker, decode_marker, encode_marker
 from flyq.raft.store.snapshot import Snapshot, decode_snapshot, encode_snapshot
 
@@ -63,7 +63,7 @@ def check_mode(fs: FileSystem, data_dir: str, *, standalone: bool) -> None:
             f"{data_dir} belongs to a standalone broker and cannot join a cluster; nothing was changed. Start it "
             "without cluster.brokers, or convert it with `flyq admin cluster grow`; see docs/operations/scaling.md"
         )
-    if not member and _written_standalone(fs, directory):
+    if not member and _looks_standalone(fs, directory):
         raise ConfigError(
             f"{data_dir} either belongs to a standalone broker and cannot join a cluster, or to a cluster member that "
             f"lost {directory}/term; nothing was changed. For a standalone broker, start it without cluster.brokers, "
@@ -80,7 +80,7 @@ def rejoin_advice(directory: str) -> str:
     )
 
 
-def _written_standalone(fs: FileSystem, directory: str) -> bool:
+def _looks_standalone(fs: FileSystem, directory: str) -> bool:
     """Guess whether a directory without a term file is a standalone broker's.
 
     A journal that ends in a term above `STANDALONE_TERM` proves that it is a cluster member's.
@@ -96,8 +96,8 @@ def _last_term(fs: FileSystem, path: str) -> int:
     """The term at the end of a journal; 0 if it is missing or was never appended to."""
     if not fs.exists(path):
         return 0
-    found = scan(fs.read_bytes(path, limit=MAX_JOURNAL_BYTES), path)
-    return found.entries[-1].term if found.entries else found.header.base_term
+    scanned = scan(fs.read_bytes(path, limit=MAX_JOURNAL_BYTES), path)
+    return scanned.entries[-1].term if scanned.entries else scanned.header.base_term
 
 
 class RaftStore(ABC):
@@ -121,7 +121,7 @@ class RaftStore(ABC):
         self._marker_path = f"{directory}/marker"
         self._snapshot_path = f"{directory}/snapshot"
         self._journal_path = f"{directory}/journal"
-        self._whole_files = [self._marker_path, self._snapshot_path]
+        self._atomic_files = [self._marker_path, self._snapshot_path]
         self._hints = Hints(fs, f"{directory}/hints", cluster_id)
         self._journal: Journal | None = None
         self._snapshot_index = 0
@@ -146,10 +146,10 @@ class RaftStore(ABC):
         """
         if index < self._snapshot_index:
             return
-        with self._translated():
+        with self._translate_os_errors():
             if index > self._snapshot_index:
                 data = encode_snapshot(Snapshot(self._identity.cluster_id, index, term, body))
-                check_room(self._fs, self._snapshot_path, len(data) + self.journal.size)
+                check_free_space(self._fs, self._snapshot_path, len(data) + self.journal.size)
                 replace(self._fs, self._snapshot_path, data)
                 self._snapshot_index = index
             if index > self.journal.header.base_index:
@@ -157,7 +157,7 @@ class RaftStore(ABC):
 
     def close(self) -> None:
         """Seal the journal and close the files. Raises `StorageFailed`."""
-        with self._translated():
+        with self._translate_os_errors():
             if self._journal is not None:
                 self._journal.seal()
                 self._journal.close()
@@ -184,15 +184,15 @@ class RaftStore(ABC):
     def _load(self, hint: int) -> tuple[SnapshotData | None, tuple[Entry, ...]]:
         """Load the snapshot and later entries, and make them durable. They must reach the commit index `hint`."""
         snapshot = self._load_snapshot()
-        covered = snapshot.index if snapshot else 0
-        check = partial(self._check_journal, covered, hint)
+        snapshot_index = snapshot.index if snapshot else 0
+        check = partial(self._check_journal, snapshot_index, hint)
         journal, entries = Journal.open(self._fs, self._journal_path, check)
         self._journal = journal
-        if snapshot is not None and journal.term_at(covered) != snapshot.term:
-            self._journal = journal.rewritten(covered, snapshot.term, self._random_bytes(SALT_SIZE))
+        if snapshot is not None and journal.term_at(snapshot_index) != snapshot.term:
+            self._journal = journal.rewritten(snapshot_index, snapshot.term, self._random_bytes(SALT_SIZE))
             entries = []
         self._make_durable()
-        return snapshot, tuple(entry for entry in entries if entry.index > covered)
+        return snapshot, tuple(entry for entry in entries if entry.index > snapshot_index)
 
     def _check_marker(self) -> None:
         """Raise `ForeignFolder` if the directory belongs to another node or cluster."""
@@ -203,19 +203,19 @@ class RaftStore(ABC):
                 f"node {self._identity.node_id} of {self._identity.cluster_id!r}; use the correct data directory"
             )
 
-    def _check_journal(self, covered: int, hint: int, header: JournalHeader, end: int) -> None:
-        """Validate the journal against the cluster id, the snapshot index `covered` and the commit hint (RF3)."""
+    def _check_journal(self, snapshot_index: int, hint: int, header: JournalHeader, end: int) -> None:
+        """Validate the journal against the cluster id, the snapshot's index and the commit hint (RF3)."""
         if header.cluster_id != self._identity.cluster_id:
             raise ForeignFolder(
                 f"{self._journal_path} belongs to cluster {header.cluster_id!r}, but this broker belongs to "
                 f"{self._identity.cluster_id!r}"
             )
-        if header.base_index > covered:
+        if header.base_index > snapshot_index:
+            problem = f"covers index {snapshot_index} only" if snapshot_index else "is missing"
             raise CorruptState(
-                f"{self._snapshot_path} {f'covers index {covered} only' if covered else 'is missing'}: the journal "
-                f"starts after index {header.base_index}; {RESTORE}"
+                f"{self._snapshot_path} {problem}: the journal starts after index {header.base_index}; {RESTORE}"
             )
-        if max(end, covered) < hint:
+        if max(end, snapshot_index) < hint:
             raise CorruptState(
                 f"{self._journal_path} ends at index {end}, but index {hint} was committed: the last entries are "
                 f"lost or damaged; {RESTORE}"
@@ -237,7 +237,7 @@ class RaftStore(ABC):
 
     def _make_durable(self) -> None:
         """Sync the loaded files (RF3a) and remove temporary ones. `Journal.open` has already synced the journal."""
-        for path in self._whole_files:
+        for path in self._atomic_files:
             if self._fs.exists(path):
                 file = self._fs.open_append(path)
                 try:
@@ -251,7 +251,7 @@ class RaftStore(ABC):
         self._fs.sync_dir(self._directory.rpartition("/")[0])  # after a crash, the directory's entry may not be durable
 
     @contextlib.contextmanager
-    def _translated(self) -> Iterator[None]:
+    def _translate_os_errors(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
@@ -277,7 +277,7 @@ class StandaloneStore(RaftStore):
         Raises:
             FlyqError: `CorruptState`, `ForeignFolder`, `ReadOnlyFolder`, `StorageFull` or `StorageFailed`.
         """
-        with self._translated():
+        with self._translate_os_errors():
             if not self._fs.exists(self._marker_path) and not self._has_state():
                 if not create:
                     raise CorruptState(
@@ -301,7 +301,7 @@ class StandaloneStore(RaftStore):
 
     def execute(self, step: Step) -> None:
         """See `RaftStore.execute`. Only appends and snapshots are stored."""
-        with self._translated():
+        with self._translate_os_errors():
             match step:
                 case AppendGroup():
                     self._append(step.entries)
