@@ -28,6 +28,7 @@ highlight_language = "text"
 default_role = "py:obj"  # `name` in a docstring is code, and a link if the reference has that name
 autodoc_member_order = "bysource"
 autodoc_default_options = {"members": True}
+napoleon_use_ivar = True
 napoleon_use_rtype = False
 python_maximum_signature_line_length = 88
 toc_object_entries_show_parents = "hide"

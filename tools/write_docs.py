@@ -1,6 +1,6 @@
-"""Writes the parts of the documents that follow from the program: `python tools/write_docs.py`.
+"""Update the generated parts of the documentation: `python tools/write_docs.py`.
 
-Each part stands between `<!-- begin: NAME -->` and `<!-- end: NAME -->`; a test holds the files against it.
+Each part is between `<!-- begin: NAME -->` and `<!-- end: NAME -->`; a test checks that it is up to date.
 """
 
 from __future__ import annotations
@@ -10,7 +10,9 @@ import posixpath
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 ROOT = Path(__file__).parents[1]
 if __name__ == "__main__":
@@ -19,6 +21,7 @@ if __name__ == "__main__":
 import click  # noqa: E402
 import msgspec  # noqa: E402
 
+from flyq import plugins  # noqa: E402
 from flyq.app.config import KEYS, BrokerConfig, ClientSection  # noqa: E402
 from flyq.cli.common.exit_codes import MEANINGS  # noqa: E402
 from flyq.cli.exporter import metrics as exporter  # noqa: E402
@@ -26,13 +29,20 @@ from flyq.cli.root import root  # noqa: E402
 from flyq.kafka.apis import APIS  # noqa: E402
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name  # noqa: E402
 from flyq.telemetry.catalogue import SECTIONS, Metric  # noqa: E402
-from tools import api_reference  # noqa: E402
 
 WIDTH = 100
 
 
-def commands(command: click.Command = root, parents: tuple[str, ...] = ("flyq",)) -> Iterator[tuple[str, str]]:
-    """(name, help without the exit codes) of each command."""
+class Help(NamedTuple):
+    """A command's full name, one-line summary, and help text without the exit codes."""
+
+    name: str
+    summary: str
+    text: str
+
+
+def commands(command: click.Command = root, parents: tuple[str, ...] = ("flyq",)) -> Iterator[Help]:
+    """Yield the help of a command and of all its subcommands."""
     ctx: click.Context | None = None
     for name in parents:
         ctx = click.Context(command if name == parents[-1] else click.Group(name), info_name=name, parent=ctx)
@@ -40,7 +50,8 @@ def commands(command: click.Command = root, parents: tuple[str, ...] = ("flyq",)
     ctx.terminal_width = ctx.max_content_width = WIDTH
     ctx.help_option_names = ["-h", "--help"]
     text = command.get_help(ctx).partition("\n  Exit codes:")[0].rstrip()
-    yield " ".join(parents), "\n".join(line.rstrip() for line in text.splitlines())
+    lines = "\n".join(line.rstrip() for line in text.splitlines())
+    yield Help(" ".join(parents), command.get_short_help_str(limit=2 * WIDTH), lines)
     if isinstance(command, click.Group):
         for name in command.list_commands(ctx):
             child = command.get_command(ctx, name)
@@ -48,24 +59,53 @@ def commands(command: click.Command = root, parents: tuple[str, ...] = ("flyq",)
             yield from commands(child, (*parents, name))
 
 
-def command_help() -> str:
-    """The help of every command."""
-    return "\n".join(f"### {name}\n\n```text\n{text}\n```\n" for name, text in commands())
+def command_pages() -> dict[str, list[Help]]:
+    """Group the commands by page. Each top-level command has a page, and so has each group of `flyq admin`."""
+    pages: dict[str, list[Help]] = {}
+    for command in commands():
+        words = command.name.split()
+        pages.setdefault(" ".join(words[: 3 if words[1:2] == ["admin"] else 2]), []).append(command)
+    return pages
+
+
+def command_file(page: str) -> str:
+    """Return the path of a command's page, relative to docs/reference."""
+    return "cli.md" if page == "flyq" else f"cli/{'-'.join(page.split()[1:])}.md"
+
+
+def command_index() -> str:
+    """Return the table of command pages."""
+    rows = [
+        f"| [{page}]({command_file(page)}) | {listed[0].summary} |"
+        for page, listed in COMMAND_PAGES.items()
+        if page != "flyq"
+    ]
+    return "\n".join(["<!-- contents -->\n", "| Command | Purpose |", "|---|---|", *rows])
+
+
+def command_help(page: str) -> str:
+    """Return the help of the commands on one page."""
+    blocks = []
+    for command in COMMAND_PAGES[page]:
+        if page != "flyq":
+            blocks.append(f"## {'Usage' if command.name == page else command.name}")
+        blocks.append(f"```text\n{command.text}\n```")
+    return "\n\n".join(blocks)
 
 
 def exit_codes() -> str:
-    """Code and meaning."""
+    """Return the table of exit codes."""
     return "\n".join(["| code | meaning |", "|---|---|", *(f"| {c} | {m} |" for c, m in MEANINGS.items())]) + "\n"
 
 
 def kafka_apis() -> str:
-    """The versions that the Kafka listener advertises."""
+    """Return the table of API versions that the Kafka listener advertises."""
     rows = [f"| {key} | {api.title} | {api.versions[0]}-{api.versions[1]} |" for key, api in sorted(APIS.items())]
     return "\n".join(["| Key | API | Versions |", "|---|---|---|", *rows]) + "\n"
 
 
 def settings() -> str:
-    """Every key of flyq.toml."""
+    """Return the table of broker settings."""
     defaults = {"client": ClientSection()}
     defaults |= {name: getattr(BrokerConfig(), name) for name in BrokerConfig.__struct_fields__}
     rows = []
@@ -75,12 +115,12 @@ def settings() -> str:
             continue
         value = msgspec.json.encode(getattr(defaults[section], field)).decode()
         rows.append(f"| `{key}` | `{value}` | {known.meaning} |")
-    rows.append("| `log.*` | | the default of every topic configuration below, `.` written `_`: `log.segment_bytes` |")
+    rows.append("| `log.*` | | this broker's default for a topic setting, with `_` for `.`: `log.segment_bytes` |")
     return "\n".join(["| key | default | meaning |", "|---|---|---|", *rows]) + "\n"
 
 
 def topic_configuration() -> str:
-    """Every topic configuration."""
+    """Return the table of topic settings."""
     rows = [
         f"| `{key}` | `{getattr(TopicConfig(), field_name(key))}` | {known.meaning} |"
         for key, known in TOPIC_CONFIG_KEYS.items()
@@ -89,13 +129,13 @@ def topic_configuration() -> str:
 
 
 def metrics(sections: Mapping[str, Iterable[Metric]] = SECTIONS) -> str:
-    """Every metric, by subject."""
+    """Return a table of metrics for each subject."""
     parts = []
     for title, listed in sections.items():
         rows = [
             f"| `{m.name}` | {m.kind} | {', '.join(m.labels)} | {m.unit} | {m.meaning} | {m.watch} |" for m in listed
         ]
-        head = ["| metric | type | labels | unit | meaning | look out for |", "|---|---|---|---|---|---|"]
+        head = ["| metric | type | labels | unit | meaning | investigate if |", "|---|---|---|---|---|---|"]
         parts.append("\n".join([f"### {title}\n", *head, *rows]) + "\n")
     return "\n".join(parts).replace("|  |", "| |").replace("|  |", "| |")
 
@@ -111,7 +151,7 @@ def documents() -> str:
 
 
 def runbook() -> str:
-    """Every entry of the runbook for the dashboard: paragraphs, and lists of points."""
+    """Return the runbook as JSON for the dashboard. An entry is a list of paragraphs and bullet lists."""
     found: dict[str, list[str | list[str]]] = {}
     for section in re.split(r"^### ", (ROOT / "docs" / "runbook.md").read_text(), flags=re.MULTILINE)[1:]:
         code, _, text = section.partition("\n")
@@ -130,16 +170,17 @@ def runbook() -> str:
     return json.dumps(found, indent=1) + "\n"
 
 
-FILES: dict[str, Callable[[], str]] = {
-    "flyq/gateway/ui/runbook.json": runbook,
-    "docs/reference/python-api.md": api_reference.content,
-}
-"""Written whole."""
+COMMAND_PAGES = command_pages()
+
+FILES: dict[str, Callable[[], str]] = {"flyq/gateway/ui/runbook.json": runbook}
+"""Files that are generated whole."""
 
 PARTS: dict[str, tuple[str, Callable[[], str]]] = {
     "documents": ("README.md", documents),
     "exit codes": ("docs/reference/cli.md", exit_codes),
-    "commands": ("docs/reference/cli.md", command_help),
+    "commands": ("docs/reference/cli.md", command_index),
+    **{page: (f"docs/reference/{command_file(page)}", partial(command_help, page)) for page in COMMAND_PAGES},
+    "plugins": ("docs/reference/python-api/plugins.md", lambda: plugins.__doc__ or ""),
     "settings": ("docs/reference/configuration.md", settings),
     "topic configuration": ("docs/reference/configuration.md", topic_configuration),
     "Kafka APIs": ("docs/guides/kafka.md", kafka_apis),
@@ -149,7 +190,7 @@ PARTS: dict[str, tuple[str, Callable[[], str]]] = {
 
 
 def replaced(text: str, name: str, content: str) -> str:
-    """`text` with the part `name` replaced. Raises `ValueError` when there is none."""
+    """Return `text` with the part `name` replaced. Raises `ValueError` if it has no such part."""
     begin, end = f"<!-- begin: {name} -->\n", f"<!-- end: {name} -->\n"
     before, found, rest = text.partition(begin)
     _, closed, after = rest.partition(end)
@@ -162,6 +203,8 @@ def main() -> None:
     """Write all parts."""
     for name, (file, make) in PARTS.items():
         path = ROOT / file
+        if name in COMMAND_PAGES and not path.exists():
+            path.write_text(f"# {name}\n\n<!-- begin: {name} -->\n<!-- end: {name} -->\n")
         path.write_text(replaced(path.read_text(), name, make()))
     for file, make in FILES.items():
         (ROOT / file).write_text(make())

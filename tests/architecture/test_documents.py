@@ -36,10 +36,11 @@ def test_generated_files_are_up_to_date(file: str) -> None:
 
 
 def test_every_command_is_documented() -> None:
-    names = [name for name, _ in commands()]
+    names = [command.name for command in commands()]
     assert len(names) > 30
-    text = (ROOT / "docs" / "reference" / "cli.md").read_text()
-    assert re.findall(r"^### (flyq.*)$", text, re.MULTILINE) == names
+    pages = [ROOT / "docs/reference/cli.md", *(ROOT / "docs/reference/cli").glob("*.md")]
+    text = "".join(page.read_text() for page in pages)
+    assert sorted(re.findall(r"^Usage: (flyq[a-z0-9 -]*) ", text, re.MULTILINE)) == sorted(names)
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)

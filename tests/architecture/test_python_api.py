@@ -15,9 +15,16 @@ import flyq
 from flyq.client.api import Acks
 from flyq.client.settings import ACKS
 from flyq.model import errors
-from tools.api_reference import PATHS, members
 
 ROOT = Path(__file__).parents[2]
+PUBLIC_NAMES = [
+    *(f"flyq.{name}" for name in flyq.__all__ if name not in ("FlyqError", "sync", "__version__")),
+    *(f"flyq.sync.{name}" for name in flyq.sync.__all__),
+    *(f"flyq.codecs.{name}" for name in flyq.codecs.__all__),
+    # Not exported, but users reach them through other objects.
+    "flyq.client.records.ConsumerBatch",
+    "flyq.client.group.consumer.GroupConsumer.subscribe",
+]
 
 # With --strict, an ignore comment that suppresses nothing is an error.
 PROGRAM = """
@@ -114,6 +121,28 @@ def test_every_error_is_exported() -> None:
             assert getattr(flyq.errors, name) is cls
 
 
+def test_the_reference_has_every_public_name() -> None:
+    text = "".join(page.read_text() for page in (ROOT / "docs/reference/python-api").glob("*.md"))
+    listed = set(re.findall(r"^\.\. auto\w+:: ([\w.]+)", text, re.MULTILINE))
+    plugins = [f"flyq.plugins.{name}" for name in flyq.plugins.__all__]
+    assert {*PUBLIC_NAMES, *plugins, "flyq.errors", "flyq.errors.FlyqError"} - listed == set()
+
+
+def test_every_error_has_a_docstring() -> None:
+    """The reference omits a class without one."""
+    classes = inspect.getmembers(flyq.errors, inspect.isclass)
+    assert [name for name, cls in classes if issubclass(cls, Exception) and not cls.__doc__] == []
+
+
+def members(cls: type) -> dict[str, Any]:
+    """Return the public methods and properties that a class defines."""
+    return {
+        name: member
+        for name, member in vars(cls).items()
+        if not name.startswith("_") and (inspect.isfunction(member) or isinstance(member, property))
+    }
+
+
 def omissions(member: Any) -> Iterator[str]:
     """Yield what a docstring lacks. A summary that starts with "Return" can replace the Returns section."""
     doc = inspect.getdoc(member) or ""
@@ -135,7 +164,7 @@ def omissions(member: Any) -> Iterator[str]:
 
 def test_public_docstrings_are_complete() -> None:
     public = {}
-    for path in (*PATHS, *(f"flyq.sync.{name}" for name in flyq.sync.__all__)):
+    for path in PUBLIC_NAMES:
         target = public[path] = pkgutil.resolve_name(path)
         if inspect.isclass(target):
             public |= {f"{path}.{name}": member for name, member in members(target).items()}

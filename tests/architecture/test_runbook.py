@@ -75,7 +75,7 @@ def test_no_code_is_given_that_is_not_in_the_table() -> None:
 
 
 def test_the_protocol_names_the_kinds() -> None:
-    protocol = (ROOT / "docs" / "reference" / "protocol.md").read_text()
+    protocol = (ROOT / "docs" / "reference" / "protocol-messages.md").read_text()
     for code in (
         reasons.OFFLINE,
         reasons.LEADERLESS,

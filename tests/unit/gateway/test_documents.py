@@ -1,4 +1,4 @@
-"""docs/reference/protocol.md and docs/reference/http.md match the code."""
+"""The protocol and HTTP pages of docs/reference match the code."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from flyq.protocol.frame import FRAME_SIZE
 
 ROOT = Path(__file__).parents[3]
 PROTOCOL = (ROOT / "docs" / "reference" / "protocol.md").read_text()
+MESSAGES = (ROOT / "docs" / "reference" / "protocol-messages.md").read_text()
 HTTP = (ROOT / "docs" / "reference" / "http.md").read_text()
 
 
@@ -34,11 +35,11 @@ def structs(kind: Any, seen: dict[type, None]) -> dict[type, None]:
 @pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
 def test_every_api_and_field_is_described(api: Api) -> None:
     assert f"| {api.key} | {api.name} |" in PROTOCOL
-    start = PROTOCOL.index(f"### {api.key} {api.name}\n")
-    section = PROTOCOL[start:].split("\n## ")[0]
+    start = MESSAGES.index(f"## {api.key} {api.name}\n")
+    section = MESSAGES[start:]
     if api.key in (3, 4):
-        section += PROTOCOL[PROTOCOL.index("### 2 create_topics") :].split("\n### 3")[0]
-    section += PROTOCOL[PROTOCOL.index("### 1 metadata") :].split("\n### 2")[0] + "error message details"
+        section += MESSAGES[MESSAGES.index("## 2 create_topics") :].split("\n## 3")[0]
+    section += MESSAGES[MESSAGES.index("## 1 metadata") :].split("\n## 2")[0] + "error message details"
     for kind in [*structs(api.request, {}), *structs(api.response, {})]:
         for field in msgspec.structs.fields(kind):
             assert re.search(rf"\b{field.encode_name}\b", section), f"{api.name}: {kind.__name__}.{field.name}"
