@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from typing import Any, TypeVar
 
 from aiohttp import web
 
@@ -13,10 +12,8 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError, InvalidRequest, UnknownPartition
 from flyq.model.messages import core as m
 from flyq.protocol import apis
-from flyq.protocol.apis import Api
+from flyq.protocol.apis import Api, Q, R
 from flyq.protocol.request import Handler, Reply, Request
-
-M = TypeVar("M", bound=m.Message)
 
 
 class RequestDispatcher:
@@ -26,30 +23,30 @@ class RequestDispatcher:
         self._handler = handler
 
     async def __call__(
-        self, request: web.Request, api: Api, message: m.Message, kind: type[M], *, broker: int | None = None
-    ) -> tuple[M, Buffer]:
+        self, request: web.Request, api: Api[Q, R], message: Q, *, broker: int | None = None
+    ) -> tuple[R, Buffer]:
         """Return the response and its payload. Without `broker`, this broker or the partition leader responds."""
         asked = Request(api, api.max_version, 0, message, memoryview(b""), peer_of(request), broker=broker)
-        result: Any = self._handler(asked)
+        result = self._handler(asked)
         if inspect.isawaitable(result):
             result = await result
-        if not isinstance(result, Reply) or not isinstance(result.message, kind):
+        if not isinstance(result, Reply) or not isinstance(result.message, api.response):
             raise FlyqError(f"{api.name} returned no response")
         return result.message, b"".join(result.payload)
 
     async def brokers(self, request: web.Request) -> list[int]:
         """Return the ids of all registered brokers, including those that are down."""
-        found, _ = await self(request, apis.METADATA, m.MetadataRequest(topics=[]), m.MetadataResponse)
+        found, _ = await self(request, apis.METADATA, m.MetadataRequest(topics=[]))
         return sorted(broker.broker_id for broker in found.brokers)
 
     async def each(
-        self, request: web.Request, api: Api, message: m.Message, kind: type[M], brokers: list[int] | None = None
-    ) -> dict[int, M | FlyqError]:
+        self, request: web.Request, api: Api[Q, R], message: Q, brokers: list[int] | None = None
+    ) -> dict[int, R | FlyqError]:
         """Send a request to `brokers` (by default all) concurrently, and return each one's response or error."""
 
-        async def one(broker: int) -> M | FlyqError:
+        async def one(broker: int) -> R | FlyqError:
             try:
-                return (await self(request, api, message, kind, broker=broker))[0]
+                return (await self(request, api, message, broker=broker))[0]
             except FlyqError as error:
                 return error
 

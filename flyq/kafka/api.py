@@ -18,7 +18,7 @@ from flyq.kafka.errors import NO_OVERRIDES, Overrides, kafka_code
 from flyq.kafka.session import Call
 from flyq.kafka.wire import Reader
 from flyq.model.errors import FlyqError
-from flyq.model.request import Reply, ServiceResult
+from flyq.model.request import R_co, Reply, ServiceResult
 from flyq.net.eager_future import EagerFuture, outcome
 
 Q = TypeVar("Q", bound=Message)
@@ -105,7 +105,7 @@ def api(
     return Api(key, title, versions, flexible, request, response, serve, throttled, pipelined, errors)
 
 
-def when_replied(result: ServiceResult, respond: Callable[[Reply], Body]) -> Result:
+def when_replied(result: ServiceResult[R_co], respond: Callable[[Reply[R_co]], Body]) -> Result:
     """Encode a service's reply as soon as it is available, without a task."""
     if isinstance(result, Reply):
         return respond(result)

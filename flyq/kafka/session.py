@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 import math
 from collections.abc import Iterable, Sequence, Sized
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -140,7 +140,7 @@ class Call:
         self.settled: asyncio.Future[object] | None = None
         """See `Reply.settled`."""
 
-    def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult:
+    def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult[Any]:
         """Call a service with a message that is known to be within the limits of its type."""
         return self.broker.execute(ServiceRequest(self.peer, message, payload, self.stages, True))
 

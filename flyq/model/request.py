@@ -1,15 +1,26 @@
-"""The values that protocol adapters exchange with the broker's services."""
+"""The values that protocol adapters exchange with the broker's services.
+
+Give type arguments only in annotations: calling `Reply[X](...)` is much slower than calling `Reply(...)`.
+"""
 
 from __future__ import annotations
 
 from asyncio import Future
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
 from flyq.model.messages.core import Message
 from flyq.model.security import ANONYMOUS, Operation, Session
+
+if TYPE_CHECKING:  # type variables have defaults only from Python 3.13
+    import typing_extensions
+
+    Q_co = typing_extensions.TypeVar("Q_co", bound=Message, covariant=True, default=Message)
+    R_co = typing_extensions.TypeVar("R_co", bound=Message, covariant=True, default=Message)
+else:
+    Q_co, R_co = TypeVar("Q_co", covariant=True), TypeVar("R_co", covariant=True)
 
 
 class Peer(msgspec.Struct):
@@ -50,7 +61,7 @@ class StageTimer(Protocol):
     def mark(self, stage: str) -> None: ...
 
 
-class ServiceRequest(msgspec.Struct, frozen=True, gc=False):
+class ServiceRequest(msgspec.Struct, Generic[Q_co], frozen=True, gc=False):
     """One call of a service operation.
 
     Attributes:
@@ -61,13 +72,13 @@ class ServiceRequest(msgspec.Struct, frozen=True, gc=False):
     """
 
     peer: Peer
-    message: Message
+    message: Q_co
     payload: memoryview = memoryview(b"")
     stages: StageTimer | None = None
     metered: bool = False
 
 
-class Reply(msgspec.Struct, frozen=True):
+class Reply(msgspec.Struct, Generic[R_co], frozen=True):
     """The result of an operation.
 
     Attributes:
@@ -76,14 +87,14 @@ class Reply(msgspec.Struct, frozen=True):
             payload counts as request memory until this future is done (I18).
     """
 
-    message: Message
+    message: R_co
     payload: Sequence[bytes | bytearray | memoryview] = ()
     settled: Future[Any] | None = None
 
 
-ServiceResult: TypeAlias = Reply | Awaitable[Reply | None] | None
+ServiceResult: TypeAlias = Reply[R_co] | Awaitable[Reply[R_co] | None] | None
 """A reply, or None for no response (acks=0). An awaitable for None completes when the request's payload is released."""
-ServiceHandler: TypeAlias = Callable[[ServiceRequest], ServiceResult]
+ServiceHandler: TypeAlias = Callable[[ServiceRequest[Q_co]], ServiceResult[R_co]]
 
 
 def map_reply(result: ServiceResult, change: Callable[[Reply], Reply]) -> ServiceResult:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from flyq.model.errors import UnknownApi, UnsupportedVersion
 from flyq.model.messages import authenticate as a
@@ -21,14 +21,22 @@ from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
 from flyq.model.messages import security as s
 
+if TYPE_CHECKING:  # type variables have defaults only from Python 3.13
+    import typing_extensions
 
-class Api(NamedTuple):
+    Q = typing_extensions.TypeVar("Q", bound=m.Message, default=Any)
+    R = typing_extensions.TypeVar("R", bound=m.Message, default=Any)
+else:
+    Q, R = TypeVar("Q"), TypeVar("R")
+
+
+class Api(NamedTuple, Generic[Q, R]):
     """An API and the inclusive range of versions that this release supports."""
 
     key: int
     name: str
-    request: type[m.Message]
-    response: type[m.Message]
+    request: type[Q]
+    response: type[R]
     min_version: int = 1
     max_version: int = 1
 
@@ -36,7 +44,7 @@ class Api(NamedTuple):
 APIS: dict[int, Api] = {}
 
 
-def _register(key: int, name: str, request: type[m.Message], response: type[m.Message]) -> Api:
+def _register(key: int, name: str, request: type[Q], response: type[R]) -> Api[Q, R]:
     assert key not in APIS, f"API key {key} is already in use"
     api = APIS[key] = Api(key, name, request, response)
     return api

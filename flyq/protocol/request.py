@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import TypeAlias
+from collections.abc import Callable
+from typing import Any, Generic, TypeAlias
 
 import msgspec
 
 from flyq.host.clock import stopwatch
-from flyq.model.messages.core import Message
 from flyq.model.request import Peer as Peer
+from flyq.model.request import Q_co, ServiceResult
 from flyq.model.request import Reply as Reply
 from flyq.protocol.apis import Api
 
@@ -31,7 +31,7 @@ class Stages:
         self._at = now
 
 
-class Request(msgspec.Struct, frozen=True):
+class Request(msgspec.Struct, Generic[Q_co], frozen=True):
     """A decoded request.
 
     Attributes:
@@ -43,14 +43,14 @@ class Request(msgspec.Struct, frozen=True):
     api: Api
     version: int
     correlation_id: int
-    message: Message
+    message: Q_co
     payload: memoryview
     peer: Peer
     stages: Stages | None = None
     broker: int | None = None
 
 
-Handler: TypeAlias = Callable[[Request], Reply | Awaitable[Reply | None] | None]
+Handler: TypeAlias = Callable[[Request[Any]], ServiceResult[Any]]
 """Called on the event loop, in each connection's order of arrival.
 
 Work that must keep this order, such as an append, has to happen before the handler returns. None means no response

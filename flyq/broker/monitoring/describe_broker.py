@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from flyq.broker.monitoring.health import HealthFacts, not_healthy
 from flyq.broker.services.context import LogContext
@@ -49,9 +49,9 @@ class DescribeBrokerHandler:
         self._metrics = metrics
         self._started_ms = context.wall_ms()
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[DescribeBrokerRequest]) -> Reply[DescribeBrokerResponse]:
         context, settings = self._context, self._settings
-        wanted = cast(DescribeBrokerRequest, request.message).metrics
+        wanted = request.message.metrics
         metrics = (await self._metrics())[:MAX_METRICS] if wanted else b""
         loop = asyncio.get_running_loop()
         found = await loop.run_in_executor(context.workers, self._look)

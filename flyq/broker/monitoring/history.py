@@ -8,7 +8,6 @@ from array import array
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
-from typing import cast
 
 from flyq.broker.monitoring.lag import GroupLag, GroupPartition
 from flyq.broker.monitoring.recent_events import RecentEvents
@@ -62,8 +61,8 @@ class History:
         for task in self._tasks:
             task.cancel()
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
-        message = cast(DescribeHistoryRequest, request.message)
+    async def __call__(self, request: ServiceRequest[DescribeHistoryRequest]) -> Reply[DescribeHistoryResponse]:
+        message = request.message
         answer = DescribeHistoryResponse(self._broker_id, SAMPLE_MS, TREND_MS)
         if message.samples:
             answer.samples = [one for one in self._samples if one.at_ms >= message.since_ms]

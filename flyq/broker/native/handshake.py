@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from flyq.broker.services.context import ClusterContext
 from flyq.model.errors import AuthenticationFailed
@@ -31,9 +31,9 @@ class ApiVersionsHandler:
             )
         )
 
-    def __call__(self, request: Request) -> Reply:
+    def __call__(self, request: Request[ApiVersionsRequest]) -> Reply[ApiVersionsResponse]:
         """Record the client id, for logs and metrics, and whether the client wants its requests forwarded."""
-        message = cast(ApiVersionsRequest, request.message)
+        message = request.message
         request.peer.client_id = message.client_id
         request.peer.forward = message.forward
         return self._reply
@@ -50,10 +50,11 @@ class AuthenticateHandler:
     def __init__(self, logins: Logins) -> None:
         self._logins = logins
 
-    def __call__(self, request: Request) -> Reply:
+    def __call__(self, request: Request[AuthenticateRequest]) -> Reply[AuthenticateResponse]:
         """Raises `AuthenticationFailed`, `BrokerBusy`."""
-        message, peer = cast(AuthenticateRequest, request.message), request.peer
-        login, peer.login = cast("_Login | None", peer.login), None
+        message, peer = request.message, request.peer
+        login: _Login | None = peer.login
+        peer.login = None
         if login is None:
             return self._begin(peer, message)
         self._logins.check_pause(peer.remote, login.server.user)  # or concurrent logins would evade the rate limit
@@ -70,7 +71,7 @@ class AuthenticateHandler:
         peer.enter(session)
         return Reply(AuthenticateResponse(answer, session.principal, self._logins.session_ms))
 
-    def _begin(self, peer: Peer, message: AuthenticateRequest) -> Reply:
+    def _begin(self, peer: Peer, message: AuthenticateRequest) -> Reply[AuthenticateResponse]:
         binding = None if peer.binding is None else ChannelBinding(*peer.binding)
         bound = message.data.startswith(b"p=")
         if message.mechanism not in (SCRAM, SCRAM_PLUS) or bound is not (message.mechanism == SCRAM_PLUS):

@@ -7,7 +7,7 @@ merged into its reply.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Protocol, cast
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 
@@ -58,7 +58,7 @@ class RequestAuthorizer:
         self._granted_count = 0
 
     def authorize(
-        self, operation: Protected, request: ServiceRequest, handle: ServiceHandler, remote: bool = False
+        self, operation: Protected, request: ServiceRequest[Any], handle: ServiceHandler, remote: bool = False
     ) -> ServiceResult:
         """Pass the permitted part of the request to `handle`. Raises `NotAuthorized`.
 
@@ -72,7 +72,7 @@ class RequestAuthorizer:
         peer = request.peer
         granted = self._granted.get((peer.principal, peer.scopes, operation.name))
         if granted is not None:
-            for item in cast(Any, request.message).partitions:
+            for item in request.message.partitions:
                 if item.topic_id not in granted:
                     break
             else:
@@ -104,12 +104,12 @@ class RequestAuthorizer:
             self._remember(operation, request)
         return handle(request)
 
-    def _remember(self, operation: Protected, request: ServiceRequest) -> None:
+    def _remember(self, operation: Protected, request: ServiceRequest[Any]) -> None:
         """Cache the authorized topics until the security metadata changes: produce and fetch requests repeat them."""
         peer = request.peer
         granted = self._granted.setdefault((peer.principal, peer.scopes, operation.name), set())
         before = len(granted)
-        granted.update(item.topic_id for item in cast(Any, request.message).partitions)
+        granted.update(item.topic_id for item in request.message.partitions)
         self._granted_count += 1 + len(granted) - before
 
     def can_describe(self, peer: Peer, kind: ResourceKind, name: str) -> bool:
@@ -230,11 +230,11 @@ class RequestAuthorizer:
             result = map_reply(result, lambda reply: _emptied(reply, permission.operators))
         return result
 
-    def _named(self, operation: Protected, peer: Peer, reply: Reply, listing: Listing) -> Reply:
+    def _named(self, operation: Protected, peer: Peer, reply: Reply[Any], listing: Listing) -> Reply:
         """Replace topics that the client may not describe with an error that does not reveal whether they exist."""
         assert listing.refused is not None
         topics = []
-        for topic in cast(Any, reply.message).topics:
+        for topic in reply.message.topics:
             error = self._refusal(peer, ((Operation.DESCRIBE, ResourceKind.TOPIC, topic.name),))
             if error is not None:
                 self._denied(peer, operation.name, error)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from typing import Any
 
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.services.admin.security import SecurityHandlers
@@ -19,7 +20,9 @@ from flyq.broker.services.groups import GroupDirectory
 from flyq.broker.services.operations import OPERATIONS, Dependencies, ServiceOperation
 from flyq.broker.services.quotas import charge_rates, limited
 from flyq.model.errors import NotAuthorized, UnknownApi
+from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse
 from flyq.model.messages.core import Message
+from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse
 from flyq.model.request import ServiceHandler, ServiceRequest, ServiceResult
 from flyq.security.quotas import Quotas
 
@@ -34,8 +37,8 @@ class BrokerServices:
         quotas: Quotas,
         auditor: Auditor,
         groups: GroupDriver | None = None,
-        describe_broker: ServiceHandler | None = None,
-        describe_history: ServiceHandler | None = None,
+        describe_broker: ServiceHandler[DescribeBrokerRequest, DescribeBrokerResponse] | None = None,
+        describe_history: ServiceHandler[DescribeHistoryRequest, DescribeHistoryResponse] | None = None,
     ) -> None:
         self._quotas = quotas
         self._now = asyncio.get_running_loop().time
@@ -45,7 +48,7 @@ class BrokerServices:
         dependencies = Dependencies(
             cluster, logs, directory, authorizer, self._fetch, security, describe_broker, describe_history
         )
-        self._handlers: dict[type[Message], tuple[ServiceOperation, ServiceHandler]] = {}
+        self._handlers: dict[type[Message], tuple[ServiceOperation[Any, Any], ServiceHandler]] = {}
         for operation in OPERATIONS.values():
             handler = operation.handler(dependencies)
             if handler is not None:

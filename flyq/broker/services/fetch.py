@@ -15,7 +15,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 from flyq.broker.groups.offsets_partition import KafkaOffsetsPartition, OffsetsPartition
 from flyq.broker.services.context import LogContext, Read, ServedPartition
@@ -94,9 +94,11 @@ class FetchHandler:
             # Yield, so that these responses reach their connections before more data is read.
             self._pump = asyncio.get_running_loop().call_soon(self._let_read)
 
-    def __call__(self, request: ServiceRequest) -> Reply | asyncio.Future[Reply | None]:
+    def __call__(
+        self, request: ServiceRequest[FetchRequest]
+    ) -> Reply[FetchResponse] | asyncio.Future[Reply[FetchResponse]]:
         """Start a fetch. Partition errors are in the reply."""
-        message = cast(FetchRequest, request.message)
+        message = request.message
         max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, self._context.answer_allowance())
         if message.backwards:
             return asyncio.ensure_future(fetch_backwards(self, message, max_bytes))
@@ -108,7 +110,7 @@ class FetchHandler:
 
     def _one(
         self, message: FetchRequest, wanted: FetchPartition, max_bytes: int
-    ) -> Reply | asyncio.Future[Reply | None]:
+    ) -> Reply[FetchResponse] | asyncio.Future[Reply[FetchResponse]]:
         """Fetch one partition (the hot path), falling back to `WaitingFetch` unless enough data is in memory."""
         try:
             partition = self.partition(wanted)
@@ -161,7 +163,7 @@ class FetchHandler:
         return partition
 
 
-async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_bytes: int) -> Reply:
+async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_bytes: int) -> Reply[FetchResponse]:
     """Read backwards from each partition in turn, without waiting for new records.
 
     Once the response is full, the remaining partitions get no records. The first partition with data always gets at
@@ -222,7 +224,7 @@ class WaitingFetch:
         self._max_bytes = max_bytes
         self._min_bytes = min(message.min_bytes, max_bytes, MAX_MIN_BYTES)
         self._loop = asyncio.get_running_loop()
-        self._reply: EagerFuture[Reply | None] = EagerFuture(loop=self._loop)
+        self._reply: EagerFuture[Reply[FetchResponse]] = EagerFuture(loop=self._loop)
         self._total = self._discarded = 0
         self._first = 0  # earlier slots are skipped, so that this slot's oversized batch is first in the response
         self._limit = max_bytes
@@ -243,7 +245,7 @@ class WaitingFetch:
 
     def start(
         self, first: tuple[ServedPartition, Read | asyncio.Future[Any]] | None = None
-    ) -> Reply | asyncio.Future[Reply | None]:
+    ) -> Reply[FetchResponse] | asyncio.Future[Reply[FetchResponse]]:
         """Read, and return the reply or a future of it.
 
         For a fetch of one partition, `first` may hold that partition and a read that the caller has already started.
@@ -262,14 +264,14 @@ class WaitingFetch:
             self._reply.add_done_callback(self._clean_up)  # also runs if the caller cancels
             return self._reply
         self._clean_up(self._reply)
-        return cast(Reply, self._reply.result())
+        return self._reply.result()
 
-    def start_pressed(self) -> Reply | asyncio.Future[Reply | None]:
+    def start_pressed(self) -> Reply[FetchResponse] | asyncio.Future[Reply[FetchResponse]]:
         """Wait briefly for response memory, and respond without records if it is still exhausted."""
         self._find_partitions()
         if self._failed or self._over:
             self.answer_empty()
-            return cast(Reply, self._reply.result())
+            return self._reply.result()
         assert self._timer is not None
         self._pressed = True
         self._timer.cancel()
@@ -491,7 +493,7 @@ class WaitingFetch:
             watch()
         self._watches.clear()
 
-    def _clean_up(self, _: asyncio.Future[Reply | None]) -> None:
+    def _clean_up(self, _: asyncio.Future[Reply[FetchResponse]]) -> None:
         self._cancel_watches()
         self._handler.sleeping.discard(self)
         if self._timer is not None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Iterable
 from functools import partial
-from typing import cast
 
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.services.authorizer import RequestAuthorizer
@@ -22,7 +21,7 @@ from flyq.model.errors import NotAvailable, NotCoordinator, NotReady
 from flyq.model.feature_levels import START_OFFSETS_LEVEL
 from flyq.model.ids import REWOUND_MEMBER, START_MEMBER, PartitionId
 from flyq.model.messages.core import error_fields
-from flyq.model.messages.group import GroupHeartbeatRequest
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.model.messages.offset import (
     CommittedPartition,
     FindCoordinatorRequest,
@@ -126,9 +125,9 @@ class FindCoordinatorHandler:
         self._context = context
         self._directory = directory
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[FindCoordinatorRequest]) -> Reply[FindCoordinatorResponse]:
         """Return the coordinator and its address. Raises `NotAvailable`."""
-        message = cast(FindCoordinatorRequest, request.message)
+        message = request.message
         partition = (await self._directory.groups()).partition_of(message.group)
         found = FindCoordinatorResponse(leader_epoch=partition.leader_epoch, partition=partition.number)
         if partition.coordinator is None:
@@ -147,13 +146,13 @@ class GroupHeartbeatHandler:
         self._directory = directory
         self._authorizer = authorizer
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[GroupHeartbeatRequest]) -> Reply[GroupHeartbeatResponse]:
         """Pass a heartbeat to the coordinator. Its errors are in the response, but `NotAuthorized` is raised.
 
         A heartbeat that omits its topics is authorized against the stored subscription. Otherwise a member that has
         lost read permission would withhold its partitions from other members until it rejoined.
         """
-        message = cast(GroupHeartbeatRequest, request.message)
+        message = request.message
         group = (await self._directory.groups()).group(message.group)
         member = group.members.get(message.member) if group is not None else None
         if member is not None and message.topics is None and message.epoch >= 0:
@@ -170,9 +169,9 @@ class RemoveMembersHandler:
     def __init__(self, directory: GroupDirectory) -> None:
         self._directory = directory
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[RemoveMembersRequest]) -> Reply[RemoveMembersResponse]:
         """Fence the named members, or all if none are named. Raises `NotCoordinator`."""
-        message = cast(RemoveMembersRequest, request.message)
+        message = request.message
         partition = (await self._directory.groups()).partition_of(message.group)
         self._directory.check_here(partition, request)
         group = partition.groups.get(message.group)
@@ -188,13 +187,13 @@ class OffsetCommitHandler:
         self._directory = directory
         self._proposer = Proposer(context)
 
-    def __call__(self, request: ServiceRequest) -> Awaitable[Reply]:
+    def __call__(self, request: ServiceRequest[OffsetCommitRequest]) -> Awaitable[Reply[OffsetCommitResponse]]:
         """Commit the offsets, with one result per partition.
 
         Errors of the whole request are raised: `OutcomeUnknown` (retry with the same epoch and seq), `BrokerBusy`,
         `InvalidRequest` and `NotAvailable`.
         """
-        message = cast(OffsetCommitRequest, request.message)
+        message = request.message
         if (
             self._context.image().groups is None
             or message.member == START_MEMBER
@@ -203,14 +202,14 @@ class OffsetCommitHandler:
             return self._first(message)
         return self._commit(message)
 
-    async def _first(self, message: OffsetCommitRequest) -> Reply:
+    async def _first(self, message: OffsetCommitRequest) -> Reply[OffsetCommitResponse]:
         group = (await self._directory.groups_for(message.partitions)).group(message.group)
         if message.member == START_MEMBER and group is not None and len(group.members):
             deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
             await self._proposer.raise_level(START_OFFSETS_LEVEL, deadline)
         return await self._commit(message)
 
-    def _commit(self, message: OffsetCommitRequest) -> asyncio.Future[Reply]:
+    def _commit(self, message: OffsetCommitRequest) -> asyncio.Future[Reply[OffsetCommitResponse]]:
         offsets = [
             CommittedOffset(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata, p.previous)
             for p in message.partitions
@@ -219,7 +218,7 @@ class OffsetCommitHandler:
         return self._directory.driver.commit(commit, partial(_answer, message), message.timeout_ms / 1000)
 
 
-def _answer(message: OffsetCommitRequest, done: Done) -> Reply:
+def _answer(message: OffsetCommitRequest, done: Done) -> Reply[OffsetCommitResponse]:
     results = []
     for partition, outcome in zip(message.partitions, done.outcomes, strict=True):
         fields = error_fields(outcome.error) if outcome.error is not None else {}
@@ -237,9 +236,9 @@ class OffsetFetchHandler:
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[OffsetFetchRequest]) -> Reply[OffsetFetchResponse]:
         """Return the offsets in request order. Raises `NotAvailable`."""
-        message = cast(OffsetFetchRequest, request.message)
+        message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         await self._context.within(deadline).barrier()
         image = self._context.image()

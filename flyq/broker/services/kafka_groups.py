@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import cast
 
 from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext
@@ -13,14 +12,16 @@ from flyq.metadata.image.group_image import GroupState
 from flyq.model.errors import BrokerBusy, FencedInstance, InvalidName, InvalidPattern, InvalidRequest, UnknownMember
 from flyq.model.limits import MAX_KAFKA_SUBSCRIBED_TOPICS
 from flyq.model.messages.core import Result, error_fields
-from flyq.model.messages.group import JOIN, LEAVE, Subscription, short_epoch
+from flyq.model.messages.group import JOIN, LEAVE, GroupHeartbeatResponse, Subscription, short_epoch
 from flyq.model.messages.kafka_group import (
     ClassicHeartbeatRequest,
     ConsumerHeartbeatRequest,
     JoinGroupRequest,
+    JoinGroupResponse,
     LeaveGroupRequest,
     LeaveGroupResponse,
     SyncGroupRequest,
+    SyncGroupResponse,
 )
 from flyq.model.names import check_topic_name
 from flyq.model.request import Reply, ServiceRequest
@@ -37,24 +38,24 @@ class ClassicGroupHandlers:
     def __init__(self, directory: GroupDirectory) -> None:
         self._directory = directory
 
-    async def join(self, request: ServiceRequest) -> Reply:
+    async def join(self, request: ServiceRequest[JoinGroupRequest]) -> Reply[JoinGroupResponse]:
         """Wait for the next generation, which can take the rebalance timeout."""
         await self._directory.kafka_groups()
-        message, peer = cast(JoinGroupRequest, request.message), request.peer
+        message, peer = request.message, request.peer
         return Reply(await self._directory.driver.join(message, peer.client_id, peer.remote))
 
-    async def sync(self, request: ServiceRequest) -> Reply:
+    async def sync(self, request: ServiceRequest[SyncGroupRequest]) -> Reply[SyncGroupResponse]:
         """Wait for the leader's assignment."""
-        return Reply(await self._directory.driver.sync(cast(SyncGroupRequest, request.message)))
+        return Reply(await self._directory.driver.sync(request.message))
 
-    def heartbeat(self, request: ServiceRequest) -> Reply:
+    def heartbeat(self, request: ServiceRequest[ClassicHeartbeatRequest]) -> Reply[Result]:
         """Extend the member's session."""
-        self._directory.driver.classic_heartbeat(cast(ClassicHeartbeatRequest, request.message))
+        self._directory.driver.classic_heartbeat(request.message)
         return Reply(Result())
 
-    async def leave(self, request: ServiceRequest) -> Reply:
+    async def leave(self, request: ServiceRequest[LeaveGroupRequest]) -> Reply[LeaveGroupResponse]:
         """Remove classic members. Kafka's administration tools remove KIP-848 members this way too."""
-        message = cast(LeaveGroupRequest, request.message)
+        message = request.message
         partition = (await self._directory.groups()).partition_of(message.group)
         self._directory.check_here(partition, request)
         group = partition.groups.get(message.group)
@@ -79,9 +80,9 @@ class ConsumerHeartbeatHandler:
         self._directory = directory
         self._authorizer = authorizer
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[ConsumerHeartbeatRequest]) -> Reply[GroupHeartbeatResponse]:
         """The coordinator's errors are in the response. Raises `NotAuthorized` and `InvalidPattern`."""
-        message = cast(ConsumerHeartbeatRequest, request.message)
+        message = request.message
         self._directory.check_here((await self._directory.kafka_groups()).partition_of(message.group), request)
         driver = self._directory.driver
         beat = KafkaHeartbeat(
@@ -107,13 +108,15 @@ class ConsumerHeartbeatHandler:
             response.epoch = short_epoch(response.epoch)
         return Reply(response)
 
-    async def _resolve(self, request: ServiceRequest, subscription: Subscription, *, changed: bool) -> list[str] | None:
+    async def _resolve(
+        self, request: ServiceRequest[ConsumerHeartbeatRequest], subscription: Subscription, *, changed: bool
+    ) -> list[str] | None:
         needs = ((Operation.READ, ResourceKind.TOPIC, name) for name in subscription.topics)
         self._authorizer.require("consumer_heartbeat", request, needs)
         topics = set(subscription.topics)
         if subscription.pattern:
             timeout = NEW_PATTERN_SECONDS if changed else KNOWN_PATTERN_SECONDS
-            previous = () if changed else self._stored_topics(cast(ConsumerHeartbeatRequest, request.message))
+            previous = () if changed else self._stored_topics(request.message)
             try:
                 names = await self._directory.driver.patterns.match(
                     subscription.pattern, self._context.image().topics_by_name, timeout, previous

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from typing import cast
 
 from msgspec.structs import replace
 
@@ -49,9 +48,9 @@ class KafkaOffsetHandlers:
         self._authorizer = authorizer
         self._proposer = Proposer(context)
 
-    async def commit(self, request: ServiceRequest) -> Reply:
+    async def commit(self, request: ServiceRequest[KafkaCommitRequest]) -> Reply[NamedOffsetsResponse]:
         """Commit offsets. Only the coordinator accepts them."""
-        message, driver = cast(KafkaCommitRequest, request.message), self._directory.driver
+        message, driver = request.message, self._directory.driver
         number = next(driver.commit_numbers)  # before any wait, so that pipelined commits keep their order
         partition = (await self._directory.kafka_groups()).partition_of(message.group)
         self._directory.check_here(partition, request)
@@ -75,9 +74,9 @@ class KafkaOffsetHandlers:
         results = [replace(item, error=codes[key]) for key, item in zip(keys, message.partitions, strict=True)]
         return Reply(NamedOffsetsResponse(results))
 
-    async def fetch(self, request: ServiceRequest) -> Reply:
+    async def fetch(self, request: ServiceRequest[KafkaOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
         """Read offsets (O2). A group or partition that does not exist has none."""
-        message, image = cast(KafkaOffsetsRequest, request.message), await self._latest_image()
+        message, image = request.message, await self._latest_image()
         group = image.groups.group(message.group) if image.groups is not None else None
         offsets, wanted = group.offsets if group is not None else NO_OFFSETS, message.partitions
         if wanted is None:
@@ -93,10 +92,10 @@ class KafkaOffsetHandlers:
             results.append(result)
         return Reply(NamedOffsetsResponse(results))
 
-    async def delete(self, request: ServiceRequest) -> Reply:
+    async def delete(self, request: ServiceRequest[DeleteOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
         """Delete the offsets of topics that no member subscribes to."""
         await self._directory.kafka_groups()
-        message, image = cast(DeleteOffsetsRequest, request.message), await self._latest_image()
+        message, image = request.message, await self._latest_image()
         group = image.groups.group(message.group) if image.groups is not None else None
         if group is None:
             raise UnknownGroup

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import cast
 
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.partition_errors import refusal
@@ -35,9 +34,9 @@ class ListOffsetsHandler:
         self._partitions = context.partitions
         self._metrics = context.metrics
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[ListOffsetsRequest]) -> Reply[ListOffsetsResponse]:
         """Return one result per query, in request order. An error affects only its own partition."""
-        message = cast(ListOffsetsRequest, request.message)
+        message = request.message
         gate = asyncio.Semaphore(_AT_ONCE)
 
         async def one(query: OffsetQuery) -> OffsetResult:

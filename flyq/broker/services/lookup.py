@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import cast
-
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.converter import Converter
 from flyq.broker.services.list_offsets import check_epoch
@@ -29,9 +27,9 @@ class LookupHandler:
         self._context = context
         self._metrics = context.metrics
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[LookupRequest]) -> Reply[LookupResponse]:
         """Search the request's only partition. Errors are returned in that partition's result."""
-        message = cast(LookupRequest, request.message)
+        message = request.message
         wanted = message.partitions[0]
         try:
             found = await self._find(message, wanted)

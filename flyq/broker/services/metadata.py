@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
-from typing import cast
 
 from flyq.broker.groups.offsets_topic import topic_named, topic_names
 from flyq.broker.services.context import ClusterContext
@@ -45,9 +44,9 @@ class MetadataHandler:
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
 
-    def __call__(self, request: ServiceRequest) -> Reply:
+    def __call__(self, request: ServiceRequest[MetadataRequest]) -> Reply[MetadataResponse]:
         """Return one page of topics. An unknown topic gets its own error and does not fail the others."""
-        message = cast(MetadataRequest, request.message)
+        message = request.message
         context = self._context
         image = context.image()
         found, next_page = select_topics(image, message.topics, message.after)
@@ -163,9 +162,9 @@ class DescribeTopicsHandler:
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
 
-    def __call__(self, request: ServiceRequest) -> Reply:
+    def __call__(self, request: ServiceRequest[DescribeTopicsRequest]) -> Reply[DescribeTopicsResponse]:
         """Return a description or an error for each topic, paged like a metadata response."""
-        message = cast(DescribeTopicsRequest, request.message)
+        message = request.message
         found, next_page = select_topics(self._context.image(), message.topics, message.after, PAGE_DESCRIPTIONS)
         topics = [
             self._describe(topic)

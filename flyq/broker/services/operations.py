@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from flyq.broker.services import audit, groups, quotas
 from flyq.broker.services.admin import cluster, compaction, export, indexes, logs, partitions, restore, topics
@@ -48,6 +48,9 @@ from flyq.model.request import ServiceHandler
 from flyq.model.security import Operation
 from flyq.security.authz import permissions as acl
 
+Q = TypeVar("Q", bound=m.Message)
+R = TypeVar("R", bound=m.Message)
+
 
 class Routing(Enum):
     """Which broker executes an operation, in a protocol that forwards requests."""
@@ -69,21 +72,21 @@ class Dependencies(NamedTuple):
     authorizer: RequestAuthorizer
     fetch: FetchHandler
     security: SecurityHandlers
-    describe_broker: ServiceHandler | None
-    describe_history: ServiceHandler | None
+    describe_broker: ServiceHandler[b.DescribeBrokerRequest, b.DescribeBrokerResponse] | None
+    describe_history: ServiceHandler[h.DescribeHistoryRequest, h.DescribeHistoryResponse] | None
 
     def new_controller(self) -> ClusterController:
         """Return a controller with its own limit on proposals in flight."""
         return ClusterController(self.cluster, self.logs.partitions)
 
 
-class ServiceOperation(NamedTuple):
+class ServiceOperation(NamedTuple, Generic[Q, R]):
     """An operation and its policies, which deliberately have no defaults. `name` is for metrics and the audit log."""
 
     name: str
-    request: type[m.Message]
-    response: type[m.Message]
-    handler: Callable[[Dependencies], ServiceHandler | None]
+    request: type[Q]
+    response: type[R]
+    handler: Callable[[Dependencies], ServiceHandler[Q, R] | None]
     permission: acl.Permission
     quota: quotas.QuotaPolicy
     audit: audit.AuditPolicy
@@ -441,5 +444,7 @@ _DECLARED = (
     ),
 )  # fmt: skip
 
-OPERATIONS = {operation.request: operation for operation in _DECLARED}
+OPERATIONS: dict[type[m.Message], ServiceOperation[Any, Any]] = {
+    operation.request: operation for operation in _DECLARED
+}
 """By request type."""

@@ -64,9 +64,11 @@ class ProduceHandler:
         self._rewriter = BatchRewriter(context)
         self._turns: dict[PartitionId, asyncio.Future[None]] = {}
 
-    def __call__(self, request: ServiceRequest) -> Reply | asyncio.Future[Reply | None] | None:
+    def __call__(
+        self, request: ServiceRequest[ProduceRequest]
+    ) -> Reply[ProduceResponse] | asyncio.Future[Reply[ProduceResponse] | None] | None:
         """Append the batches. Partition errors are in the reply; wrong sizes raise `InvalidRequest`."""
-        message = cast(ProduceRequest, request.message)
+        message = request.message
         partitions, payload, acks = message.partitions, request.payload, message.acks
         principal, magic, inline = request.peer.principal, message.format, InlineCheck()
         if len(partitions) == 1 and partitions[0].size == len(payload):
@@ -92,9 +94,11 @@ class ProduceHandler:
             return self._reply(partitions, outcomes)
         return self._when_done(partitions, outcomes, pending, message.timeout_ms, measured)
 
-    def _measured(self, request: ServiceRequest, outcomes: list[_PendingT | FlyqError]) -> AckStages | None:
+    def _measured(
+        self, request: ServiceRequest[ProduceRequest], outcomes: list[_PendingT | FlyqError]
+    ) -> AckStages | None:
         """Start timing the acknowledgement, unless a batch is appended later by a task and so cannot be timed."""
-        message, stages = cast(ProduceRequest, request.message), request.stages
+        message, stages = request.message, request.stages
         if stages is None or any(isinstance(outcome, asyncio.Task) for outcome in outcomes):
             return None
         stages.mark("append")
@@ -134,14 +138,16 @@ class ProduceHandler:
             self._metrics.item_error(_API, error.code)
             return error
 
-    def _refuse_wrong_leader(self, request: ServiceRequest, outcomes: list[_PendingT | FlyqError]) -> None:
+    def _refuse_wrong_leader(
+        self, request: ServiceRequest[ProduceRequest], outcomes: list[_PendingT | FlyqError]
+    ) -> None:
         """Raise if a client that routes its own requests used the wrong leader. Call once all outcomes are known.
 
         With acks=0 there is no response, so the client would otherwise lose records until its metadata expires.
         """
         if request.peer.forward:
             return
-        for wanted, outcome in zip(cast(ProduceRequest, request.message).partitions, outcomes, strict=True):
+        for wanted, outcome in zip(request.message.partitions, outcomes, strict=True):
             error = outcome.exception() if isinstance(outcome, asyncio.Future) and not outcome.cancelled() else outcome
             if isinstance(error, NotLeader | FencedLeaderEpoch):
                 raise explained(self._context, PartitionId(wanted.topic_id, wanted.partition), error)
@@ -253,10 +259,10 @@ class ProduceHandler:
         pending: list[asyncio.Future[Any]],
         timeout_ms: int,
         measured: AckStages | None = None,
-    ) -> asyncio.Future[Reply | None]:
+    ) -> asyncio.Future[Reply[ProduceResponse] | None]:
         """Return a future of the reply, set after the last outcome or at the timeout (outcome unknown, L6)."""
         loop = asyncio.get_running_loop()
-        reply: EagerFuture[Reply | None] = EagerFuture(loop=loop)
+        reply: EagerFuture[Reply[ProduceResponse] | None] = EagerFuture(loop=loop)
         settled: asyncio.Future[None] | None = None
         left = len(pending)
 
@@ -299,7 +305,7 @@ class ProduceHandler:
         partitions: list[ProducePartition],
         outcomes: list[_PendingT | FlyqError],
         settled: asyncio.Future[None] | None = None,
-    ) -> Reply:
+    ) -> Reply[ProduceResponse]:
         return Reply(ProduceResponse(list(map(self._result, partitions, outcomes))), (), settled)
 
     def _result(self, wanted: ProducePartition, outcome: _PendingT | FlyqError) -> ProduceResult:
@@ -334,9 +340,11 @@ class ProduceHandler:
         return error
 
 
-def _all_done(pending: list[asyncio.Future[Any]], check: Callable[[], None]) -> asyncio.Future[Reply | None]:
+def _all_done(
+    pending: list[asyncio.Future[Any]], check: Callable[[], None]
+) -> asyncio.Future[Reply[ProduceResponse] | None]:
     """Return a future that completes after all of `pending`, with None or the exception of `check` (acks=0)."""
-    done: asyncio.Future[Reply | None] = asyncio.get_running_loop().create_future()
+    done: asyncio.Future[Reply[ProduceResponse] | None] = asyncio.get_running_loop().create_future()
     left = len(pending)
 
     def one_done(future: asyncio.Future[Any]) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from typing import cast
 
 from flyq.broker.cluster.producer_owners import id_for, number_of
 from flyq.broker.services.context import ClusterContext
@@ -112,12 +111,12 @@ class InitProducerIdHandler:
         self._context = context
         self._ids = ProducerIds(context)
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[InitProducerIdRequest]) -> Reply[InitProducerIdResponse]:
         """Return a new id, or the next epoch of the given id unless it belongs to another principal.
 
         Raises `InvalidRequest` if only one of the id and the epoch is given, or if the id was never allocated.
         """
-        message = cast(InitProducerIdRequest, request.message)
+        message = request.message
         if (message.producer_id == NO_ID) != (message.producer_epoch == NO_ID):
             raise InvalidRequest(
                 f"producer_id {message.producer_id} and producer_epoch {message.producer_epoch}: give both, or neither"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from flyq.broker.cluster.producer_owners import number_of
 from flyq.metadata.controller.cluster import next_epoch
@@ -15,17 +15,17 @@ from flyq.model.messages.producer import NO_ID, InitProducerIdRequest
 from flyq.model.request import Reply, ServiceHandler, ServiceRequest, ServiceResult, map_reply
 from flyq.security.quotas import Quotas
 
-Count = Callable[[ServiceRequest, MetadataImage], list[int]]
+Count = Callable[[ServiceRequest[Any], MetadataImage], list[int]]
 """Returns the amount of quota that each item of a request needs."""
 
 
-def _created(request: ServiceRequest, image: MetadataImage) -> list[int]:
-    message = cast(CreateTopicsRequest, request.message)
+def _created(request: ServiceRequest[CreateTopicsRequest], image: MetadataImage) -> list[int]:
+    message = request.message
     return [] if message.validate_only else [max(0, topic.partitions) for topic in message.topics]
 
 
-def _added(request: ServiceRequest, image: MetadataImage) -> list[int]:
-    message = cast(AlterTopicsRequest, request.message)
+def _added(request: ServiceRequest[AlterTopicsRequest], image: MetadataImage) -> list[int]:
+    message = request.message
     if message.validate_only:
         return []
     known = [(wanted, image.topic(wanted.name)) for wanted in message.topics]
@@ -35,8 +35,8 @@ def _added(request: ServiceRequest, image: MetadataImage) -> list[int]:
     ]
 
 
-def _identified(request: ServiceRequest, image: MetadataImage) -> list[int]:
-    message = cast(InitProducerIdRequest, request.message)
+def _identified(request: ServiceRequest[InitProducerIdRequest], image: MetadataImage) -> list[int]:
+    message = request.message
     if message.producer_id == NO_ID:
         return [1]
     number = number_of(message.producer_id, request.peer.principal, image)
@@ -90,8 +90,8 @@ def limited(
     """Wrap `handler` with the policy's limits on groups, partitions and producer ids."""
     if policy.membership:
 
-        def member(request: ServiceRequest) -> ServiceResult:
-            message = cast(Any, request.message)
+        def member(request: ServiceRequest[Any]) -> ServiceResult:
+            message = request.message
             if quotas.is_set and getattr(message, "epoch", 0) >= 0:  # a negative epoch leaves the group
                 quotas.joins(request.peer, message.group, now())
             return handler(request)
@@ -105,7 +105,7 @@ def limited(
         missed = sum(amounts)
         try:
             reply = await result
-            answers = getattr(cast(Any, reply).message, "topics", None) if reply is not None else None
+            answers = getattr(reply.message, "topics", None) if reply is not None else None
             missed = sum(n for n, item in zip(amounts, answers, strict=True) if item.error) if answers else 0
             return reply
         finally:

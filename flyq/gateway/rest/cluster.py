@@ -48,7 +48,7 @@ class RestCluster:
 
     async def _cluster(self, request: web.Request) -> c.DescribeClusterResponse:
         message = c.DescribeClusterRequest()
-        return (await self._ask(request, apis.DESCRIBE_CLUSTER, message, c.DescribeClusterResponse))[0]
+        return (await self._ask(request, apis.DESCRIBE_CLUSTER, message))[0]
 
     async def cluster(self, request: web.Request) -> web.Response:
         """Report the controller, the brokers with their state and replicas, and the number of unhealthy partitions."""
@@ -60,7 +60,7 @@ class RestCluster:
         ids = [broker.broker_id for broker in cluster.brokers]
         with_lag = request.query.get("lag") in ("1", "true")
         told, led, groups = await asyncio.gather(
-            self._ask.each(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), b.DescribeBrokerResponse, ids),
+            self._ask.each(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
             asyncio.gather(*(self._unhealthy(request, broker) for broker in (None, *ids))),
             self._lagging(request, with_lag),
         )
@@ -91,9 +91,7 @@ class RestCluster:
         found: list[c.PartitionDescription] = []
         while True:
             try:
-                page, _ = await self._ask(
-                    request, apis.DESCRIBE_PARTITIONS, message, c.DescribePartitionsResponse, broker=leader
-                )
+                page, _ = await self._ask(request, apis.DESCRIBE_PARTITIONS, message, broker=leader)
             except FlyqError:
                 return found
             found += page.partitions
@@ -106,8 +104,8 @@ class RestCluster:
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         told, nodes = await asyncio.gather(
-            self._ask.each(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), b.DescribeBrokerResponse, ids),
-            self._ask.each(request, apis.DESCRIBE_RAFT, c.DescribeRaftRequest(), c.DescribeRaftResponse, ids),
+            self._ask.each(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
+            self._ask.each(request, apis.DESCRIBE_RAFT, c.DescribeRaftRequest(), ids),
         )
         rows = [
             {**whole(broker), "about": _or_error(told[broker.broker_id]), "raft": _or_error(nodes[broker.broker_id])}
@@ -120,7 +118,7 @@ class RestCluster:
         if "last" in request.query:
             since = max(0, self._wall_ms() - 1000 * number(request.query["last"], "last", 1, _DAY_SECONDS))
         message = h.DescribeHistoryRequest(since, **wanted)
-        told = await self._ask.each(request, apis.DESCRIBE_HISTORY, message, h.DescribeHistoryResponse)
+        told = await self._ask.each(request, apis.DESCRIBE_HISTORY, message)
         return {broker: answer for broker, answer in told.items() if not isinstance(answer, FlyqError)}
 
     async def history(self, request: web.Request) -> web.Response:

@@ -46,7 +46,7 @@ class RestGroups:
     async def groups(self, request: web.Request) -> web.Response:
         """List a page of groups, ordered by id. `?lag=1` adds their lag and its trend."""
         message = o.ListGroupsRequest(_after(request))
-        found, _ = await self._ask(request, apis.LIST_GROUPS, message, o.ListGroupsResponse)
+        found, _ = await self._ask(request, apis.LIST_GROUPS, message)
         groups = [_summary(listing) for listing in found.groups]
         if request.query.get("lag") in ("1", "true"):
             behind, _ = await self._behind(request)
@@ -60,7 +60,7 @@ class RestGroups:
         listings: list[o.GroupListing] = []
         message = o.ListGroupsRequest()
         while behind:
-            page, _ = await self._ask(request, apis.LIST_GROUPS, message, o.ListGroupsResponse)
+            page, _ = await self._ask(request, apis.LIST_GROUPS, message)
             listings += [listing for listing in page.groups if listing.group in behind]
             if not page.more:
                 break
@@ -73,14 +73,14 @@ class RestGroups:
     async def topic_groups(self, request: web.Request) -> web.Response:
         """List the groups that subscribe to a topic or have offsets in it, with their lag in that topic."""
         wanted = m.MetadataRequest([request.match_info["name"]])
-        topic = (await self._ask(request, apis.METADATA, wanted, m.MetadataResponse))[0].topics[0]
+        topic = (await self._ask(request, apis.METADATA, wanted))[0].topics[0]
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)
-        page, _ = await self._ask(request, apis.LIST_GROUPS, o.ListGroupsRequest(_after(request)), o.ListGroupsResponse)
+        page, _ = await self._ask(request, apis.LIST_GROUPS, o.ListGroupsRequest(_after(request)))
         if not page.groups:
             return json_response({"groups": [], "next_page": ""})
         message = o.DescribeGroupsRequest([listing.group for listing in page.groups])
-        found, _ = await self._ask(request, apis.DESCRIBE_GROUPS, message, o.DescribeGroupsResponse)
+        found, _ = await self._ask(request, apis.DESCRIBE_GROUPS, message)
         rows = []
         for listing, info in zip(page.groups, found.groups, strict=False):  # a large response omits the last groups
             committed = [entry for entry in info.offsets if entry.topic_id == topic.topic_id]
@@ -93,7 +93,7 @@ class RestGroups:
         """Describe a group: its members with their assignments, and its committed offsets with their lag."""
         group_id = _checked(unquote_to_bytes(request.rel_url.raw_path.rsplit("/", 1)[1]))
         message = o.DescribeGroupsRequest([group_id])
-        found, _ = await self._ask(request, apis.DESCRIBE_GROUPS, message, o.DescribeGroupsResponse)
+        found, _ = await self._ask(request, apis.DESCRIBE_GROUPS, message)
         info = found.groups[0]
         if info.error:
             raise error_from_code(info.error, info.message, info.details)
@@ -124,7 +124,7 @@ class RestGroups:
         If a group has committed offsets in more partitions than are counted here, its total lag is unknown.
         """
         message = h.DescribeHistoryRequest(samples=False, events=False, groups=True)
-        told = await self._ask.each(request, apis.DESCRIBE_HISTORY, message, h.DescribeHistoryResponse)
+        told = await self._ask.each(request, apis.DESCRIBE_HISTORY, message)
         answers = [answer for answer in told.values() if not isinstance(answer, FlyqError)]
         found: dict[bytes, GroupTrend] = {}
         for one in (one for answer in answers for one in answer.groups):
@@ -139,7 +139,7 @@ class RestGroups:
         names: dict[int, str] = {}
         message = m.MetadataRequest()
         while True:
-            found, _ = await self._ask(request, apis.METADATA, message, m.MetadataResponse)
+            found, _ = await self._ask(request, apis.METADATA, message)
             names.update((topic.topic_id, topic.name) for topic in found.topics)
             if not found.next_page:
                 return names
@@ -173,9 +173,7 @@ class RestGroups:
         offset, lag = entry.offset, None
         for _ in range(MOST_HOLES):
             wanted = m.FetchPartition(entry.topic_id, entry.partition, offset, 1)
-            found, data = await self._ask(
-                request, apis.FETCH, m.FetchRequest([wanted], 0, formats=ALL_FORMATS), m.FetchResponse
-            )
+            found, data = await self._ask(request, apis.FETCH, m.FetchRequest([wanted], 0, formats=ALL_FORMATS))
             result = found.partitions[0]
             if result.error == OffsetOutOfRange.code:
                 details = result.details or {}

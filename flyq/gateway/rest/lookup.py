@@ -16,7 +16,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, InvalidRequest, error_from_code
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE, MIB
 from flyq.model.messages import core as m
-from flyq.model.messages.lookup import ALL_FOUND, FROM_EDGE, LookupPartition, LookupRequest, LookupResponse
+from flyq.model.messages.lookup import ALL_FOUND, FROM_EDGE, LookupPartition, LookupRequest
 from flyq.protocol import apis
 from flyq.records import budget
 from flyq.records.header import ALL_FORMATS, iter_headers
@@ -60,7 +60,7 @@ class RestLookup:
             template.partitions = [LookupPartition(topic.topic_id, numbers[at], start)]
             template.limit = limit - len(records)
             async with self._gate:
-                found, payload = await self._ask(request, apis.LOOKUP, template, LookupResponse)
+                found, payload = await self._ask(request, apis.LOOKUP, template)
                 result = found.partitions[0]
                 if result.error:
                     raise error_from_code(result.error, result.message, result.details)
@@ -80,7 +80,7 @@ class RestLookup:
 
     async def _topic(self, request: web.Request) -> Any:
         name = request.match_info["name"][:255]
-        found, _ = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[name]), m.MetadataResponse)
+        found, _ = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[name]))
         topic = found.topics[0]
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, cast
+from typing import Any
 
 from aiohttp import web
 
@@ -19,6 +18,7 @@ from flyq.host.clock import stopwatch
 from flyq.model import limits
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, KeyRequired, error_from_code, may_be_written
 from flyq.model.messages import core as m
+from flyq.model.request import ServiceResult
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
 from flyq.protocol.request import Peer, Reply, Request
@@ -51,7 +51,7 @@ class RestProduce:
         """Validate the whole body, write it with acks=all, and report the outcome of each record."""
         peer = peer_of(request)
         message = m.MetadataRequest([request.match_info["name"]])
-        topic = (await self._ask(request, apis.METADATA, message, m.MetadataResponse))[0].topics[0]
+        topic = (await self._ask(request, apis.METADATA, message))[0].topics[0]
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)
         if request.content_type not in _CONTENT_TYPES and not _is_command_line_form(request):
@@ -90,15 +90,16 @@ class RestProduce:
         request = Request(apis.PRODUCE, apis.PRODUCE.max_version, 0, m.ProduceRequest(partitions), payload, peer)
         started = stopwatch()
         try:
-            result = self._registry.handler(request)
-            reply = cast(Reply, await result if inspect.isawaitable(result) else result)
+            result: ServiceResult[m.ProduceResponse] = self._registry.handler(request)
+            reply = result if result is None or isinstance(result, Reply) else await result
         except FlyqError as error:
             self._registry.observe(apis.PRODUCE, stopwatch() - started, error.code, None)
             return [m.ProduceResult(**m.error_fields(error))] * len(writes)
         self._registry.observe(apis.PRODUCE, stopwatch() - started, 0, None)
+        assert reply is not None, "only acks=0 has no response"
         if reply.settled is not None:
             body.in_use.append(reply.settled)
-        return cast(m.ProduceResponse, reply.message).partitions
+        return reply.message.partitions
 
 
 def _is_command_line_form(request: web.Request) -> bool:

@@ -121,7 +121,7 @@ class RestRecords:
     async def _fetch(self, request: web.Request, place: _ReadRange, offset: int, *, backwards: bool = False) -> Buffer:
         part = m.FetchPartition(place.topic_id, place.partition, offset, _READ_BYTES)
         fetch = m.FetchRequest([part], 0, backwards=backwards, formats=ALL_FORMATS)
-        found, data = await self._ask(request, apis.FETCH, fetch, m.FetchResponse)
+        found, data = await self._ask(request, apis.FETCH, fetch)
         result = found.partitions[0]
         if result.error:
             raise error_from_code(result.error, result.message, result.details)
@@ -130,7 +130,7 @@ class RestRecords:
     async def _places(self, request: web.Request, start: str) -> list[_ReadRange]:
         """Return the requested partitions, each with the offset that `start` or the cursor resolves to."""
         name = request.match_info["name"][:255]
-        found, _ = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[name]), m.MetadataResponse)
+        found, _ = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[name]))
         topic = found.topics[0]
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)
@@ -140,7 +140,7 @@ class RestRecords:
         if start.startswith("@"):
             questions.append(_time(start[1:], self._wall_ms()))
         message = m.ListOffsetsRequest([m.OffsetQuery(topic.topic_id, p, at) for p in chosen for at in questions])
-        offsets, _ = await self._ask(request, apis.LIST_OFFSETS, message, m.ListOffsetsResponse)
+        offsets, _ = await self._ask(request, apis.LIST_OFFSETS, message)
         for result in offsets.partitions:
             if result.error:
                 raise error_from_code(result.error, result.message, result.details)

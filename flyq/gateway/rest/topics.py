@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -21,13 +21,11 @@ from flyq.model.messages import compaction as k
 from flyq.model.messages import core as m
 from flyq.model.messages import index as i
 from flyq.protocol import apis
-from flyq.protocol.apis import Api
+from flyq.protocol.apis import Api, Q, R
 from flyq.protocol.request import Handler
 
 _INDEX_PAGE = 250
 """Partitions per page of indexes. They fit into one response even with the maximum number of indexed fields."""
-
-M = TypeVar("M", bound=m.Message)
 
 
 class Rest:
@@ -59,7 +57,7 @@ class Rest:
     async def topics(self, request: web.Request) -> web.Response:
         """List topics, with their numbers of total, leaderless and under-replicated partitions."""
         message = m.MetadataRequest(after=_after(request))
-        found = await self._ask(request, apis.METADATA, message, m.MetadataResponse)
+        found = await self._ask(request, apis.METADATA, message)
         topics = [
             {
                 "name": topic.name,
@@ -79,7 +77,7 @@ class Rest:
 
     async def _topic(self, request: web.Request) -> m.TopicDescription:
         message = m.DescribeTopicsRequest(topics=[request.match_info["name"][:255]])
-        found = await self._ask(request, apis.DESCRIBE_TOPICS, message, m.DescribeTopicsResponse)
+        found = await self._ask(request, apis.DESCRIBE_TOPICS, message)
         topic = found.topics[0]
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)
@@ -92,9 +90,7 @@ class Rest:
         here = [p.partition for p in topic.partitions if after is None or p.partition > after[1]]
         refs = [m.PartitionRef(topic.topic_id, partition) for partition in here[:_INDEX_PAGE]]
         message = i.DescribeIndexesRequest(refs)
-        found = await self._ask(
-            request, apis.DESCRIBE_INDEXES, message, i.DescribeIndexesResponse, broker=broker_of(request)
-        )
+        found = await self._ask(request, apis.DESCRIBE_INDEXES, message, broker=broker_of(request))
         indexes = [whole(index) for index in found.indexes if index.error != NotLeader.code]
         following = [topic.name, refs[-1].partition] if len(here) > _INDEX_PAGE else None
         return json_response({"indexes": indexes, "next_page": _page(following)})
@@ -126,9 +122,7 @@ class Rest:
             after=_after_partition(request),
             compacted_only=_flag(request, "compacted"),
         )
-        found = await self._ask(
-            request, apis.DESCRIBE_COMPACTION, message, k.DescribeCompactionResponse, broker=broker_of(request)
-        )
+        found = await self._ask(request, apis.DESCRIBE_COMPACTION, message, broker=broker_of(request))
         partitions = [_with_error(whole(info)) for info in found.partitions]
         return json_response(
             {
@@ -140,7 +134,7 @@ class Rest:
 
     async def brokers(self, request: web.Request) -> web.Response:
         """List the brokers with their addresses, and the controller."""
-        found = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[]), m.MetadataResponse)
+        found = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[]))
         brokers = [whole(broker) for broker in found.brokers]
         return json_response({"cluster_id": found.cluster_id, "controller": found.controller, "brokers": brokers})
 
@@ -151,7 +145,7 @@ class Rest:
             led_only=_flag(request, "led"),
             unhealthy_only=_flag(request, "unhealthy"),
         )
-        found = await self._ask(request, apis.DESCRIBE_PARTITIONS, message, c.DescribePartitionsResponse)
+        found = await self._ask(request, apis.DESCRIBE_PARTITIONS, message)
         if _flag(request, "leaders"):
             await self._ask_leaders(request, message, found)
         partitions = [{**whole(state), "healthy": not state.problems} for state in found.partitions]
@@ -165,7 +159,7 @@ class Rest:
             {state.leader for state in page.partitions if state.leader is not None and state.high_watermark < 0}
         )
         led = msgspec.structs.replace(message, led_only=True)
-        told = await self._asking.each(request, apis.DESCRIBE_PARTITIONS, led, c.DescribePartitionsResponse, leaders)
+        told = await self._asking.each(request, apis.DESCRIBE_PARTITIONS, led, leaders)
         known = {
             (state.topic_id, state.partition): state
             for answer in told.values()
@@ -181,15 +175,13 @@ class Rest:
         message = m.DescribeLogsRequest(
             topics=topics, after=_after_partition(request), segments=_flag(request, "segments")
         )
-        found = await self._ask(request, apis.DESCRIBE_LOGS, message, m.DescribeLogsResponse)
+        found = await self._ask(request, apis.DESCRIBE_LOGS, message)
         return json_response(
             {"partitions": [_log(info) for info in found.partitions], "next_page": _page(found.next_page)}
         )
 
-    async def _ask(
-        self, request: web.Request, api: Api, message: m.Message, kind: type[M], *, broker: int | None = None
-    ) -> M:
-        return (await self._asking(request, api, message, kind, broker=broker))[0]
+    async def _ask(self, request: web.Request, api: Api[Q, R], message: Q, *, broker: int | None = None) -> R:
+        return (await self._asking(request, api, message, broker=broker))[0]
 
 
 def _flag(request: web.Request, name: str) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Sequence
 from functools import cache, partial
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from flyq.host.filesystem import Buffer
 from flyq.kafka.api import Api, Body, Result, when_replied
@@ -92,9 +92,9 @@ def _read_rows(reader: Reader, layout: struct.Struct, count: int) -> Iterable[tu
     return rows
 
 
-def _respond(call: Call, topics: list[_Topic], reply: Reply) -> Body:
+def _respond(call: Call, topics: list[_Topic], reply: Reply[m.FetchResponse]) -> Body:
     version, flexible = call.version, call.flexible
-    results, payload = iter(cast(m.FetchResponse, reply.message).partitions), iter(reply.payload)
+    results, payload = iter(reply.message.partitions), iter(reply.payload)
     isolated: bool | None = None
     errors = _UUID_ERRORS if version >= _BY_UUID else _ERRORS
     tags = b"\0" * flexible

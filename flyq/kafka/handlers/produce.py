@@ -5,7 +5,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from functools import partial
-from typing import cast
 
 import msgspec
 
@@ -117,9 +116,9 @@ def _gather(request: memoryview, writes: list[_Write]) -> memoryview:
     return request[:end]
 
 
-def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply: Reply) -> Body:
+def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply: Reply[m.ProduceResponse]) -> Body:
     call.settled = reply.settled
-    for write, result in zip(writes, cast(m.ProduceResponse, reply.message).partitions, strict=True):
+    for write, result in zip(writes, reply.message.partitions, strict=True):
         if result.error:
             write.code, write.message = _error_code(write, result), result.message
             if write.code in (Code.INVALID_RECORD, Code.INVALID_TIMESTAMP):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, cast
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -22,6 +22,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import KIB, MAX_FETCH_BYTES, MIB
 from flyq.model.messages import core as m
+from flyq.protocol import apis
 from flyq.protocol.request import Reply, Request
 
 READ_BYTES = 2 * MIB
@@ -67,16 +68,16 @@ class ForwardedFetches:
 class ForwardedFetch:
     """One client fetch that involves other brokers."""
 
-    def __init__(self, owner: ForwardedFetches, request: Request, pieces: Pieces) -> None:
+    def __init__(self, owner: ForwardedFetches, request: Request[m.FetchRequest], pieces: Pieces) -> None:
         self._owner = owner
         self._request = request
-        self._message = cast(m.FetchRequest, request.message)
+        self._message = request.message
         self._pieces = pieces
         self._loop = asyncio.get_running_loop()
         self._waits: dict[int, int] = {}
         """By broker, the id of this fetch's long poll that may still be pending there."""
 
-    async def run(self) -> Reply:
+    async def run(self) -> Reply[m.FetchResponse]:
         """Run the fetch. Partition errors are returned in the reply."""
         message = self._message
         deadline = self._loop.time() + min(message.max_wait_ms, MAX_WAIT_MS) / 1000
@@ -84,8 +85,8 @@ class ForwardedFetch:
         waits = message.max_wait_ms and not message.backwards
         if waits and not self._is_enough(answers) and await self._wait(deadline):
             answers = await self._read()
-        response, payload = merge(self._request.api, len(message.partitions), answers)
-        return _within_limits(message, cast(m.FetchResponse, response), payload)
+        response, payload = merge(apis.FETCH, len(message.partitions), answers)
+        return _within_limits(message, response, payload)
 
     def _is_enough(self, answers: list[tuple[list[int], PartialResponse]]) -> bool:
         results = [result for _, answer in answers for result in answer.results]
@@ -150,7 +151,9 @@ class ForwardedFetch:
         return asyncio.ensure_future(_as_task(asked))
 
 
-def _within_limits(request: m.FetchRequest, response: m.FetchResponse, payload: Sequence[Buffer]) -> Reply:
+def _within_limits(
+    request: m.FetchRequest, response: m.FetchResponse, payload: Sequence[Buffer]
+) -> Reply[m.FetchResponse]:
     """Apply the size limits to the merged response.
 
     Each leader may return an oversized first batch, but only the first batch of the whole response may be oversized.

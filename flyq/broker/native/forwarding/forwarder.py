@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, cast
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -50,7 +50,7 @@ from flyq.model.messages import core as m
 from flyq.model.request import ServiceResult
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_message, encode_message
-from flyq.protocol.request import Reply, Request
+from flyq.protocol.request import Handler, Reply, Request
 from flyq.replica.peers.calls import Method
 
 MOST_FORWARDS = 2_000
@@ -64,6 +64,9 @@ LOOK_UP_SECONDS = 10.0
 OTHER_SECONDS = 2.0
 """The timeout for requests about a specific broker. It is short, so that an unresponsive broker shows up quickly."""
 
+_LogsRequest = Request[m.DescribeLogsRequest]
+_LogsReply = Reply[m.DescribeLogsResponse]
+
 
 class Forwarding:
     """Sends and receives forwarded requests. `handle` executes a request on this broker.
@@ -75,7 +78,7 @@ class Forwarding:
         self,
         context: BrokerContext,
         calls: Calls,
-        handle: Callable[[Request], ServiceResult],
+        handle: Handler,
         allowance: Callable[[], int],
     ) -> None:
         self._context = context
@@ -103,7 +106,7 @@ class Forwarding:
                 return False
         return True
 
-    def route(self, request: Request) -> ServiceResult:
+    def route(self, request: Request[Any]) -> ServiceResult:
         """Send a request of an API in `SHAPES` to its leaders. Raises the handler's errors, or `BrokerBusy`."""
         if request.api is apis.DESCRIBE_LOGS:
             return self._route_logs(request)
@@ -198,7 +201,7 @@ class Forwarding:
 
     async def _ask(
         self,
-        request: Request,
+        request: Request[Any],
         broker: int,
         places: Sequence[int],
         body: bytes,
@@ -206,7 +209,7 @@ class Forwarding:
         timeout: float,
     ) -> PartialResponse:
         """Make one FORWARD call. A failure is returned as an error for each partition at `places`."""
-        api, message = request.api, cast(Any, request.message)
+        api, message = request.api, request.message
         try:
             head, answered = await self._calls.call(broker, Method.FORWARD, body, payload, timeout=timeout)
             if not head and getattr(message, "acks", None) == 0:
@@ -246,22 +249,22 @@ class Forwarding:
 
     # -- logs ---------------------------------------------------------------------------------------------
 
-    def _route_logs(self, request: Request) -> ServiceResult:
+    def _route_logs(self, request: _LogsRequest) -> ServiceResult:
         """Select a page of logs locally, then let each remote leader describe its own, most up-to-date replica."""
         reply = self._handle(request)
         if reply is None or isinstance(reply, Reply):
             return self._route_page(request, reply)
         return self._route_detailed(request, reply)
 
-    async def _route_detailed(self, request: Request, reply: Awaitable[Reply | None]) -> Reply | None:
+    async def _route_detailed(self, request: _LogsRequest, reply: Awaitable[_LogsReply | None]) -> Reply | None:
         """Like `_route_page`, for a local reply that must first read segment details from disk."""
         routed = self._route_page(request, await reply)
         return routed if routed is None or isinstance(routed, Reply) else await routed
 
-    def _route_page(self, request: Request, reply: Reply | None) -> ServiceResult:
+    def _route_page(self, request: _LogsRequest, reply: _LogsReply | None) -> ServiceResult:
         if reply is None:
             return None
-        rows = cast(m.DescribeLogsResponse, reply.message).partitions
+        rows = reply.message.partitions
         pieces: Pieces = {}
         for at, row in enumerate(rows):
             leader = self._leader_of(row.topic_id, row.partition)
@@ -272,9 +275,8 @@ class Forwarding:
         self._check_room()
         return self._counted(self._complete_logs(request, reply, pieces))
 
-    async def _complete_logs(self, request: Request, reply: Reply, pieces: Pieces) -> Reply:
-        page = cast(m.DescribeLogsResponse, reply.message)
-        wanted = cast(m.DescribeLogsRequest, request.message)
+    async def _complete_logs(self, request: _LogsRequest, reply: _LogsReply, pieces: Pieces) -> Reply:
+        page, wanted = reply.message, request.message
         refs = [m.PartitionRef(row.topic_id, row.partition) for row in page.partitions]
         asked = replace(request, message=m.DescribeLogsRequest([], None, wanted.segments, refs, wanted.details))
         for places, answer in self._start(asked, pieces):
@@ -311,7 +313,7 @@ class Forwarding:
         if waiting is not None:
             waiting.cancel()
 
-    async def _answer(self, result: ServiceResult, size: int, wait_only: bool) -> tuple[bytes, Sequence[Buffer]]:
+    async def _answer(self, result: ServiceResult[Any], size: int, wait_only: bool) -> tuple[bytes, Sequence[Buffer]]:
         settled: asyncio.Future[Any] | None = None
         try:
             reply = result if result is None or isinstance(result, Reply) else await result
@@ -336,15 +338,15 @@ class Forwarding:
         self._received -= size
 
 
-def _local(reply: Reply | None) -> PartialResponse:
+def _local(reply: Reply[Any] | None) -> PartialResponse:
     """Convert the local handler's reply. With acks=0 there is none, and the result is empty."""
     if reply is None:
         return PartialResponse(())
-    return PartialResponse(cast(Any, reply.message).partitions, reply.payload, reply.settled)
+    return PartialResponse(reply.message.partitions, reply.payload, reply.settled)
 
 
-def _without_records(reply: Reply) -> bytes:
-    response = cast(m.FetchResponse, reply.message)
+def _without_records(reply: Reply[m.FetchResponse]) -> bytes:
+    response = reply.message
     for result in response.partitions:
         result.size = 0
     return encode_message(response)

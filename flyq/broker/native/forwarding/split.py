@@ -17,7 +17,7 @@ from flyq.model.errors import FlyqError, NotAvailable
 from flyq.model.messages import core as m
 from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
-from flyq.protocol.apis import Api
+from flyq.protocol.apis import Api, R
 
 Pieces = dict[int, list[int]]
 """By broker, the positions (`places`) of its partitions in the request's partition list."""
@@ -94,8 +94,8 @@ def fitting(api: Api, message: Any, places: Sequence[int], answer: PartialRespon
 
 
 def merge(
-    api: Api, count: int, answers: Iterable[tuple[Sequence[int], PartialResponse]]
-) -> tuple[m.Message, list[Buffer]]:
+    api: Api[Any, R], count: int, answers: Iterable[tuple[Sequence[int], PartialResponse]]
+) -> tuple[R, list[Buffer]]:
     """Merge partial responses into one message and payload. Their positions must cover 0 to `count` - 1."""
     results: list[Any] = [None] * count
     payloads: list[Sequence[Buffer]] = [()] * count
@@ -105,7 +105,7 @@ def merge(
             results[at] = answer.results[number]
             if buffers:
                 payloads[at] = buffers[number]
-    return SHAPES[api.key].response(results), [buffer for buffers in payloads for buffer in buffers]
+    return api.response(results), [buffer for buffers in payloads for buffer in buffers]
 
 
 def by_size(payload: Sequence[Buffer], sizes: Sequence[int]) -> list[list[Buffer]]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import cast
 
 from flyq.broker.groups.offsets_topic import topic_names
 from flyq.broker.services.context import ClusterContext
@@ -29,8 +28,8 @@ class BrokerConfigHandlers:
         self._context = context
         self._proposer = Proposer(context)
 
-    async def alter(self, request: ServiceRequest) -> Reply:
-        message = cast(kc.AlterBrokerConfigsRequest, request.message)
+    async def alter(self, request: ServiceRequest[kc.AlterBrokerConfigsRequest]) -> Reply[Result]:
+        message = request.message
         values = checked_broker_configs(message.set_configs)
         deadline = asyncio.get_running_loop().time() + _ALTER_SECONDS
         await self._proposer.refresh(deadline)
@@ -45,8 +44,10 @@ class BrokerConfigHandlers:
                 await self._proposer.propose(command, deadline=deadline)
         return Reply(Result())
 
-    async def list_resources(self, request: ServiceRequest) -> Reply:
-        kinds = cast(kc.ListConfigResourcesRequest, request.message).kinds
+    async def list_resources(
+        self, request: ServiceRequest[kc.ListConfigResourcesRequest]
+    ) -> Reply[kc.ListConfigResourcesResponse]:
+        kinds = request.message.kinds
         with suppress(FlyqError):  # without a quorum, the local metadata is listed
             await self._proposer.refresh(asyncio.get_running_loop().time() + _LIST_SECONDS)
         return Reply(kc.ListConfigResourcesResponse({kind: _names(self._context.image(), kind) for kind in kinds}))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import cast
 
 from flyq.broker.services.admin.cluster import raft_of
 from flyq.broker.services.context import ClusterContext
@@ -22,8 +21,8 @@ class AlterBrokerHandler:
         self._context = context
         self._proposer = Proposer(context)
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
-        message = cast(AlterBrokerRequest, request.message)
+    async def __call__(self, request: ServiceRequest[AlterBrokerRequest]) -> Reply[AlterBrokerResponse]:
+        message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         command = self._command(message)
         await self._proposer.refresh(deadline)

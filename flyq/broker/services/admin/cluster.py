@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from flyq.broker.cluster.raft_view import RaftView, SingleRaft
 from flyq.broker.services.admin.cluster_controller import ClusterController
@@ -15,13 +15,18 @@ from flyq.model.messages.cluster import (
     AlterConfigsRequest,
     AlterConfigsResponse,
     BrokerDescription,
+    DescribeClusterRequest,
     DescribeClusterResponse,
+    DescribeConfigsRequest,
     DescribeConfigsResponse,
+    DescribeRaftRequest,
+    DescribeRaftResponse,
     EndpointInfo,
     TransferRaftRequest,
     TransferRaftResponse,
 )
 from flyq.model.messages.core import BrokerInfo, ConfigValue
+from flyq.model.messages.kafka_cluster import DescribeQuorumRequest, DescribeQuorumResponse
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.topic_config import describe_config
 
@@ -45,7 +50,7 @@ class DescribeClusterHandler:
         self._context = context
         self._counted: tuple[MetadataImage, _Counts] | None = None
 
-    def __call__(self, request: ServiceRequest) -> Reply:
+    def __call__(self, request: ServiceRequest[DescribeClusterRequest]) -> Reply[DescribeClusterResponse]:
         context = self._context
         image = context.image()
         counts = self._counts(image)
@@ -129,7 +134,7 @@ class DescribeRaftHandler:
     def __init__(self, context: ClusterContext) -> None:
         self._raft = raft_of(context)
 
-    def __call__(self, request: ServiceRequest) -> Reply:
+    def __call__(self, request: ServiceRequest[DescribeRaftRequest]) -> Reply[DescribeRaftResponse]:
         """Raises `NotReady`."""
         return Reply(self._raft.describe())
 
@@ -140,7 +145,7 @@ class DescribeQuorumHandler:
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[DescribeQuorumRequest]) -> Reply[DescribeQuorumResponse]:
         """Raises as `RaftView.quorum`."""
         quorum = await raft_of(self._context).quorum()
         quorum.time_ms = self._context.wall_ms()
@@ -154,9 +159,9 @@ class TransferRaftHandler:
         self._context = context
         self._raft = raft_of(context)
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[TransferRaftRequest]) -> Reply[TransferRaftResponse]:
         """Raises as `RaftView.transfer`."""
-        message = cast(TransferRaftRequest, request.message)
+        message = request.message
         before = self._context.broker_id
         heir = self._raft.heir(message.target)
         if not message.validate_only:
@@ -170,7 +175,7 @@ class DescribeConfigsHandler:
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
 
-    def __call__(self, request: ServiceRequest) -> Reply:
+    def __call__(self, request: ServiceRequest[DescribeConfigsRequest]) -> Reply[DescribeConfigsResponse]:
         effective = describe_config(broker=self._context.topic_defaults, cluster=self._context.image().configs)
         return Reply(
             DescribeConfigsResponse({key: ConfigValue(value, origin) for key, (value, origin) in effective.items()})
@@ -183,8 +188,8 @@ class AlterConfigsHandler:
     def __init__(self, controller: ClusterController) -> None:
         self._controller = controller
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[AlterConfigsRequest]) -> Reply[AlterConfigsResponse]:
         """Raises as `ClusterController.alter_configs`."""
-        message = cast(AlterConfigsRequest, request.message)
+        message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         return Reply(AlterConfigsResponse(await self._controller.alter_configs(message, deadline)))

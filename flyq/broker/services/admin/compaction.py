@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from typing import cast
 
 from flyq.broker.groups.offsets_topic import name_of_id
 from flyq.broker.services.context import LogContext
@@ -44,12 +43,12 @@ class DescribeCompactionHandler:
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[DescribeCompactionRequest]) -> Reply[DescribeCompactionResponse]:
         """Return the named partitions in request order, or else one page ordered by topic name and partition.
 
         Raises if a named topic is invalid or unknown.
         """
-        message = cast(DescribeCompactionRequest, request.message)
+        message = request.message
         context, image = self._context, self._context.image()
         page: Position | None = None
         if message.partitions is not None:
@@ -184,9 +183,9 @@ class RunCompactionHandler:
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[RunCompactionRequest]) -> Reply[RunCompactionResponse]:
         """Return one result per partition, in order."""
-        message = cast(RunCompactionRequest, request.message)
+        message = request.message
         results = []
         found = [_find(self._context, PartitionId(ref.topic_id, ref.partition)) for ref in message.partitions]
         compactor = self._context.compactor

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import cast
 
 import msgspec
 
@@ -29,8 +28,8 @@ class ExportMetadataHandler:
         self._context = context
         self._proposer = Proposer(context)
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
-        message = cast(b.ExportMetadataRequest, request.message)
+    async def __call__(self, request: ServiceRequest[b.ExportMetadataRequest]) -> Reply[b.ExportMetadataResponse]:
+        message = request.message
         await self._proposer.refresh(asyncio.get_running_loop().time() + message.timeout_ms / 1000)
         image = self._context.image()
         data, next_page = await asyncio.to_thread(self._page, image, message.page)
@@ -110,8 +109,8 @@ class ExportRecordsHandler:
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
-        message = cast(b.ExportRecordsRequest, request.message)
+    async def __call__(self, request: ServiceRequest[b.ExportRecordsRequest]) -> Reply[b.ExportRecordsResponse]:
+        message = request.message
         partition_id = PartitionId(message.topic_id, message.partition)
         try:
             return await self._read(partition_id, message)
@@ -120,7 +119,7 @@ class ExportRecordsHandler:
         except FlyqError as error:
             raise explained(self._context, partition_id, error) from None
 
-    async def _read(self, partition_id: PartitionId, message: b.ExportRecordsRequest) -> Reply:
+    async def _read(self, partition_id: PartitionId, message: b.ExportRecordsRequest) -> Reply[b.ExportRecordsResponse]:
         partition = self._context.partitions.get(partition_id)
         committed = partition.latest_offset()  # raises if this leader's high watermark may be stale
         log = partition.log

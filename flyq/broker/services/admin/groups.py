@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from itertools import islice
-from typing import cast
 
 from msgspec.structs import replace
 
@@ -57,9 +56,9 @@ class ListGroupsHandler:
         self._sees = sees
         self._states = GroupStateCache()
 
-    def __call__(self, request: ServiceRequest) -> Reply:
+    def __call__(self, request: ServiceRequest[ListGroupsRequest]) -> Reply[ListGroupsResponse]:
         """Return one page, ordered by group id."""
-        message = cast(ListGroupsRequest, request.message)
+        message = request.message
         image = self._context.image()
         if (groups := image.groups) is None:
             return Reply(ListGroupsResponse())
@@ -82,9 +81,9 @@ class DescribeGroupsHandler:
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[DescribeGroupsRequest]) -> Reply[DescribeGroupsResponse]:
         """Return a description or an error for each group, up to `SHOWN_OFFSETS`."""
-        message = cast(DescribeGroupsRequest, request.message)
+        message = request.message
         await self._context.consensus.barrier()
         image = self._context.image()
         groups, left = image.groups, SHOWN_OFFSETS
@@ -166,9 +165,9 @@ class DeleteGroupsHandler:
         self._directory = directory
         self._proposer = Proposer(context)
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[DeleteGroupsRequest]) -> Reply[GroupResults]:
         """Return one result per group."""
-        message = cast(DeleteGroupsRequest, request.message)
+        message = request.message
         groups = await self._directory.groups()
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         results = []
@@ -191,9 +190,9 @@ class ResetOffsetsHandler:
         self._directory = directory
         self._proposer = Proposer(context)
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[ResetOffsetsRequest]) -> Reply[GroupResult]:
         """Raises `GroupHasMembers`, `OffsetConflict`, `UnknownTopicId`, `UnknownPartition`."""
-        message = cast(ResetOffsetsRequest, request.message)
+        message = request.message
         partition = (await self._directory.groups_for(message.partitions)).partition_of(message.group)
         resets = [
             OffsetReset(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata, p.expected)
@@ -213,9 +212,9 @@ class AlterGroupHandler:
         self._directory = directory
         self._proposer = Proposer(context)
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[AlterGroupRequest]) -> Reply[GroupResult]:
         """Raises `InvalidConfig`, `GroupFull`, or `UnknownGroup` if a broker's release is too old to create a group."""
-        message = cast(AlterGroupRequest, request.message)
+        message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         if ASSIGNOR in message.set_configs:
             ASSIGNORS.get(message.set_configs[ASSIGNOR])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import cast
 
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.lookup import indexed_field, need_secondary
@@ -28,9 +27,9 @@ class DescribeIndexesHandler:
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
-    def __call__(self, request: ServiceRequest) -> Reply:
+    def __call__(self, request: ServiceRequest[i.DescribeIndexesRequest]) -> Reply[i.DescribeIndexesResponse]:
         """See `DescribeIndexesResponse`."""
-        message = cast(i.DescribeIndexesRequest, request.message)
+        message = request.message
         now_ms, left = self._context.wall_ms(), i.MAX_GAPS_OF_ALL
         found: list[i.IndexInfo] = []
         for ref in message.partitions:
@@ -120,9 +119,9 @@ class VerifyIndexesHandler:
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[i.VerifyIndexesRequest]) -> Reply[i.VerifyIndexesResponse]:
         """Raises `UnknownIndex`, `CorruptLog`, and `NotLeader` or `UnknownTopicId` if this broker lacks the replica."""
-        message = cast(i.VerifyIndexesRequest, request.message)
+        message = request.message
         partition = self._context.partitions.local(PartitionId(message.topic_id, message.partition))
         if message.kind == i.OFFSETS_AND_TIMES:
             faults, following = await partition.verify_indexes(message.offset, message.max_bytes)
@@ -138,9 +137,9 @@ class RebuildIndexesHandler:
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
-    def __call__(self, request: ServiceRequest) -> Reply:
+    def __call__(self, request: ServiceRequest[i.RebuildIndexesRequest]) -> Reply[i.RebuildIndexesResponse]:
         """Return one result per partition, in order."""
-        message = cast(i.RebuildIndexesRequest, request.message)
+        message = request.message
         return Reply(i.RebuildIndexesResponse([self._rebuild(ref, message.kinds) for ref in message.partitions]))
 
     def _rebuild(self, ref: PartitionRef, kinds: Sequence[str]) -> i.RebuildResult:

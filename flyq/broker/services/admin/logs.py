@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from bisect import bisect_right
 from collections.abc import Awaitable
-from typing import Any, cast
+from typing import Any
 
 from flyq.broker.groups.offsets_topic import name_of_id
 from flyq.broker.services.context import LogContext, ServedPartition
@@ -41,16 +41,18 @@ class DescribeLogsHandler:
         self._context = context
         self._metrics = context.metrics
 
-    def __call__(self, request: ServiceRequest) -> Reply | Awaitable[Reply]:
+    def __call__(
+        self, request: ServiceRequest[DescribeLogsRequest]
+    ) -> Reply[DescribeLogsResponse] | Awaitable[Reply[DescribeLogsResponse]]:
         """Return the named partitions in request order, or else one page ordered by topic name and partition.
 
         An unknown topic name fails the whole request, because it has no partition result to carry the error.
         """
-        message = cast(DescribeLogsRequest, request.message)
+        message = request.message
         found = self._described(message)
         return self._with_details(found) if message.details and message.segments else Reply(found)
 
-    async def _with_details(self, found: DescribeLogsResponse) -> Reply:
+    async def _with_details(self, found: DescribeLogsResponse) -> Reply[DescribeLogsResponse]:
         """Add segment details, skipping partitions that have become unavailable."""
         loop = asyncio.get_running_loop()
         until = loop.time() + _DETAILS_SECONDS
@@ -176,9 +178,9 @@ class DeleteRecordsHandler:
         self._partitions = context.partitions
         self._metrics = context.metrics
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[DeleteRecordsRequest]) -> Reply[DeleteRecordsResponse]:
         """Process the partitions sequentially, each atomically, and return their results in order."""
-        message = cast(DeleteRecordsRequest, request.message)
+        message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         results = [await self._delete(wanted, deadline) for wanted in message.partitions]
         return Reply(DeleteRecordsResponse(results))

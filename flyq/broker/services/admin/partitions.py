@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
-from typing import cast
 
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.context import LogContext
@@ -41,9 +40,9 @@ class DescribePartitionsHandler:
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
-    def __call__(self, request: ServiceRequest) -> Reply:
+    def __call__(self, request: ServiceRequest[DescribePartitionsRequest]) -> Reply[DescribePartitionsResponse]:
         """Return one page, ordered by topic name and partition. Raises if a named topic is invalid or unknown."""
-        message = cast(DescribePartitionsRequest, request.message)
+        message = request.message
         image = self._context.image()
         found: list[PartitionDescription] = []
         page: Position | None = None
@@ -138,9 +137,9 @@ class ElectLeadersHandler:
     def __init__(self, controller: ClusterController) -> None:
         self._controller = controller
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[ElectLeadersRequest]) -> Reply[ElectLeadersResponse]:
         """Return one result per partition, in order. An error affects only its own partition."""
-        message = cast(ElectLeadersRequest, request.message)
+        message = request.message
         results = await self._controller.elect(message.partitions, message.timeout_ms, dry_run=message.validate_only)
         return Reply(ElectLeadersResponse(results))
 
@@ -151,9 +150,9 @@ class RecoverPartitionHandler:
     def __init__(self, controller: ClusterController) -> None:
         self._controller = controller
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[RecoverPartitionRequest]) -> Reply[RecoverPartitionResponse]:
         """Raises as `ClusterController.recover`."""
-        message = cast(RecoverPartitionRequest, request.message)
+        message = request.message
         epoch = await self._controller.recover(message, request.peer.principal)
         return Reply(RecoverPartitionResponse(message.broker_id, epoch))
 
@@ -164,7 +163,7 @@ class AcknowledgeLossHandler:
     def __init__(self, controller: ClusterController) -> None:
         self._controller = controller
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
+    async def __call__(self, request: ServiceRequest[AcknowledgeLossRequest]) -> Reply[AcknowledgeLossResponse]:
         """Raises as `ClusterController.acknowledge_loss`."""
-        message = cast(AcknowledgeLossRequest, request.message)
+        message = request.message
         return Reply(AcknowledgeLossResponse(await self._controller.acknowledge_loss(message)))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import cast
 
 from flyq.broker.services.admin.partitions import PAGE_LOOKED_AT, select_partitions
 from flyq.broker.services.context import ClusterContext
@@ -25,9 +24,9 @@ class ReassignmentHandlers:
         self._context = context
         self._proposer = Proposer(context)
 
-    async def alter(self, request: ServiceRequest) -> Reply:
+    async def alter(self, request: ServiceRequest[r.AlterReassignmentsRequest]) -> Reply[r.AlterReassignmentsResponse]:
         """Apply all entries, or raise the first error."""
-        message = cast(r.AlterReassignmentsRequest, request.message)
+        message = request.message
         deadline = await self._refresh(message.timeout_ms)
         image = self._context.image()
         if image.groups is not None and any(p.topic_id == image.groups.topic_id for p in message.partitions):
@@ -42,9 +41,9 @@ class ReassignmentHandlers:
             result = await self._proposer.propose(command, deadline=deadline)
         return Reply(r.AlterReassignmentsResponse(result["changed"]))
 
-    async def describe(self, request: ServiceRequest) -> Reply:
+    async def describe(self, request: ServiceRequest[r.ListReassignmentsRequest]) -> Reply[r.ListReassignmentsResponse]:
         """Return one page, ordered by topic name and partition."""
-        message = cast(r.ListReassignmentsRequest, request.message)
+        message = request.message
         await self._refresh(message.timeout_ms)
         response = r.ListReassignmentsResponse([])
         image = self._context.image()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import cast
 
 from flyq.broker.groups.offsets_topic import topic_named
 from flyq.broker.services.context import LogContext, ServedPartition
@@ -23,9 +22,9 @@ class ReplicaHandlers:
     def __init__(self, context: LogContext) -> None:
         self._context = context
 
-    async def check(self, request: ServiceRequest) -> Reply:
+    async def check(self, request: ServiceRequest[kc.CheckReplicasRequest]) -> Reply[kc.CheckReplicasResponse]:
         results = []
-        for wanted in cast(kc.CheckReplicasRequest, request.message).partitions:
+        for wanted in request.message.partitions:
             try:
                 self._replica(wanted)
                 results.append(Result())
@@ -34,9 +33,11 @@ class ReplicaHandlers:
             await asyncio.sleep(0)
         return Reply(kc.CheckReplicasResponse(results))
 
-    async def producers(self, request: ServiceRequest) -> Reply:
+    async def producers(
+        self, request: ServiceRequest[kc.DescribeProducersRequest]
+    ) -> Reply[kc.DescribeProducersResponse]:
         results, total = [], 0
-        for wanted in cast(kc.DescribeProducersRequest, request.message).partitions:
+        for wanted in request.message.partitions:
             try:
                 log = self._replica(wanted).log
                 if total + len(log.producers) > MAX_DESCRIBED_PRODUCERS:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import cast
 
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.metadata import known_topic
@@ -32,8 +31,10 @@ class DescribeResourceConfigsHandler:
         self._context = context
         self._proposer = Proposer(context)
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
-        message = cast(ka.DescribeResourceConfigsRequest, request.message)
+    async def __call__(
+        self, request: ServiceRequest[ka.DescribeResourceConfigsRequest]
+    ) -> Reply[ka.DescribeResourceConfigsResponse]:
+        message = request.message
         with suppress(FlyqError):
             await self._proposer.refresh(asyncio.get_running_loop().time() + _REFRESH_SECONDS)
         results = []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, cast
+from typing import Any
 
 from msgspec.structs import asdict
 
@@ -31,8 +31,8 @@ class RestoreTopicHandler:
         self._proposer = Proposer(cluster)
         self._topics = TopicController(cluster, logs.partitions)
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
-        message = cast(b.RestoreTopicRequest, request.message)
+    async def __call__(self, request: ServiceRequest[b.RestoreTopicRequest]) -> Reply[b.RestoreTopicResponse]:
+        message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         await self._proposer.refresh(deadline)
         if message.complete is None:
@@ -66,8 +66,8 @@ class RestoreRecordsHandler:
         self._context = context
         self._in_flight: dict[PartitionId, asyncio.Future[Any]] = {}
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
-        message = cast(b.RestoreRecordsRequest, request.message)
+    async def __call__(self, request: ServiceRequest[b.RestoreRecordsRequest]) -> Reply[b.RestoreRecordsResponse]:
+        message = request.message
         partition_id = PartitionId(message.topic_id, message.partition)
         batches = await asyncio.get_running_loop().run_in_executor(self._context.workers, _prepare, request.payload)
         try:

@@ -11,7 +11,7 @@ from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from itertools import islice
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, TypeAlias, TypeVar
 
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.proposer import Proposer
@@ -75,10 +75,10 @@ class SecurityHandlers:
         self._metrics = context.metrics
         self._sees = sees
 
-    def describe_users(self, request: ServiceRequest) -> Reply:
+    def describe_users(self, request: ServiceRequest[s.DescribeUsersRequest]) -> Reply[s.DescribeUsersResponse]:
         """Return one page of the users that the client may describe."""
         view = self._controller.view
-        after = cast(s.DescribeUsersRequest, request.message).after
+        after = request.message.after
         counts: dict[str, int] = {}
         for token in view.tokens.values():
             counts[token.principal] = counts.get(token.principal, 0) + 1
@@ -94,9 +94,9 @@ class SecurityHandlers:
         ]
         return Reply(s.DescribeUsersResponse(users, following))
 
-    async def alter_users(self, request: ServiceRequest) -> Reply:
+    async def alter_users(self, request: ServiceRequest[s.AlterUsersRequest]) -> Reply[s.AlterUsersResponse]:
         """Apply the changes in order, with one result each."""
-        message = cast(s.AlterUsersRequest, request.message)
+        message = request.message
         change = partial(self._controller.change_user, dry_run=message.validate_only)
         errors = await self._each("alter_users", message.users, change, message.timeout_ms)
         results = [
@@ -105,9 +105,9 @@ class SecurityHandlers:
         ]
         return Reply(s.AlterUsersResponse(results))
 
-    def describe_tokens(self, request: ServiceRequest) -> Reply:
+    def describe_tokens(self, request: ServiceRequest[s.DescribeTokensRequest]) -> Reply[s.DescribeTokensResponse]:
         """Return one page of tokens, of the users that the client may describe."""
-        after = cast(s.DescribeTokensRequest, request.message).after
+        after = request.message.after
         page, following = _page(
             self._controller.view.tokens,
             after,
@@ -126,9 +126,9 @@ class SecurityHandlers:
         ]
         return Reply(s.DescribeTokensResponse(tokens, following))
 
-    async def alter_tokens(self, request: ServiceRequest) -> Reply:
+    async def alter_tokens(self, request: ServiceRequest[s.AlterTokensRequest]) -> Reply[s.AlterTokensResponse]:
         """Apply the changes in order, with one result each."""
-        message = cast(s.AlterTokensRequest, request.message)
+        message = request.message
         change = partial(self._controller.change_token, dry_run=message.validate_only)
         errors = await self._each("alter_tokens", message.tokens, change, message.timeout_ms)
         results = [
@@ -137,24 +137,24 @@ class SecurityHandlers:
         ]
         return Reply(s.AlterTokensResponse(results))
 
-    def describe_acls(self, request: ServiceRequest) -> Reply:
+    def describe_acls(self, request: ServiceRequest[s.DescribeAclsRequest]) -> Reply[s.DescribeAclsResponse]:
         """Return one page of ACLs."""
         view = self._controller.view
-        message = cast(s.DescribeAclsRequest, request.message)
+        message = request.message
         acls = [acl for acl in view.acls if message.extended or not acl.is_extended]
         start = 0 if message.after is None else bisect_right(acls, _acl(message.after))
         page = acls[start : start + PAGE]
         return Reply(s.DescribeAclsResponse(view.enabled, [_info(acl) for acl in page], start + PAGE < len(acls)))
 
-    async def alter_acls(self, request: ServiceRequest) -> Reply:
+    async def alter_acls(self, request: ServiceRequest[s.AlterAclsRequest]) -> Reply[s.AlterAclsResponse]:
         """Raises as `SecurityController.change_acls`."""
-        message = cast(s.AlterAclsRequest, request.message)
+        message = request.message
         deadline = _deadline(message.timeout_ms)
         return Reply(await self._controller.change_acls(message, request.peer.principal, deadline))
 
-    def check_access(self, request: ServiceRequest) -> Reply:
+    def check_access(self, request: ServiceRequest[s.CheckAccessRequest]) -> Reply[s.CheckAccessResponse]:
         """Evaluate the current ACLs for a principal, whose user need not exist yet. Raises `InvalidName`."""
-        asked = cast(s.CheckAccessRequest, request.message)
+        asked = request.message
         principal = check_principal(asked.principal, every=True)
         view = self._controller.view
         found = decide(view, principal, asked.operation, asked.resource_kind, asked.name)
@@ -164,15 +164,15 @@ class SecurityHandlers:
         reason = f"{found.reason}; but there is no user {name}" if missing else found.reason
         return Reply(s.CheckAccessResponse(found.allowed, reason, rule))
 
-    def describe_quotas(self, request: ServiceRequest) -> Reply:
+    def describe_quotas(self, request: ServiceRequest[s.DescribeQuotasRequest]) -> Reply[s.DescribeQuotasResponse]:
         """Return one page of quotas."""
-        after = cast(s.DescribeQuotasRequest, request.message).after
+        after = request.message.after
         page, following = _page(self._controller.view.quotas, after, lambda _: True)
         return Reply(s.DescribeQuotasResponse([s.QuotaInfo(q.subject, dict(q.limits)) for q in page], following))
 
-    async def alter_quota(self, request: ServiceRequest) -> Reply:
+    async def alter_quota(self, request: ServiceRequest[s.AlterQuotaRequest]) -> Reply[s.AlterQuotaResponse]:
         """Raises as `SecurityController.change_quota`."""
-        message = cast(s.AlterQuotaRequest, request.message)
+        message = request.message
         return Reply(s.AlterQuotaResponse(await self._controller.change_quota(message, _deadline(message.timeout_ms))))
 
     async def _each(

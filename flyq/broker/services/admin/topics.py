@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar
 
 from msgspec import UNSET
 
@@ -77,7 +77,7 @@ class _AdminHandler:
 
     async def _each(
         self, items: Sequence[T], name_of: Callable[[T], str], change: Callable[[T], Awaitable[Change]]
-    ) -> Reply:
+    ) -> Reply[TopicsResponse]:
         async def one(item: T) -> TopicResult:
             name = name_of(item)
             try:
@@ -95,8 +95,8 @@ class CreateTopicsHandler(_AdminHandler):
 
     api = "create_topics"
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
-        message = cast(CreateTopicsRequest, request.message)
+    async def __call__(self, request: ServiceRequest[CreateTopicsRequest]) -> Reply[TopicsResponse]:
+        message = request.message
         deadline = _deadline(message.timeout_ms)
         return await self._each(
             message.topics,
@@ -110,8 +110,8 @@ class DeleteTopicsHandler(_AdminHandler):
 
     api = "delete_topics"
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
-        message = cast(DeleteTopicsRequest, request.message)
+    async def __call__(self, request: ServiceRequest[DeleteTopicsRequest]) -> Reply[TopicsResponse]:
+        message = request.message
         deadline = _deadline(message.timeout_ms)
         return await self._each(
             message.topics,
@@ -125,8 +125,8 @@ class AlterTopicsHandler(_AdminHandler):
 
     api = "alter_topics"
 
-    async def __call__(self, request: ServiceRequest) -> Reply:
-        message = cast(AlterTopicsRequest, request.message)
+    async def __call__(self, request: ServiceRequest[AlterTopicsRequest]) -> Reply[TopicsResponse]:
+        message = request.message
         deadline = _deadline(message.timeout_ms)
         return await self._each(
             message.topics,
