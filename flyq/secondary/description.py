@@ -57,44 +57,46 @@ class FieldDescription(msgspec.Struct, frozen=True):
         return sum(gap.next_offset - gap.base_offset for gap in self.gaps)
 
 
-def describe(known: FieldIndex, log: Log, now: float) -> FieldDescription:
-    """Return the statistics at `now` (monotonic seconds). Does no I/O, and needs no lock: `pieces` is immutable."""
+def describe(field_index: FieldIndex, log: Log, now: float) -> FieldDescription:
+    """Return the statistics at `now` (monotonic seconds). Does no I/O, and needs no lock: `parts` is immutable."""
     end = log.high_watermark
-    pieces = known.current(log)
-    files = [piece.footer for piece in pieces if isinstance(piece, IndexFile)]
-    parts = [piece for piece in pieces if isinstance(piece, MemoryPart)]
-    missing = list(known.gaps(log, end))
+    parts = field_index.current(log)
+    files = [part.footer for part in parts if isinstance(part, IndexFile)]
+    memory_parts = [part for part in parts if isinstance(part, MemoryPart)]
+    missing = list(field_index.gaps(log, end))
     segments = log.segments if missing else ()
-    gaps = tuple(IndexGap(low, high, _size(segments, low, high), known.reason(low, high)) for low, high in missing)
+    gaps = tuple(
+        IndexGap(low, high, _estimate_size(segments, low, high), field_index.reason(low, high)) for low, high in missing
+    )
     return FieldDescription(
-        field=known.field.text,
-        entries=sum(file.terms for file in files) + sum(part.terms for part in parts),
-        records=sum(file.records for file in files) + sum(part.records for part in parts),
-        failures=sum(file.failures for file in files) + sum(part.failures for part in parts),
+        field=field_index.field.text,
+        entries=sum(file.terms for file in files) + sum(part.terms for part in memory_parts),
+        records=sum(file.records for file in files) + sum(part.records for part in memory_parts),
+        failures=sum(file.failures for file in files) + sum(part.failures for part in memory_parts),
         size=sum(file.size for file in files),
-        memory=sum(part.size for part in parts),
+        memory=sum(part.size for part in memory_parts),
         files=len(files),
         indexed_to=gaps[0].base_offset if gaps else end,
         high_watermark=end,
         gaps=gaps,
         stale_segments=sum(
-            segment.sealed and any(_shared(segment, low, high) for low, high in missing) for segment in segments
+            segment.sealed and any(_overlap(segment, low, high) for low, high in missing) for segment in segments
         ),
-        stale_seconds=max(0.0, now - known.caught_up_at) if gaps else 0.0,
-        built_ms=known.last_built_at_ms,
-        build_ms=known.last_build_ms,
+        stale_seconds=max(0.0, now - field_index.caught_up_at) if gaps else 0.0,
+        built_ms=field_index.last_built_at_ms,
+        build_ms=field_index.last_build_ms,
     )
 
 
-def _shared(segment: SegmentInfo, low: int, high: int) -> int:
+def _overlap(segment: SegmentInfo, low: int, high: int) -> int:
     """Return how many offsets of [low, high) are in the segment."""
     return max(0, min(high, segment.next_offset) - max(low, segment.base_offset))
 
 
-def _size(segments: Sequence[SegmentInfo], low: int, high: int) -> int:
+def _estimate_size(segments: Sequence[SegmentInfo], low: int, high: int) -> int:
     """Estimate the bytes of log in [low, high), assuming that a segment's records have equal sizes."""
     return sum(
-        segment.size * shared // (segment.next_offset - segment.base_offset)
+        segment.size * overlap // (segment.next_offset - segment.base_offset)
         for segment in segments
-        if (shared := _shared(segment, low, high))
+        if (overlap := _overlap(segment, low, high))
     )

@@ -18,11 +18,11 @@ AnyPiece: TypeAlias = "IndexFile | MemoryPart"
 
 
 class FieldIndex:
-    """The parts (`pieces`) and indexing progress of one field."""
+    """The parts and indexing progress of one field."""
 
     def __init__(self, field: IndexField, files: Sequence[IndexFile], now: float) -> None:
         self.field = field
-        self.pieces: tuple[AnyPiece, ...] = tuple(files)
+        self.parts: tuple[AnyPiece, ...] = tuple(files)
         self.reasons: list[tuple[int, int, str]] = []
         """(base offset, next offset, reason) of up to 16 recently discarded parts. An entry is removed when a new index
         file covers its base offset."""
@@ -31,75 +31,75 @@ class FieldIndex:
         self.caught_up_at = now
         """The latest monotonic time (s) such that the index now reaches the high watermark observed at that time.
         Initially the creation time."""
-        self._seen = now, 0
+        self._target = now, 0
         """A time and the high watermark at that time. When the index reaches it, `caught_up_at` moves to that time."""
 
     def current(self, log: Log) -> tuple[AnyPiece, ...]:
         """Return the parts that still match the log."""
-        return tuple(piece for piece in self.pieces if holds(log, piece))
+        return tuple(part for part in self.parts if holds(log, part))
 
     def gaps(self, log: Log, end: int) -> Iterator[tuple[int, int]]:
         """Yield the unindexed ranges between the log start offset and `end`, in order."""
-        at = log.log_start_offset
-        for piece in self.current(log):
-            if at >= end:
+        offset = log.log_start_offset
+        for part in self.current(log):
+            if offset >= end:
                 return
-            if piece.base > at:
-                yield at, min(piece.base, end)
-            at = max(at, piece.next_offset)
-        if at < end:
-            yield at, end
+            if part.base > offset:
+                yield offset, min(part.base, end)
+            offset = max(offset, part.next_offset)
+        if offset < end:
+            yield offset, end
 
-    def reached(self, indexed_to: int, end: int, now: float) -> None:
+    def record_progress(self, indexed_to: int, end: int, now: float) -> None:
         """Record that indexing has reached `indexed_to` at `now`, when the high watermark is `end`."""
-        seen_at, seen_end = self._seen
+        target_time, target_offset = self._target
         if indexed_to >= end:
             self.caught_up_at = now
-        elif indexed_to >= seen_end:
-            self.caught_up_at = max(seen_at, self.caught_up_at)
+        elif indexed_to >= target_offset:
+            self.caught_up_at = max(target_time, self.caught_up_at)
         else:
             return
-        self._seen = now, end
+        self._target = now, end
 
     def part_at(self, offset: int) -> MemoryPart:
         """Return the in-memory part that ends at `offset`, or a new one that starts there."""
-        for piece in self.pieces:
-            if isinstance(piece, MemoryPart) and piece.next_offset == offset:
-                return piece
+        for part in self.parts:
+            if isinstance(part, MemoryPart) and part.next_offset == offset:
+                return part
         return MemoryPart(offset)
 
-    def put(self, fresh: AnyPiece, instead_of: Sequence[AnyPiece] = ()) -> bool:
-        """Add a part that replaces `instead_of`. If any of those is already gone, change nothing and return False."""
-        if not all(piece in self.pieces for piece in instead_of):
+    def put(self, new_part: AnyPiece, replaced: Sequence[AnyPiece] = ()) -> bool:
+        """Add a part and remove the `replaced` ones. If one was already removed, change nothing and return False."""
+        if not all(part in self.parts for part in replaced):
             return False
-        kept = [piece for piece in self.pieces if piece not in instead_of and piece is not fresh]
-        self.pieces = tuple(sorted((*kept, fresh), key=lambda piece: piece.base))
+        kept = [part for part in self.parts if part not in replaced and part is not new_part]
+        self.parts = tuple(sorted((*kept, new_part), key=lambda part: part.base))
         return True
 
-    def drop(self, piece: AnyPiece) -> None:
+    def drop(self, part: AnyPiece) -> None:
         """Remove a part that is damaged or covers deleted records."""
-        self.pieces = tuple(other for other in self.pieces if other is not piece)
+        self.parts = tuple(other for other in self.parts if other is not part)
 
     def drop_all(self, reason: str) -> None:
         """Remove all parts, so that the index is rebuilt."""
-        if self.pieces:
-            self.reasons = [(self.pieces[0].base, self.pieces[-1].next_offset, reason)]
-            self.pieces = ()
+        if self.parts:
+            self.reasons = [(self.parts[0].base, self.parts[-1].next_offset, reason)]
+            self.parts = ()
 
     def reason(self, low: int, high: int) -> str:
         """Return why [low, high) is not indexed."""
-        return next((why for a, b, why in self.reasons if a < high and low < b), "not indexed yet")
+        return next((reason for a, b, reason in self.reasons if a < high and low < b), "not indexed yet")
 
-    def lost(self, piece: AnyPiece, reason: str) -> None:
+    def discard(self, part: AnyPiece, reason: str) -> None:
         """Remove a part and record the reason."""
-        self.drop(piece)
-        self.reasons = [*self.reasons[-15:], (piece.base, piece.next_offset, reason)]
+        self.drop(part)
+        self.reasons = [*self.reasons[-15:], (part.base, part.next_offset, reason)]
 
 
-def holds(log: Log, piece: AnyPiece) -> bool:
+def holds(log: Log, part: AnyPiece) -> bool:
     """Return whether a part still matches the log.
 
     Comparing the leader epoch of its last offset is enough: an offset and epoch identify all records up to that offset.
     """
-    last = piece.next_offset - 1
-    return log.log_start_offset <= last < log.log_end_offset and log.leader_epochs.epoch_at(last) == piece.epoch
+    last = part.next_offset - 1
+    return log.log_start_offset <= last < log.log_end_offset and log.leader_epochs.epoch_at(last) == part.epoch

@@ -40,8 +40,8 @@ UNINDEXED = b"\xff" * MAX_TERM
 """A placeholder term that replaces all terms of a batch above `MAX_BATCH_TERM_BYTES`, and counts as one failure. Every
 lookup reads the batches that have this term."""
 _TERM_OVERHEAD = 100
-_HEADERS_AT_ONCE = 8
-_LONGEST_INT = 4_000
+_HEADERS_PER_STEP = 8
+_MAX_INT_BITS = 4_000
 
 _UNREADABLE = object()
 _decode_json = msgspec.json.Decoder().decode
@@ -60,21 +60,23 @@ class Extractor:
 
     def __init__(self, fields: Sequence[IndexField]) -> None:
         self.fields = tuple(fields)
-        self._plain = [(at, field) for at, field in enumerate(fields) if field.kind in (KEY, HEADER)]
-        self._json = [(at, field.path) for at, field in enumerate(fields) if field.kind == JSON]
-        self._cbor = [(at, field.path) for at, field in enumerate(fields) if field.kind == CBOR]
+        self._keys_and_headers = [
+            (field_number, field) for field_number, field in enumerate(fields) if field.kind in (KEY, HEADER)
+        ]
+        self._json = [(field_number, field.path) for field_number, field in enumerate(fields) if field.kind == JSON]
+        self._cbor = [(field_number, field.path) for field_number, field in enumerate(fields) if field.kind == CBOR]
 
-    def of_batch(self, batch: memoryview, header: BatchHeader) -> list[Extracted]:
+    def extract_batch(self, batch: memoryview, header: BatchHeader) -> list[Extracted]:
         """Like `extract`, for a stored batch. If it cannot be decoded, all its records count as failures."""
         if header.record_count == 0:
             return [Extracted((), (), 0)] * len(self.fields)
         try:
             with open_slices(batch, header) as slices:
-                return self.extract(slices[0].columns) if slices.layout is None else self._of_slices(slices)
+                return self.extract(slices[0].columns) if slices.layout is None else self._extract_slices(slices)
         except (CorruptBatch, UnsupportedCodec):
             return [Extracted((), (), header.record_count)] * len(self.fields)
 
-    def of_slice(self, part: Slice) -> Iterator[list[Extracted]]:
+    def extract_slice(self, part: Slice) -> Iterator[list[Extracted]]:
         """Like `extract`, in several steps for a large record, which may have a million headers."""
         columns = part.columns
         if part.raw is None or columns.headers is None:
@@ -82,22 +84,22 @@ class Extractor:
             return
         yield self.extract(Columns(None, columns.keys, columns.values, None, None))
         headers = iter(columns.headers[0] or ())
-        while group := tuple(islice(headers, _HEADERS_AT_ONCE)):
+        while group := tuple(islice(headers, _HEADERS_PER_STEP)):
             yield self.extract(Columns(None, None, [None], [group], None))
 
-    def _of_slices(self, slices: Slices) -> list[Extracted]:
+    def _extract_slices(self, slices: Slices) -> list[Extracted]:
         """Collect the distinct terms of a large batch. The positions of their records are not reported."""
         found: list[set[bytes] | None] = [set() for _ in self.fields]
         sizes, failures = [0] * len(found), [0] * len(found)
-        for step in chain.from_iterable(map(self.of_slice, slices)):
-            for at, (terms, extracted) in enumerate(zip(found, step, strict=True)):
-                failures[at] += extracted.failures
+        for step in chain.from_iterable(map(self.extract_slice, slices)):
+            for field_number, (terms, extracted) in enumerate(zip(found, step, strict=True)):
+                failures[field_number] += extracted.failures
                 if terms is not None:
-                    fresh = {term[:MAX_TERM] for term in extracted.terms} - terms
-                    terms |= fresh
-                    sizes[at] += sum(map(len, fresh)) + _TERM_OVERHEAD * len(fresh)
-                    if sizes[at] > MAX_BATCH_TERM_BYTES:
-                        found[at] = None
+                    new_terms = {term[:MAX_TERM] for term in extracted.terms} - terms
+                    terms |= new_terms
+                    sizes[field_number] += sum(map(len, new_terms)) + _TERM_OVERHEAD * len(new_terms)
+                    if sizes[field_number] > MAX_BATCH_TERM_BYTES:
+                        found[field_number] = None
         return [
             Extracted([UNINDEXED], (), failed + 1) if terms is None else Extracted(list(terms), (), failed)
             for terms, failed in zip(found, failures, strict=True)
@@ -105,56 +107,58 @@ class Extractor:
 
     def extract(self, columns: Columns) -> list[Extracted]:
         """Return one result per field, in order. Invalid record contents never raise."""
-        found = {at: _keys(columns.keys) if field.kind == KEY else _headers(columns.headers, field.path[0])
-                 for at, field in self._plain}  # fmt: skip
+        found = {
+            number: _key_terms(columns.keys) if field.kind == KEY else _header_terms(columns.headers, field.path[0])
+            for number, field in self._keys_and_headers
+        }
         if self._json:
-            found |= _documents(columns.values, _read_json, self._json)
+            found |= _document_terms(columns.values, _read_json, self._json)
         if self._cbor:
-            found |= _documents(columns.values, _read_cbor, self._cbor)
-        return [found[at] for at in range(len(self.fields))]
+            found |= _document_terms(columns.values, _read_cbor, self._cbor)
+        return [found[field_number] for field_number in range(len(self.fields))]
 
 
-def _keys(keys: Sequence[bytes | None] | None) -> Extracted:
+def _key_terms(keys: Sequence[bytes | None] | None) -> Extracted:
     if keys is None:
         return Extracted((), (), 0)
     if None not in keys:
         return Extracted(cast("Sequence[bytes]", keys), range(len(keys)), 0)
-    return _columns([(i, key) for i, key in enumerate(keys) if key is not None], 0)
+    return _from_pairs([(i, key) for i, key in enumerate(keys) if key is not None], 0)
 
 
-def _columns(pairs: Sequence[tuple[int, bytes]], failures: int) -> Extracted:
+def _from_pairs(pairs: Sequence[tuple[int, bytes]], failures: int) -> Extracted:
     return Extracted([term for _, term in pairs], [i for i, _ in pairs], failures)
 
 
-def _headers(column: Sequence[Headers | None] | None, wanted: str) -> Extracted:
+def _header_terms(column: Sequence[Headers | None] | None, header_name: str) -> Extracted:
     pairs = [
         (i, value)
         for i, headers in enumerate(column or ())
         if headers is not None
         for name, value in headers
-        if name == wanted and value is not None
+        if name == header_name and value is not None
     ]
-    return _columns(pairs, 0)
+    return _from_pairs(pairs, 0)
 
 
-def _documents(
+def _document_terms(
     values: Sequence[bytes | None], read: Callable[[bytes], Any], paths: Sequence[tuple[int, tuple[str, ...]]]
 ) -> dict[int, Extracted]:
     """Return the terms by field number. Works record by record, so that only one decoded document is in memory."""
-    found: dict[int, list[tuple[int, bytes]]] = {at: [] for at, _ in paths}
+    found: dict[int, list[tuple[int, bytes]]] = {field_number: [] for field_number, _ in paths}
     failures = dict.fromkeys(found, 0)
     for i, value in enumerate(values):
         if value is None:
             continue
         document = read(value)
-        for at, path in paths:
+        for field_number, path in paths:
             terms = None if document is _UNREADABLE else _terms(document, path)
             if terms is None:
-                failures[at] += 1
+                failures[field_number] += 1
             else:
                 for term in terms:
-                    found[at].append((i, term))
-    return {at: _columns(pairs, failures[at]) for at, pairs in found.items()}
+                    found[field_number].append((i, term))
+    return {field_number: _from_pairs(pairs, failures[field_number]) for field_number, pairs in found.items()}
 
 
 def _read_json(value: bytes) -> Any:
@@ -167,7 +171,7 @@ def _read_json(value: bytes) -> Any:
     if (
         len(value) > 2 * MAX_JSON_DEPTH
         and value.count(b"[") + value.count(b"{") > MAX_JSON_DEPTH
-        and _is_deep(document)
+        and _is_too_deep(document)
     ):
         return _UNREADABLE
     return document
@@ -182,7 +186,7 @@ def _read_cbor(value: bytes) -> Any:
         return _UNREADABLE
 
 
-def _is_deep(document: Any) -> bool:
+def _is_too_deep(document: Any) -> bool:
     """Return whether the document is nested deeper than `MAX_JSON_DEPTH`, without using recursion."""
     level = [document]
     for _ in range(MAX_JSON_DEPTH):
@@ -229,7 +233,7 @@ def _scalar(value: Any) -> tuple[bytes, ...] | None:
     if value is True or value is False:
         return (b"true" if value else b"false",)
     if type(value) is int:
-        return (b"%d" % value,) if value.bit_length() < _LONGEST_INT else None
+        return (b"%d" % value,) if value.bit_length() < _MAX_INT_BITS else None
     if type(value) is float:
         return (repr(value).encode(),)
     return ()

@@ -31,8 +31,8 @@ from flyq.secondary.part import MAX_SPAN, MAX_TERM
 MAGIC = b"FQSX"
 VERSION = 2
 ENTRIES_PER_BLOCK = 256
-PLACES_PER_ENTRY = 255
-PLACES_PER_BLOCK = 4_096
+OFFSETS_PER_ENTRY = 255
+OFFSETS_PER_BLOCK = 4_096
 """A block ends once it has at least this many offsets."""
 _FOOTER = struct.Struct(">4sHHqqiIQQQQIIIIQI")
 FOOTER_SIZE = _FOOTER.size
@@ -41,9 +41,9 @@ _COUNT = struct.Struct(">H")
 MARK = _COUNT
 ROW = struct.Struct(">QII")
 """A row of the table."""
-_LARGEST_BLOCK = 2 + ENTRIES_PER_BLOCK * (2 + MAX_TERM) + 4 * (PLACES_PER_BLOCK + PLACES_PER_ENTRY) + 4
+_MAX_BLOCK_BYTES = 2 + ENTRIES_PER_BLOCK * (2 + MAX_TERM) + 4 * (OFFSETS_PER_BLOCK + OFFSETS_PER_ENTRY) + 4
 
-Places: TypeAlias = "int | Sequence[int]"
+Offsets: TypeAlias = "int | Sequence[int]"
 """The candidate offsets of a term: a single one, or several in increasing order."""
 
 
@@ -51,7 +51,7 @@ class Postings(NamedTuple):
     """Sorted terms and the absolute offsets of each. A term may repeat."""
 
     terms: Sequence[bytes]
-    places: Sequence[Places]
+    offsets: Sequence[Offsets]
 
 
 class Footer(NamedTuple):
@@ -124,13 +124,13 @@ def decode_footer(tail: memoryview, file_size: int) -> Footer | None:
     if magic != MAGIC or version != VERSION or field_size > MAX_FIELD_TEXT:
         return None
     footer = Footer._make((base, next_offset, epoch, built_ms, build_ms, *counts[:-1], bytes(field_size)))
-    fits = (
+    valid = (
         0 <= base < next_offset <= base + MAX_SPAN
         and footer.size == file_size
         and footer.blocks <= footer.entries <= footer.blocks * ENTRIES_PER_BLOCK
         and (footer.blocks == 0) == (footer.blocks_size == 0)
     )
-    return footer if fits else None
+    return footer if valid else None
 
 
 def encode_marks(terms: Sequence[bytes]) -> bytes:
@@ -138,10 +138,10 @@ def encode_marks(terms: Sequence[bytes]) -> bytes:
     return struct.pack(f">{len(terms)}H", *map(crc16, terms))
 
 
-def encode_block(terms: Sequence[bytes], counts: bytes, places: Sequence[int], base: int) -> bytes:
-    """Encode a block. `places` has the offsets of all entries in order, and `counts` the number for each entry."""
+def encode_block(terms: Sequence[bytes], counts: bytes, offsets: Sequence[int], base: int) -> bytes:
+    """Encode a block. `offsets` has the offsets of all entries in order, and `counts` the number for each entry."""
     head = _COUNT.pack(len(terms)) + bytes(map(len, terms)) + counts
-    data = head + b"".join(terms) + struct.pack(f">{len(places)}I", *map(sub, places, repeat(base)))
+    data = head + b"".join(terms) + struct.pack(f">{len(offsets)}I", *map(sub, offsets, repeat(base)))
     return data + _CRC.pack(crc32c(data))
 
 
@@ -150,36 +150,36 @@ class Block:
 
     def __init__(self, data: memoryview, base: int) -> None:
         end = len(data) - _CRC.size
-        if not 2 < end <= _LARGEST_BLOCK or crc32c(data[:end]) != _CRC.unpack_from(data, end)[0]:
+        if not 2 < end <= _MAX_BLOCK_BYTES or crc32c(data[:end]) != _CRC.unpack_from(data, end)[0]:
             raise ValueError("block checksum mismatch")
         count = _COUNT.unpack_from(data)[0]
         self._base = base
         self._lengths = bytes(data[2 : 2 + count])
         self._counts = bytes(data[2 + count : 2 + 2 * count])
-        self._terms_at = 2 + 2 * count
-        self._places_at = self._terms_at + sum(self._lengths)
+        self._terms_start = 2 + 2 * count
+        self._offsets_start = self._terms_start + sum(self._lengths)
         self._data = data
-        if self._places_at + 4 * sum(self._counts) != end:
+        if self._offsets_start + 4 * sum(self._counts) != end:
             raise ValueError("the column lengths do not match the block size")
 
     def term(self, entry: int) -> bytes:
         """Return the term of an entry."""
-        at = self._terms_at + sum(self._lengths[:entry])
-        return bytes(self._data[at : at + self._lengths[entry]])
+        position = self._terms_start + sum(self._lengths[:entry])
+        return bytes(self._data[position : position + self._lengths[entry]])
 
-    def places(self, entry: int) -> Sequence[int]:
+    def offsets(self, entry: int) -> Sequence[int]:
         """Return the absolute offsets of an entry."""
-        at = self._places_at + 4 * sum(self._counts[:entry])
-        return [self._base + place for place in struct.unpack_from(f">{self._counts[entry]}I", self._data, at)]
+        position = self._offsets_start + 4 * sum(self._counts[:entry])
+        return [self._base + offset for offset in struct.unpack_from(f">{self._counts[entry]}I", self._data, position)]
 
     def lot(self) -> Postings:
         """Decode all entries."""
-        data = bytes(self._data[self._terms_at : self._places_at])
+        data = bytes(self._data[self._terms_start : self._offsets_start])
         bounds = accumulate(self._lengths, initial=0)
         terms = list(map(data.__getitem__, starmap(slice, pairwise(bounds))))
-        flat = struct.unpack_from(f">{sum(self._counts)}I", self._data, self._places_at)
-        places = list(map(add, flat, repeat(self._base)))
-        if len(places) == len(terms):
-            return Postings(terms, places)
+        flat = struct.unpack_from(f">{sum(self._counts)}I", self._data, self._offsets_start)
+        offsets = list(map(add, flat, repeat(self._base)))
+        if len(offsets) == len(terms):
+            return Postings(terms, offsets)
         bounds = accumulate(self._counts, initial=0)
-        return Postings(terms, list(map(places.__getitem__, starmap(slice, pairwise(bounds)))))
+        return Postings(terms, list(map(offsets.__getitem__, starmap(slice, pairwise(bounds)))))

@@ -14,19 +14,19 @@ from flyq.model.limits import KIB
 from flyq.secondary.file_format import (
     ENTRIES_PER_BLOCK,
     MARK,
-    PLACES_PER_BLOCK,
-    PLACES_PER_ENTRY,
+    OFFSETS_PER_BLOCK,
+    OFFSETS_PER_ENTRY,
     ROW,
     Footer,
-    Places,
+    Offsets,
     Postings,
     encode_block,
     encode_footer,
     encode_marks,
 )
 
-TEMPORARY = ".tmp"
-_AT_ONCE = 256 * KIB
+TEMPORARY_SUFFIX = ".tmp"
+_WRITE_BUFFER_BYTES = 256 * KIB
 
 
 class Span(NamedTuple):
@@ -55,13 +55,13 @@ def write_index(
 
     `lots` are chunks of postings in term order. `pace` is called with the bytes written, and may raise.
     """
-    temporary = path + TEMPORARY
+    temporary = path + TEMPORARY_SUFFIX
     fs.unlink(temporary)
     file = fs.open_append(temporary, exclusive=True)
     try:
         writer = _Writer(file, span, pace)
-        for lot in lots:
-            writer.add(lot)
+        for chunk in lots:
+            writer.add(chunk)
         writer.finish(wall_ms, elapsed_ms())
         file.sync()
     except BaseException:
@@ -83,15 +83,15 @@ class _Writer:
         self._names = bytearray()
         self._marks = bytearray()
         self._terms: list[bytes] = []
-        self._places: list[Places] = []
-        self._ready: list[bytes] = []
-        self._ready_size = 0
+        self._places: list[Offsets] = []
+        self._buffered_blocks: list[bytes] = []
+        self._buffered_bytes = 0
         self._position = 0
 
-    def add(self, lot: Postings) -> None:
+    def add(self, chunk: Postings) -> None:
         """Buffer a chunk of postings and encode each full group of `ENTRIES_PER_BLOCK` terms."""
-        self._terms += lot.terms
-        self._places += lot.places
+        self._terms += chunk.terms
+        self._places += chunk.offsets
         full = len(self._terms) // ENTRIES_PER_BLOCK * ENTRIES_PER_BLOCK
         for start in range(0, full, ENTRIES_PER_BLOCK):
             self._encode(
@@ -99,40 +99,40 @@ class _Writer:
             )
         del self._terms[:full], self._places[:full]
 
-    def _encode(self, terms: Sequence[bytes], places: Sequence[Places]) -> None:
+    def _encode(self, terms: Sequence[bytes], offsets: Sequence[Offsets]) -> None:
         """Encode one block if each term has a single offset, and otherwise as many blocks as needed."""
-        if set(map(type, places)) == {int}:
-            self._seal(terms, b"\x01" * len(terms), cast("Sequence[int]", places))
+        if set(map(type, offsets)) == {int}:
+            self._add_block(terms, b"\x01" * len(terms), cast("Sequence[int]", offsets))
             return
-        some: list[bytes] = []
-        counts, flat = bytearray(), array("q")
-        for term, known in zip(terms, places, strict=True):
-            listed = (known,) if isinstance(known, int) else known
-            for start in range(0, len(listed), PLACES_PER_ENTRY):
-                if len(some) == ENTRIES_PER_BLOCK or len(flat) >= PLACES_PER_BLOCK:
-                    self._seal(some, bytes(counts), flat)
-                    some, counts, flat = [], bytearray(), array("q")
-                entry = listed[start : start + PLACES_PER_ENTRY]
-                some.append(term)
+        block_terms: list[bytes] = []
+        counts, block_offsets = bytearray(), array("q")
+        for term, term_offsets in zip(terms, offsets, strict=True):
+            offset_list = (term_offsets,) if isinstance(term_offsets, int) else term_offsets
+            for start in range(0, len(offset_list), OFFSETS_PER_ENTRY):
+                if len(block_terms) == ENTRIES_PER_BLOCK or len(block_offsets) >= OFFSETS_PER_BLOCK:
+                    self._add_block(block_terms, bytes(counts), block_offsets)
+                    block_terms, counts, block_offsets = [], bytearray(), array("q")
+                entry = offset_list[start : start + OFFSETS_PER_ENTRY]
+                block_terms.append(term)
                 counts.append(len(entry))
-                flat.extend(entry)
-        self._seal(some, bytes(counts), flat)
+                block_offsets.extend(entry)
+        self._add_block(block_terms, bytes(counts), block_offsets)
 
-    def _seal(self, terms: Sequence[bytes], counts: bytes, places: Sequence[int]) -> None:
+    def _add_block(self, terms: Sequence[bytes], counts: bytes, offsets: Sequence[int]) -> None:
         self._table += ROW.pack(self._position, len(self._names), len(self._marks) // MARK.size)
         self._names += bytes((len(terms[0]),)) + terms[0]
         self._marks += encode_marks(terms)
-        block = encode_block(terms, counts, places, self._span.base)
-        self._ready.append(block)
-        self._ready_size += len(block)
+        block = encode_block(terms, counts, offsets, self._span.base)
+        self._buffered_blocks.append(block)
+        self._buffered_bytes += len(block)
         self._position += len(block)
-        if self._ready_size >= _AT_ONCE:
+        if self._buffered_bytes >= _WRITE_BUFFER_BYTES:
             self._flush()
         else:
             self._pace(0)
 
     def _flush(self) -> None:
-        data, self._ready, self._ready_size = b"".join(self._ready), [], 0
+        data, self._buffered_blocks, self._buffered_bytes = b"".join(self._buffered_blocks), [], 0
         self._write(data)
 
     def _write(self, data: bytes) -> None:

@@ -13,7 +13,7 @@ from flyq.secondary.file_format import FOOTER_SIZE, MARK, ROW, Block, Footer, Po
 from flyq.secondary.part import IndexDamaged, between
 from flyq.storage.files.file_cache import FileCache, Token
 
-MOST_BLOCKS = 128
+MAX_LOOKUP_BLOCKS = 128
 """The most blocks that a lookup reads from one file. If the term spans more, the lookup scans the log instead."""
 
 
@@ -34,8 +34,8 @@ class _Mapped:
 
     def first_term(self, block: int) -> bytes:
         """Return the first term of a block."""
-        at = ROW.unpack_from(self.table, block * ROW.size)[1]
-        return bytes(self.names[at + 1 : at + 1 + self.names[at]])
+        position = ROW.unpack_from(self.table, block * ROW.size)[1]
+        return bytes(self.names[position + 1 : position + 1 + self.names[position]])
 
     def block(self, number: int) -> Block:
         """Read and verify a block. Raises `ValueError`."""
@@ -44,17 +44,17 @@ class _Mapped:
         end = self.footer.blocks_size if last else ROW.unpack_from(self.table, (number + 1) * ROW.size)[0]
         return Block(self.view[start:end], self.footer.base)
 
-    def marked(self, number: int, mark: bytes) -> Iterator[int]:
+    def entries_with_mark(self, number: int, mark: bytes) -> Iterator[int]:
         """Yield the entries of a block whose term has the CRC-16 `mark`."""
         first = ROW.unpack_from(self.table, number * ROW.size)[2]
         last = number + 1 == self.footer.blocks
         end = self.footer.entries if last else ROW.unpack_from(self.table, (number + 1) * ROW.size)[2]
         marks = bytes(self.marks[first * MARK.size : end * MARK.size])
-        at = marks.find(mark)
-        while at >= 0:
-            if at % MARK.size == 0:
-                yield at // MARK.size
-            at = marks.find(mark, at + 1)
+        position = marks.find(mark)
+        while position >= 0:
+            if position % MARK.size == 0:
+                yield position // MARK.size
+            position = marks.find(mark, position + 1)
 
 
 class IndexFile:
@@ -97,9 +97,13 @@ class IndexFile:
                 first = mapped.first_term(number)
                 if first > term and not (prefix and first.startswith(term)):
                     break
-                if number - block == MOST_BLOCKS:
+                if number - block == MAX_LOOKUP_BLOCKS:
                     return None
-                found += _with_prefix(mapped.block(number).lot(), term) if prefix else _equal(mapped, number, term)
+                found += (
+                    _prefix_matches(mapped.block(number).lot(), term)
+                    if prefix
+                    else _exact_matches(mapped, number, term)
+                )
         except (ValueError, IndexError) as error:  # IndexError: a table entry points outside the file
             raise IndexDamaged(f"{self.path}: {error}") from None
         return between(sorted(set(found)), low, high)
@@ -148,22 +152,22 @@ class IndexFile:
         return _Mapped(mapped, view, footer)
 
 
-def _equal(mapped: _Mapped, block: int, term: bytes) -> Iterator[int]:
+def _exact_matches(mapped: _Mapped, block: int, term: bytes) -> Iterator[int]:
     """Yield the offsets of a term in a block. The block is read only if it has an entry with the term's CRC-16."""
-    read = None
-    for entry in mapped.marked(block, encode_marks([term])):
-        read = read or mapped.block(block)
-        if read.term(entry) == term:
-            yield from read.places(entry)
+    loaded = None
+    for entry in mapped.entries_with_mark(block, encode_marks([term])):
+        loaded = loaded or mapped.block(block)
+        if loaded.term(entry) == term:
+            yield from loaded.offsets(entry)
 
 
-def _with_prefix(lot: Postings, prefix: bytes) -> Iterator[int]:
+def _prefix_matches(postings: Postings, prefix: bytes) -> Iterator[int]:
     """Yield the offsets of the terms that start with `prefix`."""
-    for at in range(bisect_left(lot.terms, prefix), len(lot.terms)):
-        if not lot.terms[at].startswith(prefix):
+    for entry in range(bisect_left(postings.terms, prefix), len(postings.terms)):
+        if not postings.terms[entry].startswith(prefix):
             return
-        places = lot.places[at]
-        if isinstance(places, int):
-            yield places
+        offsets = postings.offsets[entry]
+        if isinstance(offsets, int):
+            yield offsets
         else:
-            yield from places
+            yield from offsets

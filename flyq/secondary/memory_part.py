@@ -15,19 +15,19 @@ from flyq.model.limits import MIB
 from flyq.secondary.file_format import Postings
 from flyq.secondary.part import MAX_TERM, between
 
-Places: TypeAlias = "int | array[int]"
+Offsets: TypeAlias = "int | array[int]"
 
-_COST_OF_A_TERM = 180
+_TERM_OVERHEAD = 180
 """The memory overhead of a term: its object, dictionary slot and first offset. Measured and rounded up."""
-_COST_OF_AN_ARRAY = 100
-_COST_OF_A_PLACE = 9
-MOST_BYTES = 32 * MIB
+_ARRAY_OVERHEAD = 100
+_OFFSET_OVERHEAD = 9
+MAX_PART_BYTES = 32 * MIB
 """A larger part is written to a file, because freeing or sorting it at once would hold the GIL for milliseconds."""
-MOST_PLACES = 256 * 1024
+MAX_PREFIX_OFFSETS = 256 * 1024
 """A prefix lookup with more candidate offsets scans the log instead."""
-SORTED_AT_ONCE = 4_096
-_BOUND_EVERY = 512
-_BOUNDS_OF_A_LOT = SORTED_AT_ONCE // _BOUND_EVERY
+SORT_RUN_TERMS = 4_096
+_BOUNDARY_INTERVAL = 512
+_BOUNDARIES_PER_CHUNK = SORT_RUN_TERMS // _BOUNDARY_INTERVAL
 
 
 class MemoryPart:
@@ -43,35 +43,35 @@ class MemoryPart:
         self.size = 0
         """The approximate memory use in bytes."""
         self.build_seconds = 0.0
-        self._places: dict[bytes, Places] = {}
+        self._offsets_by_term: dict[bytes, Offsets] = {}
 
     def __len__(self) -> int:
         """Return the number of distinct terms."""
-        return len(self._places)
+        return len(self._offsets_by_term)
 
-    def add(self, terms: Sequence[bytes], place: int) -> None:
-        """Add the terms of the batch at offset `place`. Call it in offset order. Long terms are truncated.
+    def add(self, terms: Sequence[bytes], offset: int) -> None:
+        """Add the terms of the batch at `offset`. Call it in offset order. Long terms are truncated.
 
         New terms are added with bulk operations, because a Python loop over them would dominate the indexing cost.
         """
-        places = self._places
+        offsets_by_term = self._offsets_by_term
         self.terms += len(terms)
         if max(map(len, terms), default=0) > MAX_TERM:
             terms = [term[:MAX_TERM] for term in terms]
-        fresh: dict[bytes, Places] = dict.fromkeys(terms, place)
+        new_terms: dict[bytes, Offsets] = dict.fromkeys(terms, offset)
         size = 0
-        for term in places.keys() & fresh.keys():
-            del fresh[term]
-            known = places[term]
-            if isinstance(known, int):
-                if known != place:
-                    places[term] = array("q", (known, place))
-                    size += _COST_OF_AN_ARRAY
-            elif known[-1] != place:
-                known.append(place)
-                size += _COST_OF_A_PLACE
-        places.update(fresh)
-        self.size += size + _COST_OF_A_TERM * len(fresh) + sum(map(len, fresh))
+        for term in offsets_by_term.keys() & new_terms.keys():
+            del new_terms[term]
+            term_offsets = offsets_by_term[term]
+            if isinstance(term_offsets, int):
+                if term_offsets != offset:
+                    offsets_by_term[term] = array("q", (term_offsets, offset))
+                    size += _ARRAY_OVERHEAD
+            elif term_offsets[-1] != offset:
+                term_offsets.append(offset)
+                size += _OFFSET_OVERHEAD
+        offsets_by_term.update(new_terms)
+        self.size += size + _TERM_OVERHEAD * len(new_terms) + sum(map(len, new_terms))
 
     def covered(self, next_offset: int, epoch: int, records: int, failures: int) -> None:
         """Record that all batches below `next_offset` were added. `epoch` is the leader epoch of the last."""
@@ -82,19 +82,19 @@ class MemoryPart:
     def find(self, term: bytes, *, prefix: bool, low: int, high: int) -> Sequence[int] | None:
         """See `IndexPart`."""
         if not prefix:
-            known = self._places.get(term)
-            return () if known is None else between(_listed(known), low, high)
+            term_offsets = self._offsets_by_term.get(term)
+            return () if term_offsets is None else between(_as_sequence(term_offsets), low, high)
         found: set[int] = set()
-        for candidate, known in self._places.items():
+        for candidate, term_offsets in self._offsets_by_term.items():
             if candidate.startswith(term):
-                found.update(_listed(known))
-                if len(found) > MOST_PLACES:
+                found.update(_as_sequence(term_offsets))
+                if len(found) > MAX_PREFIX_OFFSETS:
                     return None
         return between(sorted(found), low, high)
 
     def snapshot(self) -> Postings:
         """Return all terms and their offsets, unsorted."""
-        return Postings(list(self._places), list(self._places.values()))
+        return Postings(list(self._offsets_by_term), list(self._offsets_by_term.values()))
 
     def lots(self, pace: Callable[[int], None]) -> Iterator[Postings]:
         """Yield the postings in term order, in chunks.
@@ -102,20 +102,20 @@ class MemoryPart:
         One large sort would hold the GIL for too long, so the terms are sorted in runs of a few thousand, with `pace`
         called between them. Sampled terms then serve as boundaries: each chunk merges the runs' terms between two.
         """
-        terms, runs, bounds = iter(self._places), [], []
-        while run := sorted(islice(terms, SORTED_AT_ONCE)):
+        terms, runs, bounds = iter(self._offsets_by_term), [], []
+        while run := sorted(islice(terms, SORT_RUN_TERMS)):
             runs.append(run)
-            bounds += run[_BOUND_EVERY::_BOUND_EVERY]
+            bounds += run[_BOUNDARY_INTERVAL::_BOUNDARY_INTERVAL]
             pace(0)
         bounds.sort()
         starts = [0] * len(runs)
-        for bound in [*bounds[_BOUNDS_OF_A_LOT - 1 :: _BOUNDS_OF_A_LOT], None]:
+        for bound in [*bounds[_BOUNDARIES_PER_CHUNK - 1 :: _BOUNDARIES_PER_CHUNK], None]:
             ends = [len(run) if bound is None else bisect_left(run, bound) for run in runs]
-            lot = sorted(chain.from_iterable(run[a:b] for run, a, b in zip(runs, starts, ends, strict=True)))
+            chunk = sorted(chain.from_iterable(run[a:b] for run, a, b in zip(runs, starts, ends, strict=True)))
             starts = ends
-            if lot:
-                yield Postings(lot, list(map(self._places.__getitem__, lot)))
+            if chunk:
+                yield Postings(chunk, list(map(self._offsets_by_term.__getitem__, chunk)))
 
 
-def _listed(known: Places) -> Sequence[int]:
-    return (known,) if isinstance(known, int) else known
+def _as_sequence(term_offsets: Offsets) -> Sequence[int]:
+    return (term_offsets,) if isinstance(term_offsets, int) else term_offsets

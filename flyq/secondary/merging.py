@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from operator import itemgetter
 
 from flyq.model.limits import MIB
-from flyq.secondary.file_format import Places, Postings
+from flyq.secondary.file_format import Offsets, Postings
 from flyq.secondary.file_writer import Span
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.part import MAX_SPAN
@@ -24,15 +24,15 @@ MANY_FILES = 9
 LARGEST_BYTES = 128 * MIB
 
 
-def runs_of_files(pieces: Iterable[object]) -> list[list[IndexFile]]:
+def runs_of_files(parts: Iterable[object]) -> list[list[IndexFile]]:
     """Return the runs of two or more contiguous files that span at most `MAX_SPAN` offsets."""
     runs: list[list[IndexFile]] = [[]]
-    for piece in pieces:
-        if not isinstance(piece, IndexFile):
+    for part in parts:
+        if not isinstance(part, IndexFile):
             continue
-        if runs[-1] and runs[-1][-1].next_offset != piece.base:
+        if runs[-1] and runs[-1][-1].next_offset != part.base:
             runs.append([])
-        runs[-1].append(piece)
+        runs[-1].append(part)
     return [run for run in runs if len(run) > 1 and run[-1].next_offset - run[0].base <= MAX_SPAN]
 
 
@@ -53,51 +53,53 @@ def merged_span(field: str, files: Sequence[IndexFile]) -> Span:
 def merged_postings(files: Sequence[IndexFile]) -> Iterator[Postings]:
     """Yield the merged postings in term order, holding one block per file in memory. Raises `IndexDamaged`."""
     sources = [file.lots() for file in files]
-    held = [next(source, None) for source in sources]
-    while lots := [lot for lot in held if lot is not None]:
-        bound = min(lot.terms[-1] for lot in lots)
-        pairs: list[tuple[bytes, Places]] = []
-        for number, lot in enumerate(held):
-            if lot is not None:
-                end = bisect_right(lot.terms, bound)
-                pairs += zip(lot.terms[:end], lot.places[:end], strict=True)
-                more = end < len(lot.terms)
-                held[number] = Postings(lot.terms[end:], lot.places[end:]) if more else next(sources[number], None)
+    current_chunks = [next(source, None) for source in sources]
+    while remaining := [chunk for chunk in current_chunks if chunk is not None]:
+        bound = min(chunk.terms[-1] for chunk in remaining)
+        pairs: list[tuple[bytes, Offsets]] = []
+        for number, chunk in enumerate(current_chunks):
+            if chunk is not None:
+                end = bisect_right(chunk.terms, bound)
+                pairs += zip(chunk.terms[:end], chunk.offsets[:end], strict=True)
+                more = end < len(chunk.terms)
+                current_chunks[number] = (
+                    Postings(chunk.terms[end:], chunk.offsets[end:]) if more else next(sources[number], None)
+                )
         pairs.sort(key=itemgetter(0))  # stable, so each term's offsets stay in file order
-        yield _joined(pairs)
+        yield _combine_equal_terms(pairs)
 
 
-def _joined(pairs: Sequence[tuple[bytes, Places]]) -> Postings:
+def _combine_equal_terms(pairs: Sequence[tuple[bytes, Offsets]]) -> Postings:
     """Combine the offsets of equal terms."""
     found = dict(pairs)
     if len(found) < len(pairs):
-        places: dict[bytes, list[int]] = {term: [] for term in found}
-        for term, some in pairs:
-            places[term].extend((some,) if isinstance(some, int) else some)
-        return Postings(list(places), list(places.values()))
+        offsets: dict[bytes, list[int]] = {term: [] for term in found}
+        for term, term_offsets in pairs:
+            offsets[term].extend((term_offsets,) if isinstance(term_offsets, int) else term_offsets)
+        return Postings(list(offsets), list(offsets.values()))
     return Postings(list(found), list(found.values()))
 
 
 def files_to_merge(sizes: Sequence[int]) -> tuple[int, int] | None:
     """Given the sizes of contiguous files, return the range [first, end) to merge, or None if no merge is needed."""
-    for at_least, most in ((SMALL_FILES, SMALL_BYTES), (MANY_FILES, LARGEST_BYTES)):
-        found = _longest(sizes, at_least, most)
+    for min_files, max_bytes in ((SMALL_FILES, SMALL_BYTES), (MANY_FILES, LARGEST_BYTES)):
+        found = _longest_run(sizes, min_files, max_bytes)
         if found is not None:
             return found
     return None
 
 
-def _longest(sizes: Sequence[int], at_least: int, most: int) -> tuple[int, int] | None:
-    """Return the longest run worth merging that totals less than `most` bytes, preferring the oldest."""
+def _longest_run(sizes: Sequence[int], min_files: int, max_bytes: int) -> tuple[int, int] | None:
+    """Return the longest run worth merging that totals less than `max_bytes`, preferring the oldest."""
     best: tuple[int, int] | None = None
     first = total = 0
     for end, size in enumerate(sizes, 1):
         total += size
-        while total >= most and first < end:
+        while total >= max_bytes and first < end:
             total -= sizes[first]
             first += 1
         count = end - first
-        if count < at_least or (best is not None and count <= best[1] - best[0]):
+        if count < min_files or (best is not None and count <= best[1] - best[0]):
             continue
         if 2 * max(sizes[first:end]) <= total:
             best = (first, end)

@@ -36,12 +36,14 @@ def find_files(fs: FileSystem, partition_directory: str, *, verify: bool = False
         return []
     cache = FileCache()
     found = [
-        _look(fs, cache, f"{directory}/{name}", verify) for name in fs.list_dir(directory) if name.endswith(SUFFIX)
+        _inspect_file(fs, cache, f"{directory}/{name}", verify)
+        for name in fs.list_dir(directory)
+        if name.endswith(SUFFIX)
     ]
     return sorted(found, key=lambda file: (file.field, file.base_offset, file.path))
 
 
-def _look(fs: FileSystem, cache: FileCache, path: str, verify: bool) -> FoundFile:
+def _inspect_file(fs: FileSystem, cache: FileCache, path: str, verify: bool) -> FoundFile:
     try:
         file = IndexFile(fs, cache, path)
         if verify:

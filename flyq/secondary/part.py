@@ -4,8 +4,6 @@ A part indexes the offsets [base, next_offset). For a term (an indexed value) it
 every matching batch; the caller reads those batches to remove false positives. If the indexed records are later
 replaced, the leader epoch of the part's last offset no longer matches the log, because an offset and epoch identify a
 record and all records before it.
-
-In this package, a *piece* is a part, *places* are candidate offsets, and a *lot* is a chunk of terms and their offsets.
 """
 
 from __future__ import annotations
@@ -45,9 +43,9 @@ class IndexPart(Protocol):
         ...
 
 
-def between(places: Sequence[int], low: int, high: int) -> Sequence[int]:
-    """Return the offsets in [low, high) of sorted `places`. If `low` is not among them, include the one before it."""
-    first = bisect_left(places, low)
-    if first and (first == len(places) or places[first] != low):
+def between(offsets: Sequence[int], low: int, high: int) -> Sequence[int]:
+    """Return the sorted `offsets` that are in [low, high). If `low` is absent, also include the last one below it."""
+    first = bisect_left(offsets, low)
+    if first and (first == len(offsets) or offsets[first] != low):
         first -= 1
-    return places[first : bisect_left(places, high)]
+    return offsets[first : bisect_left(offsets, high)]

@@ -24,7 +24,7 @@ from flyq.secondary.file_format import Postings
 from flyq.secondary.file_writer import Span, write_index
 from flyq.secondary.index_directory import DIRECTORY, open_directory, path_of
 from flyq.secondary.index_file import IndexFile
-from flyq.secondary.memory_part import MOST_BYTES, MemoryPart
+from flyq.secondary.memory_part import MAX_PART_BYTES, MemoryPart
 from flyq.secondary.merging import files_to_merge, merged_postings, merged_span, runs_of_files
 from flyq.secondary.part import MAX_SPAN, IndexDamaged
 from flyq.storage.files.file_cache import FileCache
@@ -37,6 +37,7 @@ WORTH_A_FILE = MIB
 into the next segment, if that is also sealed and below the high watermark."""
 
 Pace = Callable[[int], None]
+"""A throttling callback. It receives the number of bytes read or written, and may block, or raise to cancel."""
 
 
 class PartitionIndex:
@@ -47,7 +48,7 @@ class PartitionIndex:
         self._fs = fs
         self._cache = cache
         self._clock = clock
-        self._owner = log.identity.topic_id
+        self._topic_id = log.identity.topic_id
         self._directory = f"{log.directory}/{DIRECTORY}"
         self._lock = threading.Lock()
         self._fields: dict[str, FieldIndex] = {}
@@ -55,9 +56,9 @@ class PartitionIndex:
         self.changes = 0
         """Incremented when a part is discarded, to signal that there is indexing to do."""
         self._extractors: dict[tuple[IndexField, ...], Extractor] = {}
-        self._asked: set[str] = set()
+        self._pending_rebuilds: set[str] = set()
         """Fields whose rebuild was requested before the directory was opened."""
-        self._unwanted: list[AnyPiece] = []
+        self._discarded: list[AnyPiece] = []
         """Discarded parts. The indexing thread deletes their files before it builds others with the same names."""
 
     # -- any thread ---------------------------------------------------------------------------------------
@@ -67,54 +68,54 @@ class PartitionIndex:
         """The indexed fields."""
         return tuple(self._fields)
 
-    def pieces(self, field: str) -> tuple[AnyPiece, ...]:
+    def parts(self, field: str) -> tuple[AnyPiece, ...]:
         """Return the usable parts of a field's index, which are empty if the field is not indexed."""
-        known = self._fields.get(field)
-        return () if known is None else known.current(self.log)
+        field_index = self._fields.get(field)
+        return () if field_index is None else field_index.current(self.log)
 
     def find(
-        self, piece: AnyPiece, term: bytes, *, prefix: bool, low: int, high: int
+        self, part: AnyPiece, term: bytes, *, prefix: bool, low: int, high: int
     ) -> tuple[int, Sequence[int] | None]:
         """Return a part's next offset and its candidate offsets (see `IndexPart`). Raises `IndexDamaged`, `OSError`."""
-        if isinstance(piece, IndexFile):
-            return piece.next_offset, piece.find(term, prefix=prefix, low=low, high=high)
+        if isinstance(part, IndexFile):
+            return part.next_offset, part.find(term, prefix=prefix, low=low, high=high)
         with self._lock:
-            end = piece.next_offset
-            return end, piece.find(term, prefix=prefix, low=low, high=min(high, end))
+            end = part.next_offset
+            return end, part.find(term, prefix=prefix, low=low, high=min(high, end))
 
-    def damaged(self, field: str, piece: AnyPiece, reason: str) -> None:
+    def damaged(self, field: str, part: AnyPiece, reason: str) -> None:
         """Discard a damaged part, so that its range is indexed again."""
         with self._lock:
-            known = self._fields.get(field)
-            if known is not None and piece in known.pieces:
-                known.lost(piece, reason)
-                self._unwanted.append(piece)
+            field_index = self._fields.get(field)
+            if field_index is not None and part in field_index.parts:
+                field_index.discard(part, reason)
+                self._discarded.append(part)
                 self.changes += 1
 
     def rebuild(self, fields: Collection[str]) -> int:
         """Discard the indexes of `fields` and return their number. Lookups scan until they are rebuilt. No I/O."""
         with self._lock:
             if not self._opened:
-                self._asked.update(fields)
+                self._pending_rebuilds.update(fields)
                 return len(fields)
-            chosen = [known for text, known in self._fields.items() if text in fields]
-            for known in chosen:
-                self._unwanted += known.pieces
-                known.drop_all("a rebuild was requested")
-            self.changes += bool(chosen)
-        return len(chosen)
+            field_indexes = [field_index for text, field_index in self._fields.items() if text in fields]
+            for field_index in field_indexes:
+                self._discarded += field_index.parts
+                field_index.drop_all("a rebuild was requested")
+            self.changes += bool(field_indexes)
+        return len(field_indexes)
 
     def indexed_to(self, field: str) -> int:
         """Return the offset below which the field is indexed without gaps."""
-        known, end = self._fields.get(field), self.log.high_watermark
-        if known is None:
+        field_index, end = self._fields.get(field), self.log.high_watermark
+        if field_index is None:
             return self.log.log_start_offset
-        return next((low for low, _ in known.gaps(self.log, end)), end)
+        return next((low for low, _ in field_index.gaps(self.log, end)), end)
 
     @property
     def memory(self) -> int:
         """The bytes used by in-memory parts."""
-        return sum(part.size for _, part in self._parts())
+        return sum(part.size for _, part in self._memory_parts())
 
     def describe(self, fields: Iterable[IndexField]) -> list[FieldDescription]:
         """Return the statistics of `fields`. A field not configured yet is reported as one gap. No I/O, no lock."""
@@ -124,15 +125,15 @@ class PartitionIndex:
     def caught_up(self) -> None:
         """Record that every field is indexed up to the high watermark."""
         end, now = self.log.high_watermark, self._clock.monotonic()
-        for known in self._fields.values():
-            known.reached(end, end, now)
+        for field_index in self._fields.values():
+            field_index.record_progress(end, end, now)
 
-    def lots(self, piece: AnyPiece) -> Iterable[Postings]:
+    def lots(self, part: AnyPiece) -> Iterable[Postings]:
         """Return the current postings of a part. Raises `IndexDamaged`."""
-        if isinstance(piece, IndexFile):
-            return piece.lots()
+        if isinstance(part, IndexFile):
+            return part.lots()
         with self._lock:
-            return [piece.snapshot()]
+            return [part.snapshot()]
 
     # -- building -----------------------------------------------------------------------------------------
 
@@ -147,20 +148,20 @@ class PartitionIndex:
         found: dict[str, list[IndexFile]] = {}
         damaged: list[str] = []
         if not self._opened:
-            found, damaged = open_directory(self._fs, self._directory, self._owner, wanted, self._cache)
-        known, now = self._fields, self._clock.monotonic()
+            found, damaged = open_directory(self._fs, self._directory, self._topic_id, wanted, self._cache)
+        previous, now = self._fields, self._clock.monotonic()
         with self._lock:
             self._fields = {
-                field.text: known.get(field.text) or FieldIndex(field, found.get(field.text, ()), now)
+                field.text: previous.get(field.text) or FieldIndex(field, found.get(field.text, ()), now)
                 for field in fields
             }
             self._opened = True
-        self.rebuild(self._asked)
-        self._asked.clear()
+        self.rebuild(self._pending_rebuilds)
+        self._pending_rebuilds.clear()
         self._extractors.clear()
-        for text in known.keys() - set(wanted):
-            for piece in known[text].pieces:
-                _remove(piece)
+        for text in previous.keys() - set(wanted):
+            for part in previous[text].parts:
+                _remove(part)
         return damaged
 
     def step(self, pace: Pace) -> bool:
@@ -170,60 +171,60 @@ class PartitionIndex:
         Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`.
         """
         self._prune()
-        end, began = self.log.high_watermark, self._clock.monotonic()
+        end, started = self.log.high_watermark, self._clock.monotonic()
         gaps = {}
-        for text, known in self._fields.items():
-            gap = next(known.gaps(self.log, end), None)
-            known.reached(end if gap is None else gap[0], end, began)
+        for text, field_index in self._fields.items():
+            gap = next(field_index.gaps(self.log, end), None)
+            field_index.record_progress(end if gap is None else gap[0], end, started)
             if gap is not None:
                 gaps[text] = gap
         if not gaps:
             return False
-        at = min(low for low, _ in gaps.values())
-        chosen = [self._fields[text] for text, gap in gaps.items() if gap[0] == at]
-        limit = min(high if low == at else low for low, high in gaps.values())
-        sealed = self._sealed_end(at, end)
-        parts = [known.part_at(at) for known in chosen]
+        offset = min(low for low, _ in gaps.values())
+        field_indexes = [self._fields[text] for text, gap in gaps.items() if gap[0] == offset]
+        limit = min(high if low == offset else low for low, high in gaps.values())
+        sealed = self._sealed_end(offset, end)
+        parts = [field_index.part_at(offset) for field_index in field_indexes]
         for part in parts:
             limit = min(limit, part.base + MAX_SPAN)
         if sealed is not None:
             limit = min(limit, sealed)
         try:
-            read = self.log.read(at, READ_BYTES, end)
+            read = self.log.read(offset, READ_BYTES, end)
         except OffsetOutOfRange:
             return True  # the log start offset has advanced
         if read is None or not len(read.data):
             return False
-        self._take(memoryview(read.data), limit, chosen, parts, pace)
-        elapsed = self._clock.monotonic() - began
-        for known, part in zip(chosen, parts, strict=True):
+        self._index_batches(memoryview(read.data), limit, field_indexes, parts, pace)
+        elapsed = self._clock.monotonic() - started
+        for field_index, part in zip(field_indexes, parts, strict=True):
             part.build_seconds += elapsed / len(parts)
-            if self._is_complete(known, part, sealed, end):
-                self._write_down(known, part, pace)
+            if self._is_complete(field_index, part, sealed, end):
+                self._write_memory_part(field_index, part, pace)
         return True
 
-    def _take(
-        self, data: memoryview, limit: int, chosen: Sequence[FieldIndex], parts: Sequence[MemoryPart], pace: Pace
+    def _index_batches(
+        self, data: memoryview, limit: int, field_indexes: Sequence[FieldIndex], parts: Sequence[MemoryPart], pace: Pace
     ) -> None:
         """Index the batches that begin below `limit`."""
-        extractor = self._extractor(chosen)
+        extractor = self._extractor(field_indexes)
         for position, header in iter_headers(data):
             if header.base_offset >= limit:
                 return
-            found = extractor.of_batch(data[position : position + header.size], header)
+            found = extractor.extract_batch(data[position : position + header.size], header)
             with self._lock:
-                for known, part, of_field in zip(chosen, parts, found, strict=True):
-                    part.add(of_field.terms, max(header.base_offset, part.base))
+                for field_index, part, extracted in zip(field_indexes, parts, found, strict=True):
+                    part.add(extracted.terms, max(header.base_offset, part.base))
                     covered = min(header.next_offset, limit)
-                    part.covered(covered, header.leader_epoch, header.record_count, of_field.failures)
-                    if part not in known.pieces:
-                        known.put(part)
+                    part.covered(covered, header.leader_epoch, header.record_count, extracted.failures)
+                    if part not in field_index.parts:
+                        field_index.put(part)
             pace(header.size)
-            if any(part.size >= MOST_BYTES for part in parts):  # a small read can hold many compressed terms
+            if any(part.size >= MAX_PART_BYTES for part in parts):  # a small read can hold many compressed terms
                 return
 
-    def _extractor(self, chosen: Sequence[FieldIndex]) -> Extractor:
-        key = tuple(known.field for known in chosen)
+    def _extractor(self, field_indexes: Sequence[FieldIndex]) -> Extractor:
+        key = tuple(field_index.field for field_index in field_indexes)
         if key not in self._extractors:
             self._extractors[key] = Extractor(key)
         return self._extractors[key]
@@ -231,18 +232,18 @@ class PartitionIndex:
     def _prune(self) -> None:
         """Discard the parts whose records were deleted or replaced, and delete the files of all discarded parts."""
         with self._lock:
-            unwanted, self._unwanted = self._unwanted, []
-        for piece in unwanted:
-            _remove(piece)
-        for known in self._fields.values():
-            stale = [piece for piece in known.pieces if not holds(self.log, piece)]
-            for piece in stale:
+            discarded, self._discarded = self._discarded, []
+        for part in discarded:
+            _remove(part)
+        for field_index in self._fields.values():
+            stale = [part for part in field_index.parts if not holds(self.log, part)]
+            for part in stale:
                 with self._lock:
-                    if piece.next_offset <= self.log.log_start_offset:
-                        known.drop(piece)
+                    if part.next_offset <= self.log.log_start_offset:
+                        field_index.drop(part)
                     else:
-                        known.lost(piece, "the indexed records were replaced")
-                _remove(piece)
+                        field_index.discard(part, "the indexed records were replaced")
+                _remove(part)
 
     def _sealed_end(self, offset: int, end: int) -> int | None:
         """Return the next offset of the segment containing `offset` if it is sealed and below `end`, else None."""
@@ -251,37 +252,37 @@ class PartitionIndex:
                 return segment.next_offset if segment.sealed and segment.next_offset <= end else None
         return None
 
-    def _is_complete(self, known: FieldIndex, part: MemoryPart, sealed: int | None, end: int) -> bool:
-        at = part.next_offset
-        if part.size >= MOST_BYTES or any(piece.base == at for piece in known.pieces):
+    def _is_complete(self, field_index: FieldIndex, part: MemoryPart, sealed: int | None, end: int) -> bool:
+        offset = part.next_offset
+        if part.size >= MAX_PART_BYTES or any(other.base == offset for other in field_index.parts):
             return True
-        if sealed is None or at < sealed:
-            return at - part.base >= MAX_SPAN
-        return part.size >= WORTH_A_FILE or self._sealed_end(at, end) is None
+        if sealed is None or offset < sealed:
+            return offset - part.base >= MAX_SPAN
+        return part.size >= WORTH_A_FILE or self._sealed_end(offset, end) is None
 
-    def _write_down(self, known: FieldIndex, part: MemoryPart, pace: Pace) -> None:
+    def _write_memory_part(self, field_index: FieldIndex, part: MemoryPart, pace: Pace) -> None:
         """Write an in-memory part to a file."""
-        text = known.field.text
+        text = field_index.field.text
         span = Span(text, part.base, part.next_offset, part.epoch, part.records, part.terms, part.failures)
-        self._write(known, [part], span, part.lots(pace), part.build_seconds, pace)
+        self._write(field_index, [part], span, part.lots(pace), part.build_seconds, pace)
 
     def _write(
         self,
-        known: FieldIndex,
+        field_index: FieldIndex,
         sources: Sequence[AnyPiece],
         span: Span,
         lots: Iterable[Postings],
-        worked: float,
+        build_seconds: float,
         pace: Pace,
     ) -> None:
-        """Write a file that replaces `sources`. `worked` is the build time already spent, in seconds."""
+        """Write a file that replaces `sources`. `build_seconds` is the build time already spent, in seconds."""
         clock = self._clock
-        began = clock.monotonic() - worked
+        started = clock.monotonic() - build_seconds
         directory = self.log.subdirectory(DIRECTORY)
-        path = path_of(directory, self._owner, span.field, span.base, span.next_offset)
+        path = path_of(directory, self._topic_id, span.field, span.base, span.next_offset)
 
         def elapsed_ms() -> int:
-            return int((clock.monotonic() - began) * 1000)
+            return int((clock.monotonic() - started) * 1000)
 
         write_index(self._fs, path, span, lots, pace, wall_ms=clock.wall_ms(), elapsed_ms=elapsed_ms)
         try:
@@ -289,11 +290,11 @@ class PartitionIndex:
         except IndexDamaged as error:
             raise OSError(errno.EIO, str(error), path) from None
         with self._lock:
-            taken = known.put(file, sources)
-            if taken:
-                known.last_build_ms, known.last_built_at_ms = file.footer.build_ms, file.footer.built_ms
-                known.reasons = [row for row in known.reasons if not file.base <= row[0] < file.next_offset]
-        if not taken:
+            installed = field_index.put(file, sources)
+            if installed:
+                field_index.last_build_ms, field_index.last_built_at_ms = file.footer.build_ms, file.footer.built_ms
+                field_index.reasons = [row for row in field_index.reasons if not file.base <= row[0] < file.next_offset]
+        if not installed:
             file.remove()
 
     def spill(self, pace: Pace) -> None:
@@ -301,50 +302,50 @@ class PartitionIndex:
 
         If the write raises `OSError`, the part is discarded and rebuilt later.
         """
-        largest = max(self._parts(), key=lambda one: one[1].size, default=None)
+        largest = max(self._memory_parts(), key=lambda pair: pair[1].size, default=None)
         if largest is None:
             return
-        known, part = largest
+        field_index, part = largest
         try:
-            self._write_down(known, part, pace)
+            self._write_memory_part(field_index, part, pace)
         except OSError as error:
             with self._lock:
-                known.lost(part, f"the index exceeded its memory limit and could not be written: {error}")
+                field_index.discard(part, f"the index exceeded its memory limit and could not be written: {error}")
                 self.changes += 1
             raise
 
     def merge(self, pace: Pace) -> bool:
         """Merge one run of files, or return False if no merge is needed. Raises `OSError`."""
-        for known in self._fields.values():
-            for run in runs_of_files(known.current(self.log)):
-                chosen = files_to_merge([file.footer.size for file in run])
-                if chosen is None:
+        for field_index in self._fields.values():
+            for run in runs_of_files(field_index.current(self.log)):
+                merge_range = files_to_merge([file.footer.size for file in run])
+                if merge_range is None:
                     continue
-                sources = run[chosen[0] : chosen[1]]
+                sources = run[merge_range[0] : merge_range[1]]
                 try:
-                    span = merged_span(known.field.text, sources)
-                    self._write(known, sources, span, merged_postings(sources), 0.0, pace)
+                    span = merged_span(field_index.field.text, sources)
+                    self._write(field_index, sources, span, merged_postings(sources), 0.0, pace)
                 except IndexDamaged as error:
-                    self._verify(known, sources, str(error))
+                    self._discard_damaged_files(field_index, sources, str(error))
                     return True
                 for file in sources:
                     _remove(file)
                 return True
         return False
 
-    def _verify(self, known: FieldIndex, files: Sequence[IndexFile], reason: str) -> None:
+    def _discard_damaged_files(self, field_index: FieldIndex, files: Sequence[IndexFile], reason: str) -> None:
         """Find and discard the damaged files among the sources of a failed merge."""
         for file in files:
             try:
                 file.verify()
             except IndexDamaged:
-                self.damaged(known.field.text, file, reason)
+                self.damaged(field_index.field.text, file, reason)
 
-    def _parts(self) -> list[tuple[FieldIndex, MemoryPart]]:
-        return [(f, piece) for f in self._fields.values() for piece in f.pieces if isinstance(piece, MemoryPart)]
+    def _memory_parts(self) -> list[tuple[FieldIndex, MemoryPart]]:
+        return [(f, part) for f in self._fields.values() for part in f.parts if isinstance(part, MemoryPart)]
 
 
-def _remove(piece: AnyPiece) -> None:
-    if isinstance(piece, IndexFile):
+def _remove(part: AnyPiece) -> None:
+    if isinstance(part, IndexFile):
         with contextlib.suppress(OSError):  # the next startup finds the file again
-            piece.remove()
+            part.remove()

@@ -27,7 +27,7 @@ from flyq.secondary.partition_index import PartitionIndex
 
 EDGE = -1
 """A value for `Query.start`: begin at the log start offset, or at the high watermark if `newest_first`."""
-_CHUNK = MIB // 4
+_CHUNK_BYTES = MIB // 4
 
 
 class Query(msgspec.Struct, frozen=True):
@@ -62,7 +62,7 @@ class Found(msgspec.Struct):
     scanned: int
 
 
-class _Stop(Exception):
+class _LimitReached(Exception):
     """The search has reached a limit."""
 
 
@@ -70,26 +70,28 @@ class _RestartSearch(Exception):
     """An index part was discarded, so the search must reload the list of parts."""
 
 
-def search(index: PartitionIndex, query: Query, pause: Callable[[int], None], is_late: Callable[[], bool]) -> Found:
-    """Run a lookup, in a worker thread. `pause` is called with the size of each batch that is examined.
+def search(
+    index: PartitionIndex, query: Query, pace: Callable[[int], None], deadline_passed: Callable[[], bool]
+) -> Found:
+    """Run a lookup, in a worker thread. `pace` throttles it, and receives the size of each examined batch.
 
     Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`.
     """
-    walk = _Search(index, query, pause, is_late)
-    walk.run()
-    return walk.found
+    lookup = _Search(index, query, pace, deadline_passed)
+    lookup.run()
+    return lookup.found
 
 
 class _Search:
     def __init__(
-        self, index: PartitionIndex, query: Query, pause: Callable[[int], None], is_late: Callable[[], bool]
+        self, index: PartitionIndex, query: Query, pace: Callable[[int], None], deadline_passed: Callable[[], bool]
     ) -> None:
         log = index.log
         self._index = index
         self._log = log
         self._query = query
-        self._pause = pause
-        self._is_late = is_late
+        self._pace = pace
+        self._deadline_passed = deadline_passed
         self._term = query.value[:MAX_TERM]
         self._prefix = query.prefix and len(query.value) <= MAX_TERM
         self._extractor = Extractor([query.field])
@@ -100,8 +102,8 @@ class _Search:
                 self._high = min(watermark, query.start)
             else:
                 self._low = max(start, query.start)
-        self._began = self._low, self._high
-        self._pieces = index.pieces(query.field.text)
+        self._initial_range = self._low, self._high
+        self._parts = index.parts(query.field.text)
         self._size = 0
         indexed_to = index.indexed_to(query.field.text)
         self.found = Found([], [], EDGE, watermark, start, min(indexed_to, watermark), 0)
@@ -110,46 +112,46 @@ class _Search:
         """Fill `found`. Invariant: [low, high) is the range that remains to be searched."""
         try:
             while self._low < self._high:
-                self._check()
+                self._check_limits()
                 try:
                     if self._query.newest_first:
                         self._backwards()
                     else:
                         self._forwards()
                 except _RestartSearch:
-                    self._pieces = self._index.pieces(self._query.field.text)
-        except _Stop:
+                    self._parts = self._index.parts(self._query.field.text)
+        except _LimitReached:
             self.found.next = self._high if self._query.newest_first else self._low
 
-    def _check(self) -> None:
-        """Raise `_Stop` at the scan or time limit, but only after some progress."""
-        if (self._low, self._high) == self._began:
+    def _check_limits(self) -> None:
+        """Raise `_LimitReached` at the scan or time limit, but only after some progress."""
+        if (self._low, self._high) == self._initial_range:
             return
-        if self.found.scanned >= self._query.max_scan_bytes or self._is_late():
-            raise _Stop
+        if self.found.scanned >= self._query.max_scan_bytes or self._deadline_passed():
+            raise _LimitReached
 
     # -- oldest first -------------------------------------------------------------------------------------
 
     def _forwards(self) -> None:
         """Search the next index part, or scan the gap before it."""
         end = self._high
-        for piece in self._pieces:
-            if piece.next_offset <= self._low:
+        for part in self._parts:
+            if part.next_offset <= self._low:
                 continue
-            if piece.base > self._low:
-                end = min(end, piece.base)
+            if part.base > self._low:
+                end = min(end, part.base)
                 break
-            places = self._places(piece, self._low, end)
-            if places is None:
-                end = min(end, piece.next_offset)
+            result = self._find_candidates(part, self._low, end)
+            if result is None:
+                end = min(end, part.next_offset)
                 break
-            covered, hits = places
-            for number, place in enumerate(hits):
-                at = place if number else max(place, self._low)
-                if at >= self._low:  # otherwise its batch was already examined
-                    self._check()
-                    for batch, header in islice(self._read(at, 1), 1):
-                        self._look(batch, header)
+            covered, hits = result
+            for number, candidate in enumerate(hits):
+                offset = candidate if number else max(candidate, self._low)
+                if offset >= self._low:  # otherwise its batch was already examined
+                    self._check_limits()
+                    for batch, header in islice(self._read(offset, 1), 1):
+                        self._collect_matches(batch, header)
                         self._low = max(self._low, header.next_offset)
             self._low = max(self._low, min(covered, end))
             return
@@ -157,14 +159,14 @@ class _Search:
 
     def _scan_to(self, end: int) -> None:
         while self._low < end:
-            self._check()
+            self._check_limits()
             before = self._low
-            for batch, header in self._read(before, _CHUNK):
+            for batch, header in self._read(before, _CHUNK_BYTES):
                 if header.base_offset >= end:
                     break
-                self._look(batch, header)
+                self._collect_matches(batch, header)
                 self._low = max(self._low, header.next_offset)
-                self._check()
+                self._check_limits()
             if self._low == before:
                 self._low = end if self._log.log_start_offset <= before else max(before, self._log.log_start_offset)
 
@@ -183,81 +185,81 @@ class _Search:
     # -- newest first -------------------------------------------------------------------------------------
 
     def _backwards(self) -> None:
-        down = self._low
-        for piece in reversed(self._pieces):
-            if piece.base >= self._high:
+        scan_start = self._low
+        for part in reversed(self._parts):
+            if part.base >= self._high:
                 continue
-            if piece.next_offset < self._high:
-                down = max(down, piece.next_offset)
+            if part.next_offset < self._high:
+                scan_start = max(scan_start, part.next_offset)
                 break
-            low = max(piece.base, self._low)
-            places = self._places(piece, low, self._high)
-            if places is None:
-                down = low
+            low = max(part.base, self._low)
+            result = self._find_candidates(part, low, self._high)
+            if result is None:
+                scan_start = low
                 break
-            for place in reversed(places[1]):
-                at = max(place, low)
-                if at < self._high:
-                    self._check()
-                    for batch, header in islice(self._read(at, 1), 1):
-                        self._look(batch, header)
+            for candidate in reversed(result[1]):
+                offset = max(candidate, low)
+                if offset < self._high:
+                    self._check_limits()
+                    for batch, header in islice(self._read(offset, 1), 1):
+                        self._collect_matches(batch, header)
                         self._high = max(min(self._high, header.base_offset), self._low)
             self._high = min(self._high, low)
             return
-        self._scan_down(down)
+        self._scan_backwards(scan_start)
 
-    def _scan_down(self, down: int) -> None:
-        for batch, _ in self._log.backwards(self._high, _CHUNK):
+    def _scan_backwards(self, scan_start: int) -> None:
+        for batch, _ in self._log.backwards(self._high, _CHUNK_BYTES):
             header = parse_header(batch)
-            if header.next_offset <= down:
+            if header.next_offset <= scan_start:
                 break
-            self._look(memoryview(batch), header)
+            self._collect_matches(memoryview(batch), header)
             self._high = max(min(self._high, header.base_offset), self._low)
-            if self._high <= down:
+            if self._high <= scan_start:
                 return
-            self._check()
-        self._high = min(self._high, down)
+            self._check_limits()
+        self._high = min(self._high, scan_start)
 
     # -- both ---------------------------------------------------------------------------------------------
 
-    def _places(self, piece: AnyPiece, low: int, high: int) -> tuple[int, list[int]] | None:
+    def _find_candidates(self, part: AnyPiece, low: int, high: int) -> tuple[int, list[int]] | None:
         """Return a part's next offset and its candidate offsets, or None if the log must be scanned instead."""
         try:
-            covered, places = self._index.find(piece, self._term, prefix=self._prefix, low=low, high=high)
-            if places is not None and (piece.footer if isinstance(piece, IndexFile) else piece).failures:
-                also_covered, unindexed = self._index.find(piece, UNINDEXED, prefix=False, low=low, high=high)
-                covered = min(covered, also_covered)
-                places = None if unindexed is None else sorted({*places, *unindexed})
+            covered, candidates = self._index.find(part, self._term, prefix=self._prefix, low=low, high=high)
+            if candidates is not None and (part.footer if isinstance(part, IndexFile) else part).failures:
+                unindexed_end, unindexed = self._index.find(part, UNINDEXED, prefix=False, low=low, high=high)
+                covered = min(covered, unindexed_end)
+                candidates = None if unindexed is None else sorted({*candidates, *unindexed})
         except IndexDamaged as error:
-            self._index.damaged(self._query.field.text, piece, str(error))
+            self._index.damaged(self._query.field.text, part, str(error))
             raise _RestartSearch from None
         except OSError:  # for example, out of file descriptors; an index error must not fail the lookup
             return None
-        return None if places is None else (covered, list(places))
+        return None if candidates is None else (covered, list(candidates))
 
-    def _look(self, batch: memoryview, header: BatchHeader) -> None:
-        """Add the batch's matches in [low, high) to the result. Raises `_Stop` at a limit."""
+    def _collect_matches(self, batch: memoryview, header: BatchHeader) -> None:
+        """Add the batch's matches in [low, high) to the result. Raises `_LimitReached` at a limit."""
         self.found.scanned += header.size
-        self._pause(header.size)
+        self._pace(header.size)
         offsets = self._matching(batch, header)
         if not offsets:
             return
         query, found = self._query, self.found
         if found.batches and self._size + header.size > query.max_bytes:
-            raise _Stop
+            raise _LimitReached
         if query.newest_first:
             offsets.reverse()
-        taken = offsets[: query.limit - len(found.offsets)]
+        accepted = offsets[: query.limit - len(found.offsets)]
         found.batches.append(bytes(batch))  # copied, so that the whole read buffer is not kept alive
-        found.offsets += taken
+        found.offsets += accepted
         self._size += header.size
         if len(found.offsets) == query.limit:
             if query.newest_first:
-                self._high = taken[-1]
+                self._high = accepted[-1]
             else:
-                self._low = taken[-1] + 1
+                self._low = accepted[-1] + 1
             if self._low < self._high:
-                raise _Stop
+                raise _LimitReached
 
     def _matching(self, batch: memoryview, header: BatchHeader) -> list[int]:
         """Return the sorted offsets of the batch's matching records in [low, high), excluding deleted ones."""
@@ -268,15 +270,19 @@ class _Search:
         matching: list[int] = []
         # No consumer can read an undecodable batch, so it has no matches.
         with suppress(CorruptBatch, UnsupportedCodec), open_slices(batch, header) as slices:
-            for part in slices:
-                places = {
-                    at
-                    for (found,) in self._extractor.of_slice(part)
-                    for at, term in zip(found.records, found.terms, strict=True)
+            for batch_slice in slices:
+                record_indexes = {
+                    record_index
+                    for (found,) in self._extractor.extract_slice(batch_slice)
+                    for record_index, term in zip(found.records, found.terms, strict=True)
                     if term == value or (prefix and term.startswith(value))
                 }
-                offsets = record_offsets(part.header, part.columns)
-                matching += [offset for offset in (offsets[at] for at in sorted(places)) if low <= offset < high]
+                offsets = record_offsets(batch_slice.header, batch_slice.columns)
+                matching += [
+                    offset
+                    for offset in (offsets[record_index] for record_index in sorted(record_indexes))
+                    if low <= offset < high
+                ]
                 limit = self._query.limit
                 matching = matching[-limit:] if self._query.newest_first else matching[:limit]
         return matching

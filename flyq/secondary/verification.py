@@ -17,68 +17,74 @@ from flyq.secondary.part import MAX_TERM, IndexDamaged
 from flyq.secondary.partition_index import READ_BYTES, PartitionIndex
 from flyq.storage.files.log_types import IndexGap
 
-PAIRS_AT_ONCE = 200_000
+MAX_PAIRS_IN_MEMORY = 200_000
 """The (term, offset) pairs held in memory at once, about 35 MB. The part is read once for each such chunk."""
 
 
 def check_field(
-    index: PartitionIndex, field: IndexField, offset: int, pace: Callable[[int], None], is_late: Callable[[], bool]
+    index: PartitionIndex,
+    field: IndexField,
+    offset: int,
+    pace: Callable[[int], None],
+    deadline_passed: Callable[[], bool],
 ) -> tuple[list[IndexGap], int]:
     """Verify a field's index from `offset`, in a worker thread. Ranges that are not indexed yet are not errors.
 
-    Returns the faulty ranges, and the offset to resume from if `is_late` stopped the check, or else -1. `pace` is
-    called with the bytes read, and may raise. Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`.
+    Returns the faulty ranges, and the offset to resume from if `deadline_passed` stopped the check, or else -1.
+    `pace` is a throttling callback: it is called with the bytes read, and may raise.
+
+    Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`.
     """
     found: list[IndexGap] = []
     extractor = Extractor([field])
     while True:
         offset = max(offset, index.log.log_start_offset)
-        piece = next((piece for piece in index.pieces(field.text) if piece.next_offset > offset), None)
-        if piece is None:
+        part = next((part for part in index.parts(field.text) if part.next_offset > offset), None)
+        if part is None:
             return found, -1
         try:
-            offset = _check_lot(index, extractor, piece, max(offset, piece.base), pace)
+            offset = _check_chunk(index, extractor, part, max(offset, part.base), pace)
         except IndexDamaged as error:
-            if piece in index.pieces(field.text):  # otherwise the part was replaced and its file deleted
-                found.append(IndexGap(piece.base, piece.next_offset, 0, str(error)))
-                index.damaged(field.text, piece, str(error))
-        if is_late():
+            if part in index.parts(field.text):  # otherwise the part was replaced and its file deleted
+                found.append(IndexGap(part.base, part.next_offset, 0, str(error)))
+                index.damaged(field.text, part, str(error))
+        if deadline_passed():
             return found, offset
 
 
-def _check_lot(
-    index: PartitionIndex, extractor: Extractor, piece: AnyPiece, offset: int, pace: Callable[[int], None]
+def _check_chunk(
+    index: PartitionIndex, extractor: Extractor, part: AnyPiece, offset: int, pace: Callable[[int], None]
 ) -> int:
     """Verify one chunk of a part from `offset`, and return the offset to continue from. Raises `IndexDamaged`."""
-    at, end = offset, piece.next_offset
+    next_to_check, end = offset, part.next_offset
     bases: list[int] = []
-    lacking: set[tuple[bytes, int]] = set()
-    while at < end and len(lacking) < PAIRS_AT_ONCE:
+    missing: set[tuple[bytes, int]] = set()
+    while next_to_check < end and len(missing) < MAX_PAIRS_IN_MEMORY:
         try:
-            read = index.log.read(at, READ_BYTES, index.log.high_watermark)
+            read = index.log.read(next_to_check, READ_BYTES, index.log.high_watermark)
         except OffsetOutOfRange:
             return end  # the log start offset has advanced
         data = memoryview(read.data if read is not None else b"")
         if not data:
             break
         for position, header in iter_headers(data):
-            if header.base_offset >= end or len(lacking) >= PAIRS_AT_ONCE:
+            if header.base_offset >= end or len(missing) >= MAX_PAIRS_IN_MEMORY:
                 break
-            (found,) = extractor.of_batch(data[position : position + header.size], header)
+            (found,) = extractor.extract_batch(data[position : position + header.size], header)
             bases.append(header.base_offset)
-            lacking.update((term[:MAX_TERM], header.base_offset) for term in found.terms)
-            lacking.discard((UNINDEXED, header.base_offset))  # older releases indexed every term instead
-            at = header.next_offset
+            missing.update((term[:MAX_TERM], header.base_offset) for term in found.terms)
+            missing.discard((UNINDEXED, header.base_offset))  # older releases indexed every term instead
+            next_to_check = header.next_offset
             pace(header.size)
     if not bases:
         return end
-    for lot in index.lots(piece):
-        for term, places in zip(*lot, strict=True):
-            for place in (places,) if isinstance(places, int) else places:
-                if bases[0] <= place < at:
-                    lacking.discard((term, bases[bisect_right(bases, place) - 1]))
+    for chunk in index.lots(part):
+        for term, offsets in zip(*chunk, strict=True):
+            for candidate in (offsets,) if isinstance(offsets, int) else offsets:
+                if bases[0] <= candidate < next_to_check:
+                    missing.discard((term, bases[bisect_right(bases, candidate) - 1]))
         pace(0)
-    if lacking:
-        first = min(base for _, base in lacking)
-        raise IndexDamaged(f"{len(lacking)} values are missing from the index, starting at offset {first}")
-    return at
+    if missing:
+        first = min(base for _, base in missing)
+        raise IndexDamaged(f"{len(missing)} values are missing from the index, starting at offset {first}")
+    return next_to_check

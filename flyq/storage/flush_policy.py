@@ -100,7 +100,7 @@ class FlushPolicy:
         if not self._marks or (self.policy == "os" and not self.eager):
             return None
         oldest = self._marks[0].time
-        if self.policy == "group" or self.eager or self._must_hurry():
+        if self.policy == "group" or self.eager or self._must_flush_now():
             return oldest
         return oldest + self._interval
 
@@ -113,7 +113,7 @@ class FlushPolicy:
             return False
         return self.unflushed_bytes + size > self._max_bytes
 
-    def _must_hurry(self) -> bool:
+    def _must_flush_now(self) -> bool:
         return self._urgent or self.unflushed_records >= self._messages or self.unflushed_bytes * 2 >= self._max_bytes
 
 

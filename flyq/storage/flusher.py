@@ -20,7 +20,7 @@ SYNC_ALL_FROM = 24
 """Number of dirty logs from which writing back the whole file system first saves time: 36 ms instead of 88 ms for 500
 logs on ext4. It also writes other programs' data."""
 
-Done = Callable[[int], None]
+FlushCallback = Callable[[int], None]
 
 
 class Flushable(Protocol):
@@ -34,18 +34,18 @@ class Flushable(Protocol):
 class _Request:
     """A log that is waiting for a sync, and the callbacks to run afterwards."""
 
-    __slots__ = ("done", "log")
+    __slots__ = ("callbacks", "log")
 
     def __init__(self, log: Flushable) -> None:
         self.log = log
-        self.done: list[Done] = []
+        self.callbacks: list[FlushCallback] = []
 
 
 class Flusher:
     """A pool of threads that sync logs.
 
-    `on_sync` receives the duration of each sync in seconds, and `on_failure` the first error. These and the `done`
-    callbacks run in a flusher thread, so they must be fast and must not raise.
+    `on_sync` receives the duration of each sync in seconds, and `on_failure` the first error. All callbacks,
+    including those passed to `submit`, run in a flusher thread, so they must be fast and must not raise.
 
     Invariant: a log is in `_waiting` at most once, and at most one thread syncs it at a time.
     """
@@ -70,7 +70,7 @@ class Flusher:
         self._order: deque[int] = deque()
         self._written_back: deque[_Request] = deque()
         self._running: set[int] = set()
-        self._began: dict[int, float] = {}
+        self._start_times: dict[int, float] = {}
         self._closing = False
         self._failure: StorageFailed | None = None
         self._threads = [
@@ -79,10 +79,10 @@ class Flusher:
         for thread in self._threads:
             thread.start()
 
-    def submit(self, log: Flushable, done: Done) -> None:
-        """Call `done(end_offset)` once the current contents of `log` are durable. Does not block on the disk.
+    def submit(self, log: Flushable, callback: FlushCallback) -> None:
+        """Call `callback(end_offset)` once the current contents of `log` are durable. Does not block on the disk.
 
-        If the log is closed or a sync fails, `done` is never called: the code that closes the log, or `on_failure`,
+        If the log is closed or a sync fails, `callback` is never called: the code that closes the log, or `on_failure`,
         must notify the waiters. Raises `StorageFailed` after a failure and `LogClosed` after `close`.
         """
         key = id(log)
@@ -97,7 +97,7 @@ class Flusher:
                 if key not in self._running:
                     self._order.append(key)
                     self._changed.notify()
-            request.done.append(done)
+            request.callbacks.append(callback)
 
     @property
     def failure(self) -> StorageFailed | None:
@@ -106,7 +106,7 @@ class Flusher:
 
     def running_since(self) -> list[float]:
         """Return the start time of each sync in progress."""
-        return list(self._began.values())
+        return list(self._start_times.values())
 
     def close(self) -> None:
         """Finish the submitted requests, then stop the threads. Idempotent."""
@@ -119,29 +119,29 @@ class Flusher:
 
     def _work(self) -> None:
         while True:
-            taken = self._take()
-            if not taken:
+            requests = self._take_requests()
+            if not requests:
                 return
             try:
-                self._timed(taken)
+                self._process_timed(requests)
             except Exception as error:  # after any error, the data cannot be assumed durable
                 self._fail(error)
-            if len(taken) == 1:
-                self._give_back(taken[0])
+            if len(requests) == 1:
+                self._release(requests[0])
 
-    def _timed(self, taken: list[_Request]) -> None:
+    def _process_timed(self, requests: list[_Request]) -> None:
         if self._clock is None:
-            self._serve(taken)
+            self._process(requests)
             return
-        began = self._began[id(taken)] = self._clock.monotonic()
+        started = self._start_times[id(requests)] = self._clock.monotonic()
         try:
-            self._serve(taken)
+            self._process(requests)
         finally:
-            del self._began[id(taken)]
+            del self._start_times[id(requests)]
         if self._on_sync is not None:
-            self._on_sync(self._clock.monotonic() - began)
+            self._on_sync(self._clock.monotonic() - started)
 
-    def _take(self) -> list[_Request]:
+    def _take_requests(self) -> list[_Request]:
         """Wait for the next request, or take all queued ones if there are many. An empty list stops the thread."""
         with self._changed:
             while self._failure is None:
@@ -157,16 +157,16 @@ class Flusher:
                 self._changed.wait()
         return []
 
-    def _serve(self, taken: list[_Request]) -> None:
-        if len(taken) == 1:
-            _sync(taken[0])
+    def _process(self, requests: list[_Request]) -> None:
+        if len(requests) == 1:
+            _sync(requests[0])
             return
         self._fs.write_back(self._data_dir)
         with self._changed:  # all threads share the syncs that follow
-            self._written_back.extend(taken)
+            self._written_back.extend(requests)
             self._changed.notify_all()
 
-    def _give_back(self, request: _Request) -> None:
+    def _release(self, request: _Request) -> None:
         """Release a synced log, and queue it again if more requests arrived during the sync.
 
         This thread takes the next request itself, so it wakes only enough threads for the rest, to avoid contention.
@@ -204,5 +204,5 @@ def _sync(request: _Request) -> None:
         end = request.log.sync()
     except LogClosed:  # for example deleted, which is not a disk failure
         return
-    for done in request.done:
-        done(end)
+    for callback in request.callbacks:
+        callback(end)

@@ -30,7 +30,7 @@ from flyq.storage.datadir.directory import (
     translated,
 )
 from flyq.storage.datadir.incarnation import IncarnationTracker
-from flyq.storage.datadir.inventory import ForeignReport, open_manifest, own_identities, take_inventory
+from flyq.storage.datadir.inventory import SetAsideDirectory, open_manifest, own_identities, take_inventory
 from flyq.storage.datadir.manifest import Manifest
 from flyq.storage.datadir.metadata_index import write_metadata_index
 from flyq.storage.datadir.quarantine import list_quarantined, new_quarantine_directory
@@ -39,14 +39,14 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity, write_identity
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.files.parallel import parallel_map
-from flyq.storage.log.accepted_loss import open_whole_part
+from flyq.storage.log.accepted_loss import open_intact_prefix
 from flyq.storage.log.log import Log
 
 Wanted = Mapping[PartitionId, tuple[str, TopicConfig]]
 """Partitions that metadata places on this broker: topic name and configuration."""
 
 
-class _Open(NamedTuple):
+class _OpenState(NamedTuple):
     lock: DirectoryLock
     manifest: Manifest
     life: IncarnationTracker
@@ -72,10 +72,10 @@ class LogManager:
         self._clock = clock
         self._cache = file_cache
         self._lock = threading.RLock()
-        self._open: _Open | None = None
+        self._open: _OpenState | None = None
         self._logs: dict[PartitionId, Log] = {}
         self._directories: dict[PartitionId, str] = {}
-        self._found: dict[PartitionId, PartitionIdentity] = {}
+        self._identities: dict[PartitionId, PartitionIdentity] = {}
         """Identities of the directories found at startup that are still in place."""
         self._to_quarantine: dict[PartitionId, str] = {}
         """Directories that are out of service and still have to be moved to `quarantine/`."""
@@ -95,7 +95,7 @@ class LogManager:
 
     @property
     def life(self) -> IncarnationTracker:
-        """The current incarnation and its markers."""
+        """Tracks the current incarnation and the marker files."""
         return self._state().life
 
     @property
@@ -126,7 +126,7 @@ class LogManager:
                 lock.release()
                 raise
             self._notes.extend(life.notes)
-            self._open = _Open(lock, manifest, life)
+            self._open = _OpenState(lock, manifest, life)
             return life
 
     def identities(self) -> list[PartitionIdentity]:
@@ -134,8 +134,8 @@ class LogManager:
         with self._lock, translated("scanning the data directory", self._data_dir):
             return own_identities(self._fs, self._data_dir, self._cluster_id)
 
-    def open_logs(self, wanted: Wanted, threads: int = 4) -> OpenReport:
-        """Open every wanted log that exists, and report the state of the others.
+    def open_logs(self, assigned: Wanted, threads: int = 4) -> OpenReport:
+        """Open every assigned log that exists, and report the state of the others.
 
         Directories that cannot be identified as this cluster's are moved to `set-aside/`. No other directory is moved
         or deleted. Raises `StorageFailed` on a disk error.
@@ -146,25 +146,27 @@ class LogManager:
                 self._flush_after_crash(self._fs.sync_all, self._data_dir)
             inventory = take_inventory(self._fs, self._data_dir, self._cluster_id)
             self._directories = inventory.directories
-            self._found = {identity.partition_id: identity for identity in inventory.identities}
+            self._identities = {identity.partition_id: identity for identity in inventory.identities}
             report = OpenReport(foreign=inventory.foreign, notes=self._notes)
             self._notes = []
-            report.unwanted = [identity for identity in inventory.identities if identity.partition_id not in wanted]
-            found = [partition for partition in wanted if partition in self._directories]
+            report.unwanted = [identity for identity in inventory.identities if identity.partition_id not in assigned]
+            found = [partition for partition in assigned if partition in self._directories]
             report.missing = [partition for partition in manifest if partition not in self._directories]
-            report.absent = [p for p in wanted if p not in self._directories and p not in manifest]
+            report.absent = [p for p in assigned if p not in self._directories and p not in manifest]
             if not life.was_clean:  # syncfs may have missed a write error
-                confirm = partial(self._flush_after_crash, self._fs.sync_dir)
-                parallel_map(confirm, [self._data_dir, *(self._directories[partition] for partition in found)], threads)
+                sync_directory = partial(self._flush_after_crash, self._fs.sync_dir)
+                parallel_map(
+                    sync_directory, [self._data_dir, *(self._directories[partition] for partition in found)], threads
+                )
             # B1: add a manifest entry after the directory is durable and before the first append.
-            manifest.enter({p: wanted[p][0] for p in found if p not in manifest})
+            manifest.enter({p: assigned[p][0] for p in found if p not in manifest})
             for marker in (life.unflushed, life.lossy, life.damaged):  # a crash in `remove` may leave stale entries
                 marker.discard(marker.partitions.difference(manifest))
             if note := self._points.load(manifest):
                 report.notes.append(note)
-            self._open_all(found, wanted, threads, report, names_durable=not life.was_clean)
+            self._open_all(found, assigned, threads, report, names_durable=not life.was_clean)
             # Checkpoint now: a stale high watermark must not be restored after new records reuse lost offsets.
-            self._points.write(self._sound())
+            self._points.write(self._open_logs_by_id())
             return report
 
     def _flush_after_crash(self, flush: Callable[[str], None], path: str) -> None:
@@ -181,7 +183,7 @@ class LogManager:
     def _open_all(
         self,
         found: Sequence[PartitionId],
-        wanted: Wanted,
+        assigned: Wanted,
         threads: int,
         report: OpenReport,
         names_durable: bool,
@@ -189,7 +191,7 @@ class LogManager:
         def open_one(partition: PartitionId) -> Log | EngineError:
             try:
                 point = self._points.of(partition)
-                return self._open_log(partition, *wanted[partition], point, names_durable=names_durable)
+                return self._open_log(partition, *assigned[partition], point, names_durable=names_durable)
             except (CorruptLog, CorruptState, ForeignFolder) as error:
                 return error
 
@@ -203,7 +205,7 @@ class LogManager:
     def _open_log(
         self, partition: PartitionId, topic: str, config: TopicConfig, recovery: RecoveryPoint, *, names_durable: bool
     ) -> Log:
-        created_ms = self._found[partition].created_ms if partition in self._found else 0
+        created_ms = self._identities[partition].created_ms if partition in self._identities else 0
         return Log.open(
             self._fs,
             self._directories[partition],
@@ -228,33 +230,37 @@ class LogManager:
     def create_many(self, logs: Iterable[tuple[PartitionIdentity, TopicConfig]], threads: int = 4) -> list[Log]:
         """Create logs as `create` does, but concurrently and with one manifest write. After an error, none is open."""
         with self._lock, translated("creating a log", self._data_dir):
-            manifest, wanted = self._state().manifest, list(logs)
-            names = choose_names((identity for identity, _ in wanted), self._fs.list_dir(self._data_dir))
+            manifest, requested = self._state().manifest, list(logs)
+            names = choose_names((identity for identity, _ in requested), self._fs.list_dir(self._data_dir))
             owners = {path: partition for partition, path in self._directories.items()}
-            for (identity, _), name in zip(wanted, names, strict=True):
+            for (identity, _), name in zip(requested, names, strict=True):
                 manifest.check_new(identity)
-                self._clear_the_way(identity, name, owners)
-            self._points.start_fresh([identity.partition_id for identity, _ in wanted], self._sound())
-            made: list[Log] = []
+                self._remove_conflicting_directory(identity, name, owners)
+            self._points.remove_old_entries(
+                [identity.partition_id for identity, _ in requested], self._open_logs_by_id()
+            )
+            created: list[Log] = []
 
             def create_one(number: int) -> None:
                 directory = f"{self._data_dir}/{names[number]}"
-                made.append(Log.create(self._fs, directory, *wanted[number], self._clock, cache=self._cache))
+                created.append(Log.create(self._fs, directory, *requested[number], self._clock, cache=self._cache))
 
             try:
-                parallel_map(create_one, range(len(wanted)), threads)
-                manifest.enter({identity.partition_id: identity.topic for identity, _ in wanted})
+                parallel_map(create_one, range(len(requested)), threads)
+                manifest.enter({identity.partition_id: identity.topic for identity, _ in requested})
             except (EngineError, OSError):
-                for log in made:
+                for log in created:
                     log.close(clean=False)
                 raise
-            for log in made:
+            for log in created:
                 self._logs[log.identity.partition_id] = log
                 self._directories[log.identity.partition_id] = log.directory
-            return [self._logs[identity.partition_id] for identity, _ in wanted]
+            return [self._logs[identity.partition_id] for identity, _ in requested]
 
-    def _clear_the_way(self, identity: PartitionIdentity, name: str, owners: Mapping[str, PartitionId]) -> None:
-        """Delete an existing directory called `name` if it has no records, and otherwise set it aside.
+    def _remove_conflicting_directory(
+        self, identity: PartitionIdentity, name: str, owners: Mapping[str, PartitionId]
+    ) -> None:
+        """Delete an existing directory called `name` if it has no records, and otherwise move it to `set-aside/`.
 
         The directory belongs either to an older topic, or to this partition if the broker crashed before adding it to
         the manifest. In the latter case it has no records (B1).
@@ -327,10 +333,10 @@ class LogManager:
         def record(identity: PartitionIdentity) -> None:
             updated = msgspec.structs.replace(identity, created_ms=created_ms[identity.topic_id])
             write_identity(self._fs, self._directories[identity.partition_id], updated)
-            self._found[identity.partition_id] = updated
+            self._identities[identity.partition_id] = updated
 
         with self._lock, translated("updating partition.meta", self._data_dir):
-            missing = [i for i in self._found.values() if not i.created_ms and created_ms.get(i.topic_id)]
+            missing = [i for i in self._identities.values() if not i.created_ms and created_ms.get(i.topic_id)]
             parallel_map(record, missing, threads)
 
     def record_metadata_index(self, index: int) -> None:
@@ -365,11 +371,11 @@ class LogManager:
                 log.close(clean=False)
         open_log = partial(self._open_log, partition, topic, config, RecoveryPoint(), names_durable=False)
         with translated("opening a damaged log", self._data_dir):  # slow, so it runs without the lock
-            log = open_whole_part(self._fs, directory, open_log)
+            log = open_intact_prefix(self._fs, directory, open_log)
         try:
             with self._lock, translated("recovering a damaged log", self._data_dir):
                 self._state().life.damaged.discard([partition])
-                self._points.write({**self._sound(), partition: log})
+                self._points.write({**self._open_logs_by_id(), partition: log})
                 self._points.forget(partition)
                 self._logs[partition] = log
         except BaseException:
@@ -380,7 +386,7 @@ class LogManager:
     def _close(self, partition: PartitionId) -> str | None:
         """Close the log if it is open, and return its directory, which stays in `_directories` until it is moved."""
         self._points.forget(partition)
-        self._found.pop(partition, None)
+        self._identities.pop(partition, None)
         log = self._logs.pop(partition, None)
         if log is not None:
             log.close(clean=False)
@@ -419,7 +425,7 @@ class LogManager:
     def mark_damaged(self, partitions: Iterable[PartitionId]) -> None:
         """Mark partitions in which a read found corruption (S5).
 
-        The broker's registrations report each of them until its replica is set aside or removed.
+        The broker's registrations report each of them until its replica is moved to `set-aside/` or removed.
         """
         with self._lock, translated("writing the damaged marker", self._data_dir):
             self._state().life.damaged.add(partitions)
@@ -428,9 +434,9 @@ class LogManager:
         """Write recovery points and high watermarks of all logs. Call it every minute or so."""
         with self._lock, translated("writing the checkpoint", self._data_dir):
             self._state()
-            self._points.write(self._sound())
+            self._points.write(self._open_logs_by_id())
 
-    def _sound(self) -> dict[PartitionId, Log]:
+    def _open_logs_by_id(self) -> dict[PartitionId, Log]:
         """Return the logs that are not closed."""
         return {partition: log for partition, log in self._logs.items() if not log.closed}
 
@@ -458,7 +464,7 @@ class LogManager:
                 self._open = None
                 state.lock.release()
 
-    def _state(self) -> _Open:
+    def _state(self) -> _OpenState:
         if self._open is None:
             raise PartitionOffline(f"data directory {self._data_dir} is not open")
         return self._open
@@ -471,7 +477,7 @@ class OpenReport(msgspec.Struct):
         logs: The logs that were opened.
         damaged: Logs that failed to open and were left in place. Call `set_aside` when the cluster allows it (S4).
         missing: Partitions in the manifest without a directory. They count as damaged, never as empty (B1).
-        absent: Wanted partitions that were never created here. Call `create`.
+        absent: Assigned partitions that were never created here. Call `create`.
         unwanted: This cluster's partitions that the metadata does not place on this broker. Call `remove` once the
             metadata is current (B1).
         foreign: Directories that were moved to `set-aside/`.
@@ -483,5 +489,5 @@ class OpenReport(msgspec.Struct):
     missing: list[PartitionId] = msgspec.field(default_factory=list)
     absent: list[PartitionId] = msgspec.field(default_factory=list)
     unwanted: list[PartitionIdentity] = msgspec.field(default_factory=list)
-    foreign: list[ForeignReport] = msgspec.field(default_factory=list)
+    foreign: list[SetAsideDirectory] = msgspec.field(default_factory=list)
     notes: list[str] = msgspec.field(default_factory=list)

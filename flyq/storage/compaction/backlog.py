@@ -70,12 +70,12 @@ def backlog_of(
     if not config.compacts:
         held = (HeldBack(NOT_COMPACTED, size, len(segments)),) if size else ()
         return CompactionBacklog(size, 0, size, 0, 0, 0, 0.0, view.compacted_to, False, held, False, -1)
-    behind = view.segments[-1].next_offset if view.segments else segments[0].base_offset
-    rest = [segment for segment in segments if segment.base_offset >= behind]
+    compactable_end = view.segments[-1].next_offset if view.segments else segments[0].base_offset
+    held_back = [segment for segment in segments if segment.base_offset >= compactable_end]
     sizes: dict[str, list[int]] = {}
-    for reason, segment in _reasons(rest, config, now_ms, high_watermark):
+    for reason, segment in _reasons(held_back, config, now_ms, high_watermark):
         sizes.setdefault(reason, []).append(segment.size)
-    young = [s.max_timestamp for s in rest if _is_young(s, config, now_ms)]
+    too_recent = [s.max_timestamp for s in held_back if _is_too_recent(s, config, now_ms)]
     dirty = sum(segment.size for segment in segments if segment.next_offset > view.compacted_to)
     return CompactionBacklog(
         size=size,
@@ -87,52 +87,56 @@ def backlog_of(
         ratio=view.dirty_ratio,
         compacted_to=view.compacted_to,
         tombstones_due=view.tombstones_due,
-        held=tuple(HeldBack(reason, sum(found), len(found)) for reason, found in sizes.items() if sum(found)),
+        held=tuple(
+            HeldBack(reason, sum(segment_sizes), len(segment_sizes))
+            for reason, segment_sizes in sizes.items()
+            if sum(segment_sizes)
+        ),
         due=segments_to_compact(view, config, now_ms) > 0,
-        free_in_ms=max(1, min(young) + config.min_compaction_lag_ms - now_ms) if young else -1,
+        free_in_ms=max(1, min(too_recent) + config.min_compaction_lag_ms - now_ms) if too_recent else -1,
     )
 
 
-def _is_young(segment: SegmentInfo, config: TopicConfig, now_ms: int) -> bool:
+def _is_too_recent(segment: SegmentInfo, config: TopicConfig, now_ms: int) -> bool:
     lag = config.min_compaction_lag_ms
     return segment.sealed and lag > 0 and segment.max_timestamp > now_ms - lag
 
 
 def _reasons(
-    rest: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int
+    held_back: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int
 ) -> Iterator[tuple[str, SegmentInfo]]:
     """Yield why each segment is held back. A segment that is otherwise eligible gets its predecessor's reason."""
     reason = ACTIVE
-    for segment in rest:
+    for segment in held_back:
         if not segment.sealed:
             reason = ACTIVE
         elif segment.next_offset > high_watermark:
             reason = ABOVE
-        elif _is_young(segment, config, now_ms):
+        elif _is_too_recent(segment, config, now_ms):
             reason = YOUNG
         yield reason, segment
 
 
-def verdict(found: CompactionBacklog, config: TopicConfig) -> tuple[str, str]:
+def verdict(backlog: CompactionBacklog, config: TopicConfig) -> tuple[str, str]:
     """Return the compaction state of a log and an explanation, assuming that nothing else blocks compaction."""
     if not config.compacts:
         return NOT_COMPACTED, f"cleanup.policy is {config.cleanup_policy}"
-    if found.due:
+    if backlog.due:
         return DUE, "compaction starts in the next maintenance round" + (
-            ": tombstones have expired" if found.tombstones_due and not found.cleanable else ""
+            ": tombstones have expired" if backlog.tombstones_due and not backlog.cleanable else ""
         )
-    if found.cleanable:
+    if backlog.cleanable:
         return TOO_LITTLE, (
-            f"the dirty ratio is {found.ratio:.2f}; min.cleanable.dirty.ratio is {config.min_cleanable_dirty_ratio:g}"
+            f"the dirty ratio is {backlog.ratio:.2f}; min.cleanable.dirty.ratio is {config.min_cleanable_dirty_ratio:g}"
         )
-    reasons = [held.reason for held in found.held]
+    reasons = [held.reason for held in backlog.held]
     if ABOVE in reasons:
         return ABOVE, "uncompacted records are above the high watermark; waiting for replicas to catch up"
     if YOUNG in reasons:
         return (
             YOUNG,
             "uncompacted records are newer than min.compaction.lag.ms; some become eligible in "
-            f"{found.free_in_ms / 1000:,.0f} s",
+            f"{backlog.free_in_ms / 1000:,.0f} s",
         )
     if ACTIVE in reasons:
         return ACTIVE, "uncompacted records are in the active segment, which rolls at segment.bytes or segment.ms"

@@ -18,7 +18,7 @@ from flyq.records.header import BatchHeader
 from flyq.records.reader import record_offsets
 from flyq.records.rewrite import emptied_batch
 from flyq.records.slices import Slice, open_slices
-from flyq.storage.compaction.key_map import MOST_SPAN, KeyMap, slots_for
+from flyq.storage.compaction.key_map import MAX_KEY_MAP_OFFSETS, KeyMap, slots_for
 from flyq.storage.compaction.record_filter import CompactionFilter, Written
 from flyq.storage.compaction.strategy import fits
 from flyq.storage.compaction.swap_writer import SwapWriter
@@ -27,7 +27,7 @@ from flyq.storage.segment.epochs import LeaderEpochCache, epoch_check
 from flyq.storage.segment.scan import Damage, scan
 from flyq.storage.segment.segment import Segment, corrupt
 
-_MOST_OFFSETS = 2**31
+_MAX_SEGMENT_OFFSETS = 2**31
 """The most offsets in one segment, so that relative offsets fit in 32 bits."""
 
 
@@ -108,7 +108,7 @@ class CompactionPass:
         self.below = max(source.compacted_to, source.segments[0].base_offset)
         """The end of the range that this pass compacts. `learn` advances it."""
         self._pace = pace
-        span = min(max(source.segments[-1].next_offset - self.below, 0), MOST_SPAN - 1)
+        span = min(max(source.segments[-1].next_offset - self.below, 0), MAX_KEY_MAP_OFFSETS - 1)
         self._map = KeyMap(self.below, slots_for(budget, span), salt)
 
     @property
@@ -130,9 +130,9 @@ class CompactionPass:
             if segment.next_offset <= start:
                 continue
             for header, batch in self._batches(segment, max(start, segment.base_offset)):
-                if header.next_offset - start >= MOST_SPAN:
+                if header.next_offset - start >= MAX_KEY_MAP_OFFSETS:
                     return
-                if not self._learn_batch(header, batch):
+                if not self._map_batch(header, batch):
                     if not len(self._map):
                         raise ValueError(
                             f"the key map of {self._map.size} bytes is too small for the keys of one batch"
@@ -141,15 +141,15 @@ class CompactionPass:
                 self.report.keys = len(self._map)
                 self.below = header.next_offset
 
-    def _learn_batch(self, header: BatchHeader, batch: memoryview) -> bool:
+    def _map_batch(self, header: BatchHeader, batch: memoryview) -> bool:
         """Add a batch's keys to the key map, or return False if they may not fit. An undecodable batch is skipped."""
         if not header.record_count:
             return True
         with contextlib.suppress(CorruptBatch, UnsupportedCodec), open_slices(batch, header) as slices:
             if len(slices) > 1 and not self._map.has_room(header.record_count):
                 return False
-            for part in slices:
-                newest = _newest(part)
+            for batch_slice in slices:
+                newest = _latest_offsets(batch_slice)
                 if not self._map.has_room(len(newest)):
                     return False
                 self._map.put(newest)
@@ -162,41 +162,43 @@ class CompactionPass:
 
         Small adjacent segments are merged. An unchanged segment is rewritten only as part of a merge.
         """
-        left = [segment for segment in self.source.segments if segment.base_offset < self.below]
-        while left:
-            sources, prepared = self._prepare(left)
-            del left[: len(sources)]
+        remaining = [segment for segment in self.source.segments if segment.base_offset < self.below]
+        while remaining:
+            sources, prepared = self._prepare(remaining)
+            del remaining[: len(sources)]
             if prepared is not None:
                 yield prepared
 
-    def _prepare(self, left: list[Segment]) -> tuple[list[Segment], Prepared | None]:
+    def _prepare(self, remaining: list[Segment]) -> tuple[list[Segment], Prepared | None]:
         """Compact as many of the oldest segments as fit into one. Return them and their replacement, if any."""
-        source, sources = self.source, left[:1]
-        thinner = CompactionFilter(
+        source, sources = self.source, remaining[:1]
+        record_filter = CompactionFilter(
             self._map, self.below, source.expired, source.protected, source.log_start, source.evicted_producers
         )
-        writer = SwapWriter(source.fs, source.directory, left[0], source.new_segment(left[0].base_offset), self._wrote)
-        with self._writing(writer, left[0]):
+        writer = SwapWriter(
+            source.fs, source.directory, remaining[0], source.new_segment(remaining[0].base_offset), self._on_write
+        )
+        with self._abandon_on_error(writer, remaining[0]):
             while True:
                 self._check_room(sources[-1].size)
                 for header, batch in self._batches(sources[-1], sources[-1].base_offset):
-                    for written in thinner.feed(header, batch):
+                    for written in record_filter.feed(header, batch):
                         writer.add(written)
-                following = left[len(sources) : len(sources) + 1]
+                following = remaining[len(sources) : len(sources) + 1]
                 if not following or not fits(
-                    following[0].info, writer.size, left[0].base_offset, source.segment_bytes, _MOST_OFFSETS
+                    following[0].info, writer.size, remaining[0].base_offset, source.segment_bytes, _MAX_SEGMENT_OFFSETS
                 ):
                     break
-                writer.join()
+                writer.start_writing()
                 sources += following
-            for written in thinner.end():
+            for written in record_filter.end():
                 writer.add(written)
-            fresh = writer.finish()
-        self.last_tombstone = max(self.last_tombstone, thinner.last_tombstone)
-        self._count(sources, thinner, fresh)
-        if fresh is None:
+            replacement = writer.finish()
+        self.last_tombstone = max(self.last_tombstone, record_filter.last_tombstone)
+        self._update_report(sources, record_filter, replacement)
+        if replacement is None:
             return sources, None
-        return sources, Prepared(tuple(sources), fresh, source.generation, thinner.horizon)
+        return sources, Prepared(tuple(sources), replacement, source.generation, record_filter.horizon)
 
     def trim(self, kept_bytes: int) -> Prepared | None:
         """Empty the batches of the oldest segment that are below the log start offset, without compacting (S7).
@@ -205,19 +207,21 @@ class CompactionPass:
         """
         source, segment = self.source, self.source.segments[0]
         self._check_room(kept_bytes)
-        writer = SwapWriter(source.fs, source.directory, segment, source.new_segment(segment.base_offset), self._wrote)
-        with self._writing(writer, segment):
+        writer = SwapWriter(
+            source.fs, source.directory, segment, source.new_segment(segment.base_offset), self._on_write
+        )
+        with self._abandon_on_error(writer, segment):
             for header, batch in self._batches(segment, segment.base_offset):
                 keep = header.next_offset > source.log_start or not header.record_count
                 data = batch if keep else emptied_batch(header)
                 writer.add(Written(header.base_offset, header.next_offset, header.max_timestamp, data, keep))
-            fresh = writer.finish()
-        if fresh is None:
+            replacement = writer.finish()
+        if replacement is None:
             return None
-        return Prepared((segment,), fresh, source.generation, 0, trimmed_to=source.log_start)
+        return Prepared((segment,), replacement, source.generation, 0, trimmed_to=source.log_start)
 
     @contextlib.contextmanager
-    def _writing(self, writer: SwapWriter, first: Segment) -> Iterator[None]:
+    def _abandon_on_error(self, writer: SwapWriter, first: Segment) -> Iterator[None]:
         """Remove the new segment's files after any error."""
         try:
             yield
@@ -231,26 +235,28 @@ class CompactionPass:
             writer.abandon()
             raise
 
-    def _check_room(self, wanted: int) -> None:
+    def _check_room(self, needed_bytes: int) -> None:
         """Raise `StorageFull` unless the new segment fits. The old segments use their space until the swap."""
         free = self.source.fs.disk_usage(self.source.directory).free
-        if free < wanted + self.source.free_bytes:
+        if free < needed_bytes + self.source.free_bytes:
             raise StorageFull(
-                f"compacting {self.source.directory} needs {wanted} bytes plus a reserve of {self.source.free_bytes}; "
-                f"only {free} are free"
+                f"compacting {self.source.directory} needs {needed_bytes} bytes plus a reserve of "
+                f"{self.source.free_bytes}; only {free} are free"
             )
 
-    def _count(self, sources: Sequence[Segment], thinner: CompactionFilter, fresh: Segment | None) -> None:
+    def _update_report(
+        self, sources: Sequence[Segment], record_filter: CompactionFilter, new_segment: Segment | None
+    ) -> None:
         report = self.report
-        report.records_before += thinner.records_before
-        report.records_after += thinner.records_after
-        if fresh is not None:
+        report.records_before += record_filter.records_before
+        report.records_after += record_filter.records_after
+        if new_segment is not None:
             report.segments_before += len(sources)
             report.segments_after += 1
             report.size_before += sum(segment.size for segment in sources)
-            report.size_after += fresh.size
+            report.size_after += new_segment.size
 
-    def _wrote(self, size: int) -> None:
+    def _on_write(self, size: int) -> None:
         self.report.written_bytes += size
         self._pace(size)
 
@@ -260,9 +266,9 @@ class CompactionPass:
         """Yield the verified batches whose base offset is at least `start` (S5)."""
         check = epoch_check(self.source.epochs)
         try:
-            place = segment.locate(start)
-            expected = segment.base_offset + place.relative
-            for position, fields, batch in scan(segment.file(), place.position, segment.size, expected):
+            scan_start = segment.locate(start)
+            expected = segment.base_offset + scan_start.relative
+            for position, fields, batch in scan(segment.file(), scan_start.position, segment.size, expected):
                 header = BatchHeader(*fields)
                 if reason := check(fields):
                     raise Damage(position, header.base_offset, reason)
@@ -286,9 +292,9 @@ class CompactionPass:
             raise storage_error(error, f"reading {segment.path}") from error
 
 
-def _newest(part: Slice) -> dict[bytes, int]:
+def _latest_offsets(batch_slice: Slice) -> dict[bytes, int]:
     """Return the latest offset of each key in the slice."""
-    header, columns, _ = part
+    header, columns, _ = batch_slice
     if columns.keys is None:
         return {}
     newest = dict(zip(columns.keys, record_offsets(header, columns), strict=True))

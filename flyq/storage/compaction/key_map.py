@@ -16,14 +16,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from flyq.model.limits import LEAST_COMPACTION_KEY_BYTES, MAX_RECORDS_PER_BATCH
 from flyq.records.slices import whole
 
-DIGEST = 12
-SLOT_SIZE = DIGEST + 4
+DIGEST_SIZE = 12
+SLOT_SIZE = DIGEST_SIZE + 4
 SALT_SIZE = 16
-MOST_SPAN = 2**31
+MAX_KEY_MAP_OFFSETS = 2**31
 """The most offsets that one map can cover, because it stores them as 32-bit relative offsets."""
-_EXACT = DIGEST - 1
-_TAILS = [bytes([length]) for length in range(DIGEST)]
-_HALF = SALT_SIZE // 2
+_MAX_UNHASHED_KEY = DIGEST_SIZE - 1
+_LENGTH_BYTES = [bytes([length]) for length in range(DIGEST_SIZE)]
+_HALF_SALT = SALT_SIZE // 2
 assert LEAST_COMPACTION_KEY_BYTES // SLOT_SIZE * 3 // 4 >= MAX_RECORDS_PER_BATCH
 
 
@@ -41,9 +41,11 @@ class KeyMap:
         self._base = base_offset - 1  # 0 stands for an empty slot
         self._slots = slots
         self._used = 0
-        self._digests = bytearray(slots * DIGEST)
+        self._digests = bytearray(slots * DIGEST_SIZE)
         self._offsets = array("I", bytes(4 * slots))
-        self._hasher = hashlib.blake2s(digest_size=DIGEST, salt=salt[:_HALF], person=salt[_HALF:SALT_SIZE])
+        self._hasher = hashlib.blake2s(
+            digest_size=DIGEST_SIZE, salt=salt[:_HALF_SALT], person=salt[_HALF_SALT:SALT_SIZE]
+        )
         self.capacity = slots * 3 // 4
 
     def __len__(self) -> int:
@@ -63,7 +65,7 @@ class KeyMap:
         digests, offsets, slots, base = self._digests, self._offsets, self._slots, self._base
         for (_, offset), digest in zip(newest.items(), self._digests_of(newest), strict=True):
             slot = hash(digest) % slots
-            while offsets[slot] and not digests.startswith(digest, slot * DIGEST):
+            while offsets[slot] and not digests.startswith(digest, slot * DIGEST_SIZE):
                 slot += 1
                 if slot == slots:
                     slot = 0
@@ -71,7 +73,7 @@ class KeyMap:
                 if self._used >= self.capacity:
                     raise ValueError(f"the key map is full ({self._used} keys)")
                 self._used += 1
-                digests[slot * DIGEST : slot * DIGEST + DIGEST] = digest
+                digests[slot * DIGEST_SIZE : slot * DIGEST_SIZE + DIGEST_SIZE] = digest
             offsets[slot] = offset - base
 
     def newest(self, keys: Sequence[bytes | None]) -> list[int]:
@@ -82,7 +84,7 @@ class KeyMap:
         found: list[int] = []
         for digest in self._digests_of(keys):
             slot = hash(digest) % slots
-            while (relative := offsets[slot]) and not digests.startswith(digest, slot * DIGEST):
+            while (relative := offsets[slot]) and not digests.startswith(digest, slot * DIGEST_SIZE):
                 slot += 1
                 if slot == slots:
                     slot = 0
@@ -93,14 +95,14 @@ class KeyMap:
 
     def _digests_of(self, keys: Iterable[bytes | None]) -> list[bytes]:
         """Return a 12-byte digest of each key, and a placeholder for None."""
-        start, tails, result = self._hasher.copy, _TAILS, []
+        new_hasher, length_bytes, result = self._hasher.copy, _LENGTH_BYTES, []
         for key in keys:
             if key is None:
                 result.append(b"")
-            elif len(key) <= _EXACT:
-                result.append(key.ljust(_EXACT, b"\0") + tails[len(key)])
+            elif len(key) <= _MAX_UNHASHED_KEY:
+                result.append(key.ljust(_MAX_UNHASHED_KEY, b"\0") + length_bytes[len(key)])
             else:
-                hasher = start()
+                hasher = new_hasher()
                 hasher.update(whole(key))
                 result.append(hasher.digest())
         return result

@@ -24,7 +24,7 @@ from flyq.records.slices import Slice, open_slices
 from flyq.records.thinning import thin_slices
 from flyq.storage.compaction.key_map import KeyMap
 
-_LONGEST_HOLE = 2**31 - 1
+_MAX_HOLE_OFFSETS = 2**31 - 1
 
 
 class Written(NamedTuple):
@@ -41,7 +41,7 @@ class CompactionFilter:
     """Filters consecutive batches. Call `feed` for each in order, then `end`; both return the batches to write.
 
     Args:
-        newest: The latest offset of each key between `compacted_to` and `below`.
+        key_map: The latest offset of each key between `compacted_to` and `below`.
         below: Batches from this offset on are left unchanged.
         expired: Tombstones below this offset are removed.
         protected: The base offsets of batches that must not become holes.
@@ -52,7 +52,7 @@ class CompactionFilter:
 
     def __init__(
         self,
-        newest: KeyMap,
+        key_map: KeyMap,
         below: int,
         expired: int,
         protected: Collection[int],
@@ -64,7 +64,7 @@ class CompactionFilter:
         """The offset after the last expired tombstone that was removed, or 0 if there was none."""
         self.last_tombstone = -1
         """The offset of the last tombstone that was kept."""
-        self._newest = newest
+        self._key_map = key_map
         self._below = below
         self._expired = expired
         self._protected = protected
@@ -72,52 +72,52 @@ class CompactionFilter:
         self._log_start = log_start
         self._hole: tuple[int, int, int] | None = None
         """The first offset, next offset and leader epoch of the pending hole."""
-        self._as_it_was: Buffer | None = None
+        self._original_hole: Buffer | None = None
         """The original bytes of the pending hole, if it is unchanged from the source."""
 
     def feed(self, header: BatchHeader, batch: memoryview) -> list[Written]:
         """Filter the next batch, whose checksum the caller has verified. Raises `RecordTooLarge`."""
         if header.base_offset >= self._below:
-            return self._put(header, batch, unchanged=True)
+            return self._emit(header, batch, unchanged=True)
         if header.is_hole:
             return self._dig(header, bytes(batch))
         if header.record_count == 0:
             if self._keeps_header(header):
-                return self._put(header, batch, unchanged=True)
+                return self._emit(header, batch, unchanged=True)
             return self._dig(header)
         self.records_before += header.record_count
         if header.attributes & (CONTROL | TRANSACTIONAL):
             self.records_after += header.record_count
-            return self._put(header, batch, unchanged=True)
-        return self._thin(header, batch)
+            return self._emit(header, batch, unchanged=True)
+        return self._filter_records(header, batch)
 
-    def _thin(self, header: BatchHeader, batch: memoryview) -> list[Written]:
+    def _filter_records(self, header: BatchHeader, batch: memoryview) -> list[Written]:
         with ExitStack() as stack:
             try:
                 slices = stack.enter_context(open_slices(batch, header))
             except (CorruptBatch, UnsupportedCodec):  # the producer sent an undecodable body; keep it
                 self.records_after += header.record_count
-                return self._put(header, batch, unchanged=True)
+                return self._emit(header, batch, unchanged=True)
             kept, first = array("i"), 0
-            for part in slices:
-                kept.extend([first + number for number in self._kept(part)])
-                first += part.header.record_count
+            for batch_slice in slices:
+                kept.extend([first + number for number in self._kept_records(batch_slice)])
+                first += batch_slice.header.record_count
             self.records_after += len(kept)
             if len(kept) == header.record_count:
-                return self._put(header, batch, unchanged=True)
+                return self._emit(header, batch, unchanged=True)
             if kept:
-                thin = thin_slices(batch, header, slices, kept)
-                return self._put(header, thin, max_timestamp=int.from_bytes(thin[35:43], "big"))
+                filtered = thin_slices(batch, header, slices, kept)
+                return self._emit(header, filtered, max_timestamp=int.from_bytes(filtered[35:43], "big"))
         if self._keeps_header(header):
-            return self._put(header, emptied_batch(header))
+            return self._emit(header, emptied_batch(header))
         return self._dig(header)
 
-    def _kept(self, part: Slice) -> Sequence[int]:
-        keys, values = part.columns.keys, part.columns.values
+    def _kept_records(self, batch_slice: Slice) -> Sequence[int]:
+        keys, values = batch_slice.columns.keys, batch_slice.columns.values
         if keys is None:
             return range(len(values))
-        offsets = record_offsets(part.header, part.columns)
-        newest = self._newest.newest(keys)
+        offsets = record_offsets(batch_slice.header, batch_slice.columns)
+        newest = self._key_map.newest(keys)
         kept = [i for i, offset in enumerate(offsets) if newest[i] <= offset]
         return self._without_expired(kept, offsets, keys, values) if None in values else kept
 
@@ -131,42 +131,42 @@ class CompactionFilter:
         keys: list[bytes | None],
         values: list[bytes | None],
     ) -> list[int]:
-        left = []
+        remaining = []
         for i in kept:
             if values[i] is None and keys[i] is not None:
                 if offsets[i] < self._expired:
                     self.horizon = max(self.horizon, offsets[i] + 1)
                     continue
                 self.last_tombstone = max(self.last_tombstone, offsets[i])
-            left.append(i)
-        return left
+            remaining.append(i)
+        return remaining
 
-    def _put(
+    def _emit(
         self, header: BatchHeader, data: Buffer, *, unchanged: bool = False, max_timestamp: int = -1
     ) -> list[Written]:
         timestamp = header.max_timestamp if max_timestamp < 0 else max_timestamp
         return [*self.end(), Written(header.base_offset, header.next_offset, timestamp, data, unchanged)]
 
-    def _dig(self, header: BatchHeader, found: bytes | None = None) -> list[Written]:
-        """Add the batch's offsets to the pending hole, or start a new one. `found` is its bytes, if already a hole."""
+    def _dig(self, header: BatchHeader, original: bytes | None = None) -> list[Written]:
+        """Add a batch's offsets to the pending hole, or start one. `original` is the batch, if it is already a hole."""
         hole, out = self._hole, []
         if hole is not None and (
             hole[2] != header.leader_epoch
             or header.base_offset == self._log_start
-            or header.next_offset - hole[0] > _LONGEST_HOLE
+            or header.next_offset - hole[0] > _MAX_HOLE_OFFSETS
         ):
             out = self.end()
             hole = None
         first = header.base_offset if hole is None else hole[0]
         self._hole = (first, header.next_offset, header.leader_epoch)
-        self._as_it_was = found if hole is None else None
+        self._original_hole = original if hole is None else None
         return out
 
     def end(self) -> list[Written]:
         """Finish and return the pending hole, if any."""
         if self._hole is None:
             return []
-        first, following, epoch = self._hole
+        first, next_offset, epoch = self._hole
         self._hole = None
-        data = self._as_it_was or hole_batch(first, following - 1, epoch)
-        return [Written(first, following, 0, data, self._as_it_was is not None)]
+        data = self._original_hole or hole_batch(first, next_offset - 1, epoch)
+        return [Written(first, next_offset, 0, data, self._original_hole is not None)]

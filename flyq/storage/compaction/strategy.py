@@ -73,10 +73,10 @@ class DirtyRatio:
             return len(view.segments)
         if not view.dirty_bytes:
             return 0
-        late = config.max_compaction_lag_ms != FOREVER and NO_TIMESTAMP < view.dirty_since_ms <= (
+        overdue = config.max_compaction_lag_ms != FOREVER and NO_TIMESTAMP < view.dirty_since_ms <= (
             now_ms - config.max_compaction_lag_ms
         )
-        return len(view.segments) if late or view.dirty_ratio >= config.min_cleanable_dirty_ratio else 0
+        return len(view.segments) if overdue or view.dirty_ratio >= config.min_cleanable_dirty_ratio else 0
 
 
 class Eager:
@@ -117,9 +117,9 @@ def segments_on_demand(view: CompactionView) -> int:
     return len(view.segments) if view.dirty_bytes or view.tombstones_due else 0
 
 
-def fits(segment: SegmentInfo, size: int, base_offset: int, most_bytes: int, most_offsets: int) -> bool:
+def fits(segment: SegmentInfo, size: int, base_offset: int, max_bytes: int, max_offsets: int) -> bool:
     """Return whether all of `segment` fits into a new segment that starts at `base_offset` and has `size` bytes."""
-    return size + segment.size <= most_bytes and segment.next_offset - base_offset <= most_offsets
+    return size + segment.size <= max_bytes and segment.next_offset - base_offset <= max_offsets
 
 
 # -- tombstones -------------------------------------------------------------------------------------------------
@@ -127,7 +127,9 @@ def fits(segment: SegmentInfo, size: int, base_offset: int, most_bytes: int, mos
 
 def expired_below(marks: Marks, config: TopicConfig, now_ms: int) -> int:
     """Return the offset below which tombstones have been kept for delete.retention.ms, or 0."""
-    return max((offset for offset, at in marks if at + config.delete_retention_ms <= now_ms), default=0)
+    return max(
+        (offset for offset, compacted_ms in marks if compacted_ms + config.delete_retention_ms <= now_ms), default=0
+    )
 
 
 def marks_after(marks: Marks, removed_below: int, cleaned_to: int, now_ms: int, *, has_tombstones: bool) -> Marks:
@@ -135,14 +137,14 @@ def marks_after(marks: Marks, removed_below: int, cleaned_to: int, now_ms: int, 
 
     `has_tombstones` is whether the newly compacted range contains tombstones.
     """
-    left = [mark for mark in marks if mark[0] > removed_below]
+    remaining = [mark for mark in marks if mark[0] > removed_below]
     if has_tombstones and cleaned_to > (marks[-1][0] if marks else 0):
         # Keep the times in order even if the clock goes back, so that the expired marks are always a prefix.
-        left.append((cleaned_to, max(now_ms, left[-1][1] if left else now_ms)))
-    while len(left) > MAX_MARKS:
-        closest = min(range(len(left) - 1), key=lambda i: left[i + 1][1] - left[i][1])
-        del left[closest]
-    return tuple(left)
+        remaining.append((cleaned_to, max(now_ms, remaining[-1][1] if remaining else now_ms)))
+    while len(remaining) > MAX_MARKS:
+        closest = min(range(len(remaining) - 1), key=lambda i: remaining[i + 1][1] - remaining[i][1])
+        del remaining[closest]
+    return tuple(remaining)
 
 
 def is_rising(marks: Marks) -> bool:

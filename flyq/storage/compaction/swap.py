@@ -30,7 +30,7 @@ def drop_swap_files(fs: FileSystem, stem: str) -> None:
         fs.unlink(stem + suffix + SWAP_SUFFIX)
 
 
-def put_in_place(fs: FileSystem, directory: str, base: int, end: int) -> None:
+def complete_swap(fs: FileSystem, directory: str, base: int, end: int) -> None:
     """Complete a swap durably. Raises `OSError`.
 
     Renames the `.swap` files, then deletes the segments and producer snapshots strictly between `base` and `end`.

@@ -14,16 +14,16 @@ from flyq.storage.compaction.swap import SWAP_SUFFIX, drop_swap_files, write_ind
 from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.segment import LOG_SUFFIX, Segment
 
-_PIECE = MIB
-_SYNC_EVERY = 32 * MIB
+_CHUNK_BYTES = MIB
+_SYNC_INTERVAL_BYTES = 32 * MIB
 """Sync in small steps, because one large sync would delay the syncs of appends."""
 
 
 class SwapWriter:
-    """Writes the batches of one or more source segments to `fresh`, an empty segment with the base offset of `source`.
+    """Writes the batches of one or more source segments to `target`, an empty segment with the base offset of `source`.
 
-    Call `add` for each batch, `join` before each further segment, and finally `finish` or `abandon`. Methods raise
-    `OSError`.
+    Call `add` for each batch, `start_writing` before each further segment, and finally `finish` or `abandon`.
+    Methods raise `OSError`.
     """
 
     def __init__(
@@ -31,18 +31,18 @@ class SwapWriter:
         fs: FileSystem,
         directory: str,
         source: Segment,
-        fresh: Segment,
-        wrote: Callable[[int], None],
+        target: Segment,
+        on_write: Callable[[int], None],
     ) -> None:
         self._fs = fs
         self._directory = directory
         self._source: Segment | None = source
         """The source segment while the output is still identical to it, then None."""
-        self._segment = fresh
-        self._wrote = wrote
+        self._segment = target
+        self._on_write = on_write
         self._file: File | None = None
-        self._pieces: list[Buffer] = []
-        self._waiting = 0
+        self._buffers: list[Buffer] = []
+        self._buffered_bytes = 0
         self._unsynced = 0
 
     @property
@@ -50,7 +50,7 @@ class SwapWriter:
         """The total size of the batches added so far."""
         return self._segment.size
 
-    def join(self) -> None:
+    def start_writing(self) -> None:
         """Start writing, because the output is about to differ from the source, as when another segment is merged."""
         if self._source is not None:
             self._copy(self._source, self._segment.size)
@@ -60,26 +60,26 @@ class SwapWriter:
         """Add the next batch."""
         segment, size = self._segment, len(written.data)
         if not written.unchanged:
-            self.join()
+            self.start_writing()
         segment.note(segment.size, written.base_offset, written.max_timestamp)
         segment.grow(size, written.next_offset)
         if self._source is None:
-            self._put(written.data)
+            self._buffer(written.data)
 
     def _copy(self, source: Segment, size: int) -> None:
         """Copy the first `size` bytes of the source, which are unchanged."""
-        at = 0
-        while at < size:
-            piece = source.file().pread(min(_PIECE, size - at), at)
-            if not piece:
+        position = 0
+        while position < size:
+            chunk = source.file().pread(min(_CHUNK_BYTES, size - position), position)
+            if not chunk:
                 raise FileNotFoundError(2, "the segment was truncated during compaction", source.path)
-            self._put(piece)
-            at += len(piece)
+            self._buffer(chunk)
+            position += len(chunk)
 
-    def _put(self, data: Buffer) -> None:
-        self._pieces.append(data)
-        self._waiting += len(data)
-        if self._waiting >= _PIECE:
+    def _buffer(self, data: Buffer) -> None:
+        self._buffers.append(data)
+        self._buffered_bytes += len(data)
+        if self._buffered_bytes >= _CHUNK_BYTES:
             self._write()
 
     def _write(self) -> None:
@@ -87,18 +87,18 @@ class SwapWriter:
             path = self._segment.stem + LOG_SUFFIX + SWAP_SUFFIX
             self._fs.unlink(path)
             self._file = self._fs.open_append(path, exclusive=True)
-        if not self._pieces:
+        if not self._buffers:
             return
-        data = b"".join(self._pieces)
+        data = b"".join(self._buffers)
         if self._file.append([data]) != len(data):
             raise OSError(28, "short write", self._file.path)
-        self._pieces.clear()
-        self._waiting = 0
+        self._buffers.clear()
+        self._buffered_bytes = 0
         self._unsynced += len(data)
-        if self._unsynced >= _SYNC_EVERY:
+        if self._unsynced >= _SYNC_INTERVAL_BYTES:
             self._file.sync()
             self._unsynced = 0
-        self._wrote(len(data))
+        self._on_write(len(data))
 
     def finish(self) -> Segment | None:
         """Return the segment, sealed and durable under its `.swap` names, or None if nothing changed."""

@@ -94,7 +94,7 @@ class RecoveryPoints:
         write_checkpoint(self._fs, self._data_dir, points)
         self._written = frozenset(points)
 
-    def start_fresh(self, partitions: Iterable[PartitionId], logs: Mapping[PartitionId, Log]) -> None:
+    def remove_old_entries(self, partitions: Iterable[PartitionId], logs: Mapping[PartitionId, Log]) -> None:
         """Remove old entries for `partitions` before they are created, so that no old recovery point is inherited."""
         if not self._written.isdisjoint(partitions):
             self.write(logs)

@@ -21,7 +21,7 @@ from flyq.storage.files.identity import META_FILE as PARTITION_META
 from flyq.storage.segment.torn_tail import CUT_SUFFIX
 
 DIRECTORY_META = "flyq.meta"
-SET_ASIDE = "set-aside"
+SET_ASIDE_DIRECTORY = "set-aside"
 FORMAT_VERSION = 1
 """The format of the whole data directory. An unsupported newer format is refused before any data is changed."""
 GROWN_FORMAT_VERSION = 2
@@ -107,8 +107,8 @@ def lock_data_directory(fs: FileSystem, data_dir: str) -> DirectoryLock:
 
 
 @contextmanager
-def translated(what: str, data_dir: str) -> Iterator[None]:
-    """Convert `OSError` to `ReadOnlyFolder`, `StorageFull` or `StorageFailed` (S3). `what` names the operation."""
+def translated(operation: str, data_dir: str) -> Iterator[None]:
+    """Convert `OSError` to `ReadOnlyFolder`, `StorageFull` or `StorageFailed` (S3)."""
     try:
         yield
     except OSError as error:
@@ -118,8 +118,8 @@ def translated(what: str, data_dir: str) -> Iterator[None]:
                 "permission"
             ) from error
         if is_full(error):
-            raise StorageFull(f"the disk is full: {what} failed ({error}); {DISK_FULL_ADVICE}") from error
-        raise StorageFailed(f"{what} failed: {error}; check the disk") from error
+            raise StorageFull(f"the disk is full: {operation} failed ({error}); {DISK_FULL_ADVICE}") from error
+        raise StorageFailed(f"{operation} failed: {error}; check the disk") from error
 
 
 def partition_directories(fs: FileSystem, data_dir: str) -> list[str]:
@@ -133,16 +133,16 @@ def discard_directories(fs: FileSystem, data_dir: str, directories: Iterable[tup
 
     They are durably renamed first, so a partly deleted one is never opened. `purge_removed` cleans up after a crash.
     """
-    doomed = []
+    renamed = []
     for name, topic_id in directories:
         target = f"{data_dir}/{removed_name(name, topic_id)}"
         fs.remove_tree(target)
         with contextlib.suppress(FileNotFoundError):  # already deleted
             fs.rename(f"{data_dir}/{name}", target)
-            doomed.append(target)
-    if doomed:
+            renamed.append(target)
+    if renamed:
         fs.sync_dir(data_dir)
-    for target in doomed:
+    for target in renamed:
         fs.remove_tree(target)
 
 
@@ -178,12 +178,12 @@ def set_directory_aside(fs: FileSystem, data_dir: str, name: str) -> str:
 
     The data is kept for the operator; the broker never opens it.
     """
-    shelf = f"{data_dir}/{SET_ASIDE}"
-    fs.make_dirs(shelf)
+    parent = f"{data_dir}/{SET_ASIDE_DIRECTORY}"
+    fs.make_dirs(parent)
     number = 1
-    while fs.exists(target := f"{shelf}/" + with_suffix(name, f".{number}")):
+    while fs.exists(target := f"{parent}/" + with_suffix(name, f".{number}")):
         number += 1
     fs.rename(f"{data_dir}/{name}", target)
-    fs.sync_dir(shelf)
+    fs.sync_dir(parent)
     fs.sync_dir(data_dir)
     return target

@@ -1,7 +1,7 @@
 """Reserves disk space for metadata commands, retention, deletion and restart (S7).
 
 Appends are refused (L2) if they would leave less than the reserve free. In case another program takes that space too,
-a reserve file (`ballast`) of the same size is kept, and deleted when one of these operations finds the disk full. Once
+a reserve file of the same size is kept, and deleted when one of these operations finds the disk full. Once
 space is available, the file is recreated and appends resume.
 """
 
@@ -16,10 +16,10 @@ from flyq.model.limits import MIB, RAFT_DISK_MARGIN
 _log = logging.getLogger("flyq.storage")
 
 BALLAST_FILE = "ballast"
-_LEAST = 2 * MIB
-_SHARE = 50
-"""The reserve is capped at 1/50 of the disk or at `_LEAST`, whichever is larger."""
-LOW_SHARE = 0.15
+_MIN_RESERVE_CAP = 2 * MIB
+_DISK_SIZE_DIVISOR = 50
+"""The reserve is capped at 1/50 of the disk or at `_MIN_RESERVE_CAP`, whichever is larger."""
+LOW_SPACE_FRACTION = 0.15
 """Below this fraction of free space, deleted records are removed without delay."""
 
 
@@ -57,11 +57,11 @@ class DiskReserve:
                 usage = self._fs.disk_usage(self._data_dir)
             except OSError:
                 return True  # the append reports the error
-            reserve = self._size(usage)
+            reserve = self._reserve_size(usage)
             spare = usage.free - size - reserve
             self._credit = max(0, min(spare, reserve) // 2)
             if spare < 0:
-                if usage.free < _resume_at(reserve):  # otherwise only this request is too large
+                if usage.free < _resume_threshold(reserve):  # otherwise only this request is too large
                     self._set_full(True)
                 return False
         return not self.full
@@ -74,15 +74,15 @@ class DiskReserve:
         """
         with self._lock:
             usage = self._fs.disk_usage(self._data_dir)
-            size, there = self._size(usage), self._held()
-            held = there >= size  # false if the file is missing, or a crash interrupted its creation
-            if not held and not self.borrowers and usage.free >= size - there + MIB:
-                held = self._make(size)
+            size, file_size = self._reserve_size(usage), self._reserve_file_size()
+            reserved = file_size >= size  # false if the file is missing, or a crash interrupted its creation
+            if not reserved and not self.borrowers and usage.free >= size - file_size + MIB:
+                reserved = self._create_reserve_file(size)
                 usage = self._fs.disk_usage(self._data_dir)
-            self.low = usage.free < LOW_SHARE * usage.total
-            if not held or usage.free < max(size, RAFT_DISK_MARGIN):
+            self.low = usage.free < LOW_SPACE_FRACTION * usage.total
+            if not reserved or usage.free < max(size, RAFT_DISK_MARGIN):
                 self._set_full(True)
-            elif self.full and usage.free >= _resume_at(size):
+            elif self.full and usage.free >= _resume_threshold(size):
                 self._set_full(False)
             return usage
 
@@ -107,14 +107,14 @@ class DiskReserve:
             )
             return True
 
-    def _size(self, usage: DiskUsage) -> int:
-        return min(self._reserve, max(_LEAST, usage.total // _SHARE)) if self._reserve else 0
+    def _reserve_size(self, usage: DiskUsage) -> int:
+        return min(self._reserve, max(_MIN_RESERVE_CAP, usage.total // _DISK_SIZE_DIVISOR)) if self._reserve else 0
 
-    def _held(self) -> int:
+    def _reserve_file_size(self) -> int:
         """Return the size of the reserve file, or 0 if it does not exist."""
         return self._fs.file_size(self._path) if self._fs.exists(self._path) else 0
 
-    def _make(self, size: int) -> bool:
+    def _create_reserve_file(self, size: int) -> bool:
         try:
             self._fs.reserve(self._path, size)
         except OSError as error:
@@ -124,6 +124,6 @@ class DiskReserve:
         return True
 
 
-def _resume_at(reserve: int) -> int:
+def _resume_threshold(reserve: int) -> int:
     """Return the free space (bytes) at which appends resume after the disk was full."""
     return 2 * max(reserve, RAFT_DISK_MARGIN)

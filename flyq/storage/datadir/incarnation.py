@@ -57,63 +57,65 @@ class IncarnationTracker:
         self._data_dir = data_dir
         self._boot = fs.boot_identity(data_dir)
         self.notes: list[str] = []
-        before, ended = self._read(INCARNATION_FILE), self._read(CLEAN_FILE)
-        self.previous = before.incarnation
-        self.was_clean = before.incarnation > 0 and ended == before
+        previous, last_clean = self._read(INCARNATION_FILE), self._read(CLEAN_FILE)
+        self.previous = previous.incarnation
+        self.was_clean = previous.incarnation > 0 and last_clean == previous
         self.unflushed = Marker(fs, data_dir, UNFLUSHED_FILE, owned)
         self.lossy = Marker(fs, data_dir, LOSSY_FILE, owned)
         self.damaged = Marker(fs, data_dir, DAMAGED_FILE, owned)
         for marker in (self.unflushed, self.lossy, self.damaged):
             if marker.damaged:
                 self.notes.append(f"{marker.path} is damaged: every partition is treated as listed in it")
-        cache_survived = before.boot == self._boot
+        cache_survived = previous.boot == self._boot
         lost = frozenset() if self.was_clean or cache_survived else self.unflushed.partitions
         self.lossy.add(lost)
-        self._life = before
+        self._current = previous
         self.raise_incarnation(0)
         self._remove_clean_file()
 
     @property
     def incarnation(self) -> int:
         """The current incarnation number."""
-        return self._life.incarnation
+        return self._current.incarnation
 
     @property
     def nonce(self) -> bytes:
         """Distinguishes this incarnation from another with the same number, as after a restore from backup."""
-        return self._life.nonce
+        return self._current.nonce
 
     @property
     def tried(self) -> tuple[tuple[int, bytes], ...]:
         """The incarnations to list in the registration (B1)."""
-        return self._life.tried
+        return self._current.tried
 
     def raise_incarnation(self, above: int) -> int:
         """Store and return an incarnation number greater than `above` and all earlier ones, with a new nonce (B1)."""
-        number = max(self._life.incarnation, above) + 1
+        number = max(self._current.incarnation, above) + 1
         nonce = self._random_bytes(16)
-        tried = (*self._life.tried, (number, nonce))[-MAX_TRIED:]
+        tried = (*self._current.tried, (number, nonce))[-MAX_TRIED:]
         self._replace(Incarnation(number, self._boot, nonce, tried))
         return number
 
     def registered(self) -> None:
         """Record that this incarnation's registration was applied. Earlier ones can no longer be, so forget them."""
-        self._replace(msgspec.structs.replace(self._life, tried=((self.incarnation, self.nonce),)))
+        self._replace(msgspec.structs.replace(self._current, tried=((self.incarnation, self.nonce),)))
 
     def end_cleanly(self) -> None:
         """Record a clean shutdown. This must be the last write, after every log is flushed and closed (B4)."""
-        self._write(CLEAN_FILE, self._life)
+        self._write(CLEAN_FILE, self._current)
 
-    def _replace(self, life: Incarnation) -> None:
-        self._write(INCARNATION_FILE, life)
-        self._life = life
+    def _replace(self, incarnation: Incarnation) -> None:
+        self._write(INCARNATION_FILE, incarnation)
+        self._current = incarnation
 
     def _remove_clean_file(self) -> None:
         self._fs.unlink(f"{self._data_dir}/{CLEAN_FILE}")
         self._fs.sync_dir(self._data_dir)
 
-    def _write(self, name: str, life: Incarnation) -> None:
-        write_checked(self._fs, f"{self._data_dir}/{name}", _KIND, msgspec.to_builtins(life, builtin_types=(bytes,)))
+    def _write(self, name: str, incarnation: Incarnation) -> None:
+        write_checked(
+            self._fs, f"{self._data_dir}/{name}", _KIND, msgspec.to_builtins(incarnation, builtin_types=(bytes,))
+        )
 
     def _read(self, name: str) -> Incarnation:
         """Read an incarnation file. A damaged one counts as missing, which implies an unclean shutdown."""

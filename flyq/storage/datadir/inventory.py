@@ -1,4 +1,4 @@
-"""Identifies the partition directories on disk and sets aside those that do not belong to this cluster."""
+"""Identifies the partition directories on disk and moves those of other clusters to `set-aside/`."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from flyq.storage.files.directory_names import qualified_name
 from flyq.storage.files.identity import PartitionIdentity, read_identity
 
 
-class ForeignReport(NamedTuple):
-    """A directory that was set aside, with the reason and its new path."""
+class SetAsideDirectory(NamedTuple):
+    """A directory that was moved to `set-aside/`, with the reason and its new path."""
 
     directory: str
     reason: str
@@ -28,11 +28,11 @@ class ForeignReport(NamedTuple):
 
 
 class Inventory(NamedTuple):
-    """The path and identity of each of this cluster's partition directories, and those that were set aside."""
+    """The path and identity of each of this cluster's partition directories, and those moved to `set-aside/`."""
 
     directories: dict[PartitionId, str]
     identities: list[PartitionIdentity]
-    foreign: list[ForeignReport]
+    foreign: list[SetAsideDirectory]
 
 
 def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
@@ -41,23 +41,23 @@ def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
     A directory is moved to `set-aside/` if its `partition.meta` is unreadable, names another cluster, or does not match
     the directory's name (B1).
     """
-    found = Inventory({}, [], [])
+    inventory = Inventory({}, [], [])
     for name in partition_directories(fs, data_dir):
         directory = f"{data_dir}/{name}"
         try:
-            identity = _checked(read_identity(fs, directory), name, cluster_id)
+            identity = _validate_identity(read_identity(fs, directory), name, cluster_id)
         except ForeignFolder as error:
             moved_to = set_directory_aside(fs, data_dir, name)
-            found.foreign.append(ForeignReport(directory, error.message, moved_to))
+            inventory.foreign.append(SetAsideDirectory(directory, error.message, moved_to))
             continue
-        if other := found.directories.get(identity.partition_id):
+        if other := inventory.directories.get(identity.partition_id):
             raise CorruptState(
                 f"{other} and {directory} both have partition id {identity.partition_id}: move the one that should not "
                 "be served out of the data directory, and keep it"
             )
-        found.directories[identity.partition_id] = directory
-        found.identities.append(identity)
-    return found
+        inventory.directories[identity.partition_id] = directory
+        inventory.identities.append(identity)
+    return inventory
 
 
 def own_identities(fs: FileSystem, data_dir: str, cluster_id: str) -> list[PartitionIdentity]:
@@ -65,13 +65,13 @@ def own_identities(fs: FileSystem, data_dir: str, cluster_id: str) -> list[Parti
     found = []
     for name in partition_directories(fs, data_dir):
         try:
-            found.append(_checked(read_identity(fs, f"{data_dir}/{name}"), name, cluster_id))
+            found.append(_validate_identity(read_identity(fs, f"{data_dir}/{name}"), name, cluster_id))
         except ForeignFolder:
             continue
     return found
 
 
-def _checked(identity: PartitionIdentity, name: str, cluster_id: str) -> PartitionIdentity:
+def _validate_identity(identity: PartitionIdentity, name: str, cluster_id: str) -> PartitionIdentity:
     if identity.cluster_id != cluster_id:
         raise ForeignFolder(f"{name} belongs to cluster {identity.cluster_id}, not to {cluster_id}")
     if name not in (identity.directory_name, qualified_name(identity)):

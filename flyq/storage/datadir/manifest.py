@@ -75,9 +75,9 @@ class Manifest:
 
     def strike(self, partitions: Iterable[PartitionId]) -> None:
         """Durably remove partitions. Call this before removing their directories."""
-        gone = set(partitions)
-        if gone & self._owned.keys():
-            self._write({partition: topic for partition, topic in self._owned.items() if partition not in gone})
+        removed = set(partitions)
+        if removed & self._owned.keys():
+            self._write({partition: topic for partition, topic in self._owned.items() if partition not in removed})
 
     def _write(self, owned: dict[PartitionId, str]) -> None:
         content = [[topic, topic_id, number] for (topic_id, number), topic in sorted(owned.items())]

@@ -31,13 +31,15 @@ ScrubTimes: TypeAlias = Mapping[SealedSegment, int]
 
 def due(times: ScrubTimes, now_ms: int, interval_ms: int) -> list[SealedSegment]:
     """Return the segments that have not been verified for `interval_ms`, most overdue first."""
-    waiting = [(at, segment) for segment, at in times.items() if at + interval_ms <= now_ms]
-    return [segment for _, segment in sorted(waiting)]
+    overdue = [(verified_ms, segment) for segment, verified_ms in times.items() if verified_ms + interval_ms <= now_ms]
+    return [segment for _, segment in sorted(overdue)]
 
 
 def write_scrub_times(fs: FileSystem, data_dir: str, times: ScrubTimes) -> None:
     """Replace the file durably. Raises `OSError`."""
-    content = [[*segment.partition_id, segment.base_offset, at] for segment, at in sorted(times.items())]
+    content = [
+        [*segment.partition_id, segment.base_offset, verified_ms] for segment, verified_ms in sorted(times.items())
+    ]
     write_checked(fs, f"{data_dir}/{SCRUB_FILE}", _KIND, content)
 
 

@@ -14,7 +14,7 @@ from flyq.host.filesystem import FileSystem, write_durably
 from flyq.model.cbor import decode, encode
 from flyq.model.errors import CorruptState, MalformedCbor
 
-_HEAD = struct.Struct(">4sIII")
+_HEADER = struct.Struct(">4sIII")
 VERSION = 1
 _LIMIT = 64 * 1024 * 1024
 """The most bytes to read from a file. The largest expected file, with a million leader epochs, is far smaller."""
@@ -23,16 +23,16 @@ _LIMIT = 64 * 1024 * 1024
 def encode_checked(kind: bytes, content: Any) -> bytes:
     """Return the header and the encoded content. `kind` must be four bytes long."""
     body = encode(content)
-    return _HEAD.pack(kind, VERSION, len(body), crc32c(body)) + body
+    return _HEADER.pack(kind, VERSION, len(body), crc32c(body)) + body
 
 
 def decode_checked(data: bytes, kind: bytes, path: str) -> Any:
     """Verify the header and return the decoded content. Raises `CorruptState`, naming `path`."""
-    if len(data) < _HEAD.size:
+    if len(data) < _HEADER.size:
         raise CorruptState(f"{path} is too short ({len(data)} bytes)")
-    found, version, length, crc = _HEAD.unpack_from(data)
-    body = data[_HEAD.size :]
-    if found != kind or length != len(body) or crc32c(body) != crc:
+    stored_kind, version, length, crc = _HEADER.unpack_from(data)
+    body = data[_HEADER.size :]
+    if stored_kind != kind or length != len(body) or crc32c(body) != crc:
         raise CorruptState(f"{path} is damaged: its checksum, kind or length is wrong")
     if version != VERSION:
         raise CorruptState(

@@ -33,8 +33,8 @@ def is_disk_failure(error: BaseException) -> bool:
     return isinstance(error, StorageFailed) and not (isinstance(cause, OSError) and cause.errno in _REJECTED)
 
 
-def storage_error(error: OSError, what: str) -> EngineError:
-    """Convert `error` to `StorageFull` or `StorageFailed`. `what` describes the operation that failed."""
+def storage_error(error: OSError, operation: str) -> EngineError:
+    """Convert `error` to `StorageFull` or `StorageFailed`."""
     if is_full(error):
-        return StorageFull(f"the disk is full: {what} failed ({error}); {DISK_FULL_ADVICE}")
-    return StorageFailed(f"{what} failed: {error}; the broker must stop, check the disk")
+        return StorageFull(f"the disk is full: {operation} failed ({error}); {DISK_FULL_ADVICE}")
+    return StorageFailed(f"{operation} failed: {error}; the broker must stop, check the disk")

@@ -60,13 +60,13 @@ def read_identity(fs: FileSystem, directory: str) -> PartitionIdentity:
         raise ForeignFolder(f"{directory} cannot be identified: {error}") from None
 
 
-def check_identity(fs: FileSystem, directory: str, wanted: PartitionIdentity) -> None:
-    """Raise `ForeignFolder` unless the directory belongs to `wanted`."""
+def check_identity(fs: FileSystem, directory: str, expected: PartitionIdentity) -> None:
+    """Raise `ForeignFolder` unless the directory belongs to `expected`."""
     found = read_identity(fs, directory)
-    if found != wanted:
+    if found != expected:
         raise ForeignFolder(
             f"{directory} belongs to cluster {found.cluster_id}, topic {found.topic} (id {found.topic_id}), partition "
-            f"{found.partition}; expected cluster {wanted.cluster_id}, topic {wanted.topic} (id {wanted.topic_id}), "
-            f"partition {wanted.partition}",
+            f"{found.partition}; expected cluster {expected.cluster_id}, topic {expected.topic} "
+            f"(id {expected.topic_id}), partition {expected.partition}",
             {"folder": directory},
         )

@@ -46,7 +46,7 @@ class RecoveryPoint(msgspec.Struct, frozen=True):
 
 
 class RecoveryReport(msgspec.Struct):
-    """The actions taken while opening a log. `cut` means truncated, and each list item is a message."""
+    """The actions taken while opening a log. Each list item is a message."""
 
     recovery_offset: int = 0
     scanned_bytes: int = 0

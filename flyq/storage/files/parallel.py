@@ -10,12 +10,12 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-def parallel_map(do: Callable[[T], R], items: Sequence[T], threads: int) -> list[R]:
-    """Apply `do` to each item and return the results in order. A single item runs in the calling thread.
+def parallel_map(function: Callable[[T], R], items: Sequence[T], threads: int) -> list[R]:
+    """Apply `function` to each item and return the results in order. A single item runs in the calling thread.
 
     An error cancels the calls that have not started, and is raised once the running calls have finished.
     """
     if len(items) < 2 or threads < 2:
-        return [do(item) for item in items]
+        return [function(item) for item in items]
     with ThreadPoolExecutor(max_workers=threads, thread_name_prefix="flyq-logs") as pool:
-        return list(pool.map(do, items))
+        return list(pool.map(function, items))

@@ -21,23 +21,23 @@ from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
 from flyq.storage.segment.torn_tail import CUT_SUFFIX
 
 
-def open_whole_part(fs: FileSystem, directory: str, open_log: Callable[[], Log]) -> Log:
+def open_intact_prefix(fs: FileSystem, directory: str, open_log: Callable[[], Log]) -> Log:
     """Open the log with `open_log`, discarding everything from the first corrupt batch on.
 
     Raises `OSError`, or `CorruptLog` if nothing is intact; all records are then still in the directory.
     """
-    kept = ""
+    saved_path = ""
     while True:
         try:
             log = open_log()
             _read_all(log)
         except CorruptLog as damage:
-            changed, behind = _give_up(fs, directory, damage.details["offset"])
+            changed, renamed_path = _remove_damaged_segments(fs, directory, damage.details["offset"])
             if not changed:
                 raise
-            kept = behind or kept
+            saved_path = renamed_path or saved_path
         else:
-            log.report.cut_kept = log.report.cut_kept or kept
+            log.report.cut_kept = log.report.cut_kept or saved_path
             return log
 
 
@@ -54,7 +54,7 @@ def _read_all(log: Log) -> None:
         raise CorruptLog(damage.message, {"offset": offset, **damage.details}) from None
 
 
-def _give_up(fs: FileSystem, directory: str, offset: int) -> tuple[bool, str]:
+def _remove_damaged_segments(fs: FileSystem, directory: str, offset: int) -> tuple[bool, str]:
     """Remove the segments made unusable by damage at `offset` from the log, keeping their files under another name.
 
     Returns whether anything changed, and the path of the first renamed file or "".
@@ -66,20 +66,20 @@ def _give_up(fs: FileSystem, directory: str, offset: int) -> tuple[bool, str]:
         state = read_state(fs, directory)
     except (FileNotFoundError, CorruptState):
         state = None  # recovery rebuilds the state
-    before = [base for base in bases if base <= offset]
-    if not before:
-        wanted = bases  # the damage is a missing segment before the first one
+    up_to_damage = [base for base in bases if base <= offset]
+    if not up_to_damage:
+        retained = bases  # the damage is a missing segment before the first one
     elif state is not None and len(bases) > 1 and offset < state.log_start_offset:
-        wanted = bases[1:]  # the intact part of the first segment is below the log start offset
+        retained = bases[1:]  # the intact part of the first segment is below the log start offset
     else:
-        wanted = before
-    gone = [base for base in bases if base not in wanted]
-    kept = [f"{stem_of(directory, base)}{CUT_SUFFIX}{base}" for base in gone]
-    for base, path in zip(gone, kept, strict=True):
+        retained = up_to_damage
+    removed = [base for base in bases if base not in retained]
+    saved_paths = [f"{stem_of(directory, base)}{CUT_SUFFIX}{base}" for base in removed]
+    for base, path in zip(removed, saved_paths, strict=True):
         fs.rename(stem_of(directory, base) + LOG_SUFFIX, path)
     fs.sync_dir(directory)  # sync the renames first: recovery keeps rejecting the log until the new state is written
-    changed = state is not None and _lower_recovery_point(fs, directory, state, wanted)
-    return changed or bool(gone), kept[0] if kept else ""
+    changed = state is not None and _lower_recovery_point(fs, directory, state, retained)
+    return changed or bool(removed), saved_paths[0] if saved_paths else ""
 
 
 def _lower_recovery_point(fs: FileSystem, directory: str, state: LogState, bases: list[int]) -> bool:

@@ -22,16 +22,16 @@ from flyq.storage.segment.segment import (
 )
 from flyq.storage.segment.verification import index_fault
 
-_ASKED = "a rebuild was requested"
+_REBUILD_REQUESTED = "a rebuild was requested"
 
 
 class IndexManager:
     """Owns the index strategy and the pending rebuilds. `lock` is the log's lock."""
 
     def __init__(
-        self, segments: LogSegments, status: LogStatus, lock: threading.RLock, clock: Clock, choice: tuple[str, Wants]
+        self, segments: LogSegments, status: LogStatus, lock: threading.RLock, clock: Clock, strategy: tuple[str, Wants]
     ) -> None:
-        self.choice = choice
+        self.choice = strategy
         self._segments = segments
         self._status = status
         self._lock = lock
@@ -40,19 +40,19 @@ class IndexManager:
         self._stale_since_ms = clock.wall_ms()
         self._index_built_ms = -1
 
-    def set_strategy(self, choice: tuple[str, Wants]) -> None:
-        """Switch to `choice`, a strategy's tag and its rule for indexing a batch. The caller holds the lock."""
-        if choice[0] != self.choice[0]:
+    def set_strategy(self, strategy: tuple[str, Wants]) -> None:
+        """Switch to `strategy`, an index tag and the predicate that selects batches. The caller holds the lock."""
+        if strategy[0] != self.choice[0]:
             self._stale_since_ms = self._clock.wall_ms()
-        self.choice = choice
+        self.choice = strategy
 
-    def write_journal(self, at_least: int) -> None:
-        """Append pending index entries to the index files, if at least `at_least` entries are pending.
+    def write_journal(self, min_entries: int) -> None:
+        """Append pending index entries to the index files, if at least `min_entries` entries are pending.
 
         A full disk is ignored: the entries stay in memory, and recovery rebuilds them after a crash.
         """
         active = self._segments.active
-        if active.journal is None or active.pending_entries < at_least:
+        if active.journal is None or active.pending_entries < min_entries:
             return
         try:
             active.write_journal()
@@ -73,8 +73,8 @@ class IndexManager:
         ]
 
     def stale_reason(self, segment: Segment) -> str:
-        if segment.sealed and (asked := self._to_rebuild.get(segment.base_offset)):
-            return asked
+        if segment.sealed and (reason := self._to_rebuild.get(segment.base_offset)):
+            return reason
         if segment.index.tag != self.choice[0]:
             return f"built with {segment.index.tag}, but the topic uses {self.choice[0]}"
         if segment.sealed and not isinstance(segment.index, SealedIndex):
@@ -93,14 +93,14 @@ class IndexManager:
         with self._lock:
             self._status.check_usable()
             sealed = self._segments.all[:-1]
-            self._rebuild(dict.fromkeys([segment.base_offset for segment in sealed], _ASKED))
+            self._schedule_rebuilds(dict.fromkeys([segment.base_offset for segment in sealed], _REBUILD_REQUESTED))
             return len(sealed)
 
-    def _rebuild(self, why: dict[int, str]) -> None:
-        """Schedule rebuilds. `why` maps base offsets of sealed segments to reasons. The caller holds the lock."""
-        if why and not self._gaps():
+    def _schedule_rebuilds(self, reasons: dict[int, str]) -> None:
+        """Schedule rebuilds. `reasons` maps base offsets of sealed segments to reasons. The caller holds the lock."""
+        if reasons and not self._gaps():
             self._stale_since_ms = self._clock.wall_ms()
-        self._to_rebuild |= why
+        self._to_rebuild |= reasons
 
     def reindex_step(self, max_segments: int = 1) -> bool:
         """Rebuild the indexes of up to `max_segments` stale sealed segments, and return whether more remain.
@@ -109,28 +109,28 @@ class IndexManager:
         """
         with self._lock:
             self._status.check_usable()
-            choice = self.choice
+            strategy = self.choice
             stale = [segment for segment in self._segments.all[:-1] if self.stale_reason(segment)]
-            there = {segment.base_offset for segment in stale}
-            self._to_rebuild = {base: why for base, why in self._to_rebuild.items() if base in there}
+            stale_bases = {segment.base_offset for segment in stale}
+            self._to_rebuild = {base: reason for base, reason in self._to_rebuild.items() if base in stale_bases}
         try:
             for segment in stale[:max_segments]:
-                self._reindex(segment, choice)
+                self._reindex(segment, strategy)
         except OSError as error:
             self._status.fail(error, "rebuilding an index")
         return len(stale) > max_segments
 
-    def _reindex(self, segment: Segment, choice: tuple[str, Wants]) -> None:
+    def _reindex(self, segment: Segment, strategy: tuple[str, Wants]) -> None:
         """Rebuild one index. The slow scan runs without the lock, which flushes also need."""
         try:
-            fresh = segment.built_index(choice)
+            rebuilt = segment.built_index(strategy)
         except (CorruptLog, FileNotFoundError):
             if segment in self._segments.all:
                 raise
             return
         with self._lock:
             if segment in self._segments.all and not self._status.closed:
-                segment.install_index(fresh)
+                segment.install_index(rebuilt)
                 self._to_rebuild.pop(segment.base_offset, None)
                 self._index_built_ms = self._clock.wall_ms()
 
@@ -155,7 +155,7 @@ class IndexManager:
                     found.append(IndexGap(segment.base_offset, segment.next_offset, segment.size, reason))
                     with self._lock:
                         if segment in self._segments.all[:-1]:
-                            self._rebuild({segment.base_offset: reason})
+                            self._schedule_rebuilds({segment.base_offset: reason})
         except OSError as error:
             self._status.fail(error, "checking an index")
         return found, -1

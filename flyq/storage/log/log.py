@@ -39,7 +39,7 @@ from flyq.storage.compaction.backlog import CompactionBacklog, backlog_of
 from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, PassSource, Prepared
 from flyq.storage.compaction.key_map import SALT_SIZE
 from flyq.storage.compaction.strategy import CompactionView, compactable, expired_below, marks_after
-from flyq.storage.compaction.swap import drop_swap_files, put_in_place
+from flyq.storage.compaction.swap import complete_swap, drop_swap_files
 from flyq.storage.files.directory_names import NEW_SUFFIX, removed_name
 from flyq.storage.files.failures import is_full, storage_error
 from flyq.storage.files.file_cache import FileCache
@@ -86,12 +86,12 @@ from flyq.storage.producers.snapshot import (
     snapshot_path,
     write_snapshot,
 )
-from flyq.storage.producers.state import ProducerTable, windows
+from flyq.storage.producers.state import ProducerTable, window_base_offsets
 from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.details import SegmentDetails, details_of
 from flyq.storage.segment.index_format import MAX_RELATIVE
 from flyq.storage.segment.index_strategy import choice_of_log
-from flyq.storage.segment.refill import refill
+from flyq.storage.segment.refill import restore_from_file
 from flyq.storage.segment.retention import (
     WORTH_FREEING_BYTES,
     RetentionLimits,
@@ -110,11 +110,11 @@ from flyq.storage.segment.segment import (
 )
 from flyq.storage.segment.verification import verify
 
-KEEP_FREE = 64 * MIB
+COMPACTION_FREE_BYTES = 64 * MIB
 """Disk space that compaction leaves free for appends."""
 _TRUNCATIONS = frozenset((TRUNCATE, RESET))
 """Operations that must not be pending in the state file during an append."""
-_FLUSH_INDEX_AT = 512
+_MIN_JOURNAL_ENTRIES = 512
 """Index entries are written at least a page at a time."""
 _MAX_OFFSETS = MAX_RELATIVE // 2
 """A segment is rolled before its relative offsets can exceed 32 bits."""
@@ -139,12 +139,12 @@ class Log:
         self.leader_epochs = recovered.epochs
         self.report = recovered.report
         self.producers = recovered.producers
-        """The idempotent producers' state, derived from the log (P2). The log's threading rules apply to it too."""
+        """The idempotent producers' state, derived from the log (P2). It follows the log's threading rules."""
         self._fs = fs
         self._clock = clock
         self._cache = cache
         self._trimmed_to = self._trim_declined_at = 0
-        """The log start offset at the last trim (S7), and at the last check that found a trim not worthwhile."""
+        """The log start offset at the last `prepare_trim` that rewrote a segment (S7), and the last that declined."""
         self._snapshots_from = -1
         """No producer snapshot remains below this offset."""
         self._state = state = recovered.state
@@ -156,8 +156,8 @@ class Log:
         self._status = LogStatus(directory, identity)
         self._segments = LogSegments(fs, recovered.segments)
         self._reader = LogReader(self._segments, self._range, self.leader_epochs, self._status)
-        choice = choice_of_log(config, identity.partition)
-        self._indexes = IndexManager(self._segments, self._status, self._lock, clock, choice)
+        strategy = choice_of_log(config, identity.partition)
+        self._indexes = IndexManager(self._segments, self._status, self._lock, clock, strategy)
 
     # -- Lifecycle ------------------------------------------------------------------------------------------------
 
@@ -178,13 +178,13 @@ class Log:
         """
         if fs.exists(directory):
             raise ForeignFolder(f"{directory} already exists and was left unchanged", {"folder": directory})
-        draft = directory + NEW_SUFFIX
+        staging = directory + NEW_SUFFIX
         try:
-            fs.remove_tree(draft)
-            fs.make_dirs(draft)
+            fs.remove_tree(staging)
+            fs.make_dirs(staging)
             contents = ((META_FILE, encode_identity(identity)), (STATE_FILE, encode_state(LogState())))
             for name, data in (*contents, (stem_of("", 0)[1:] + LOG_SUFFIX, b"")):
-                file = fs.open_append(f"{draft}/{name}", exclusive=True)
+                file = fs.open_append(f"{staging}/{name}", exclusive=True)
                 try:
                     if data:  # the directory sync is enough for the empty log file
                         if file.append([data]) != len(data):
@@ -192,8 +192,8 @@ class Log:
                         file.sync()
                 finally:
                     file.close()
-            fs.sync_dir(draft)
-            fs.rename(draft, directory)
+            fs.sync_dir(staging)
+            fs.rename(staging, directory)
             fs.sync_dir(directory.rpartition("/")[0] or ".")
         except OSError as error:
             raise storage_error(error, f"creating {directory}") from error
@@ -221,10 +221,10 @@ class Log:
         cache = FileCache() if cache is None else cache
         try:
             check_identity(fs, directory, identity)
-            opening = Recovery(
+            log_recovery = Recovery(
                 fs, directory, identity.partition, config, clock, cache, recovery, names_durable=names_durable
             )
-            found = opening.run()
+            found = log_recovery.run()
         except OSError as error:
             raise storage_error(error, f"opening {directory}") from error
         return cls(fs, directory, identity, config, clock, cache, found)
@@ -432,7 +432,7 @@ class Log:
         write_state(self._fs, self.directory, state)
         self._state = state
 
-    def _present_state(self) -> LogState:
+    def _current_state(self) -> LogState:
         return msgspec.structs.replace(
             self._state,
             log_start_offset=self._range.start,
@@ -462,11 +462,11 @@ class Log:
             return False
         return (
             active.size + size > segment_limit(self.config)
-            or now_ms - active.since_ms >= self._longest_open_ms()
+            or now_ms - active.since_ms >= self._max_segment_age_ms()
             or self._range.end - active.base_offset > _MAX_OFFSETS
         )
 
-    def _longest_open_ms(self) -> int:
+    def _max_segment_age_ms(self) -> int:
         """Return the age at which to roll. max.compaction.lag.ms caps it, as only sealed segments are compacted."""
         config = self.config
         if config.max_compaction_lag_ms != FOREVER and config.compacts:
@@ -530,7 +530,7 @@ class Log:
         old.sealed_with(index)
         self._segments.replace((*self._segments.all, new))
         try:
-            self._save(self._present_state())
+            self._save(self._current_state())
         except OSError as error:
             if not is_full(error):  # the next checkpoint saves the state; until then recovery only scans more
                 raise
@@ -594,10 +594,10 @@ class Log:
         `StorageFailed`, `LogClosed`, `FencedLeaderEpoch`, or `NotReady` if `begin_epoch` was not called.
         """
         if leader_epoch != self.leader_epochs.latest or leader_epoch < 0:
-            self._refuse_epoch(leader_epoch)
+            self._reject_epoch(leader_epoch)
         base = offset = self._range.end
-        for at, header in batches:
-            stamp(data, at, offset, leader_epoch)
+        for position, header in batches:
+            stamp(data, position, offset, leader_epoch)
             offset += header.last_offset_delta + 1
         return self._write(data, batches, base, offset, now_ms)
 
@@ -616,10 +616,10 @@ class Log:
                     f"batch base offset {header.base_offset} does not continue the log at end offset {offset}"
                 )
             if header.leader_epoch != self.leader_epochs.epoch_at(offset) or header.leader_epoch < 0:
-                self._refuse_epoch(header.leader_epoch)
+                self._reject_epoch(header.leader_epoch)
             offset = header.next_offset
-        if self.leader_epochs.in_doubt:
-            self._refuse_epoch(self.leader_epochs.latest)
+        if self.leader_epochs.write_unconfirmed:
+            self._reject_epoch(self.leader_epochs.latest)
         return self._write(data, batches, base, offset, now_ms)
 
     def epochs_to_begin(self, batches: Sequence[tuple[int, BatchHeader]]) -> list[tuple[int, int]]:
@@ -647,15 +647,15 @@ class Log:
         except ShortWrite as error:
             raise StorageFull(f"appending to {self.identity.topic_partition}: {error}; free some disk space") from error
         except OSError as error:
-            self._status.fail(error, "appending")
+            self._status.fail(error, "appending to the log")
         if not active.since_ms:
             active.since_ms = now_ms
         if now_ms > active.written_ms:
             active.written_ms = now_ms
         active.last_used = now_ms
         newest, offset = -1, base
-        for at, header in batches:
-            active.note(position + at, offset, header.max_timestamp)
+        for batch_position, header in batches:
+            active.note(position + batch_position, offset, header.max_timestamp)
             if header.producer_id >= 0:
                 self.producers.appended(
                     header.producer_id,
@@ -673,7 +673,7 @@ class Log:
         self._range.end = end
         return tuple.__new__(AppendResult, (base, end, size, newest))  # faster than the Python-level constructor
 
-    def _refuse_epoch(self, epoch: int) -> None:
+    def _reject_epoch(self, epoch: int) -> None:
         latest = self.leader_epochs.latest
         if 0 <= epoch < latest:
             raise FencedLeaderEpoch(
@@ -690,7 +690,7 @@ class Log:
             self._status.check_usable()
             end = self._range.end
             self._sync_active()
-            self._indexes.write_journal(_FLUSH_INDEX_AT)
+            self._indexes.write_journal(_MIN_JOURNAL_ENTRIES)
             return end
 
     # -- Read -----------------------------------------------------------------------------------------------------
@@ -806,36 +806,36 @@ class Log:
             index = max(i for i, segment in enumerate(self._segments.all) if segment.base_offset <= offset)
             kept, dropped = self._segments.all[:index], self._segments.all[index:]
             try:
-                fresh = self._shortened(dropped[0], offset)
-                if fresh.next_offset < self._high_watermark and not below_high_watermark:
+                truncated = self._truncated_segment(dropped[0], offset)
+                if truncated.next_offset < self._high_watermark and not below_high_watermark:
                     raise OffsetOutOfRange(
-                        f"truncation to {fresh.next_offset} is below the high watermark {self._high_watermark} (I8)"
+                        f"truncation to {truncated.next_offset} is below the high watermark {self._high_watermark} (I8)"
                     )
                 now_ms = self._now_ms()
-                producers = restore(self._fs, self.directory, (*kept, dropped[0]), fresh.next_offset, now_ms, [])
-                self._truncate(kept, dropped, fresh, producers)
+                producers = restore(self._fs, self.directory, (*kept, dropped[0]), truncated.next_offset, now_ms, [])
+                self._truncate(kept, dropped, truncated, producers)
             except OSError as error:
-                self._status.fail(error, "truncating", fatal=True)
+                self._status.fail(error, "truncating the log", fatal=True)
 
-    def _shortened(self, segment: Segment, offset: int) -> Segment:
+    def _truncated_segment(self, segment: Segment, offset: int) -> Segment:
         """Return a new `Segment` for the part of `segment` before the batch that contains `offset`. Changes no file."""
-        fresh = self._new_segment(segment.base_offset)
-        fresh.since_ms, fresh.written_ms = segment.since_ms, segment.written_ms
-        if segment.index.tag == fresh.index.tag and isinstance(fresh.index, ActiveIndex):
-            with contextlib.suppress(IndexDamaged):  # `refill` then rebuilds the index from the log
-                fresh.index.load(*segment.index.raw(), below=offset - segment.base_offset - 1)
-        damage = refill(fresh, segment.file(), segment.size, verify=False, below=offset)
+        truncated = self._new_segment(segment.base_offset)
+        truncated.since_ms, truncated.written_ms = segment.since_ms, segment.written_ms
+        if segment.index.tag == truncated.index.tag and isinstance(truncated.index, ActiveIndex):
+            with contextlib.suppress(IndexDamaged):  # `restore_from_file` then rebuilds the index from the log
+                truncated.index.load(*segment.index.raw(), below=offset - segment.base_offset - 1)
+        damage = restore_from_file(truncated, segment.file(), segment.size, verify=False, below=offset)
         if damage is not None:
             raise corrupt(segment, damage.offset, str(damage))
-        return fresh
+        return truncated
 
     def _truncate(
-        self, kept: tuple[Segment, ...], dropped: tuple[Segment, ...], fresh: Segment, producers: ProducerTable
+        self, kept: tuple[Segment, ...], dropped: tuple[Segment, ...], truncated: Segment, producers: ProducerTable
     ) -> None:
-        offset = fresh.next_offset
+        offset = truncated.next_offset
         start = min(self._range.start, offset)  # lower only if the log starts inside the truncated batch (L10)
         state = msgspec.structs.replace(
-            self._present_state(),
+            self._current_state(),
             log_start_offset=start,
             recovery_offset=min(self._flushed, offset),
             high_watermark=min(self._high_watermark, offset),
@@ -845,18 +845,18 @@ class Log:
             compacted_to=min(self._state.compacted_to, offset),
             marks=tuple(mark for mark in self._state.marks if mark[0] <= offset),
         )
-        self._commit_truncation(state, offset, "truncating")
+        self._commit_truncation(state, offset, "truncating the log")
         self._range.start, self._range.end = start, offset
         self.producers = producers
-        self._segments.replace((*kept, fresh))
+        self._segments.replace((*kept, truncated))
         for segment in dropped:
             segment.retire()
         self._reader.clear_hints()
         drop_snapshots(self._fs, self.directory, above=offset)
-        drop_files(self._fs, self.directory, [segment.stem for segment in dropped[1:]], [fresh.stem])
-        file = fresh.open_after_cut(fresh.size)
+        drop_files(self._fs, self.directory, [segment.stem for segment in dropped[1:]], [truncated.stem])
+        file = truncated.truncate_and_open(truncated.size)
         file.sync()
-        fresh.mark_synced()
+        truncated.mark_synced()
         self._flushed = offset
         with _ignore_disk_full():
             self.leader_epochs.forget_beyond(offset)
@@ -893,7 +893,7 @@ class Log:
         with self._lock:
             self._status.check_usable()
             state = msgspec.structs.replace(
-                reset_state(self._present_state(), offset, previous_epoch),
+                reset_state(self._current_state(), offset, previous_epoch),
                 high_watermark_epoch=max(previous_epoch, learned_in, 0),
                 start_learned=learned_in,
                 tombstone_horizon=horizon,
@@ -906,12 +906,12 @@ class Log:
                 self._finish_truncation()  # an earlier reset may need the file that `prepare_reset` overwrites
                 prepare_reset(self._fs, self.directory, offset, producers)
             except OSError as error:
-                self._status.fail(error, "resetting")
-            self._commit_truncation(state, offset, "resetting")
+                self._status.fail(error, "resetting the log")
+            self._commit_truncation(state, offset, "resetting the log")
             try:
                 self._reset(state, offset, table)
             except OSError as error:
-                self._status.fail(error, "resetting", fatal=True)
+                self._status.fail(error, "resetting the log", fatal=True)
 
     def _reset(self, state: LogState, offset: int, producers: ProducerTable) -> None:
         self._segments.retire_all()
@@ -927,7 +927,7 @@ class Log:
         with _ignore_disk_full():
             self._finish_truncation()
 
-    def _commit_truncation(self, state: LogState, offset: int, what: str) -> None:
+    def _commit_truncation(self, state: LogState, offset: int, operation: str) -> None:
         """Record a truncation or reset to `offset` in the state file, after which even a crash cannot undo it.
 
         Raises `StorageFull` if it cannot be recorded; nothing has changed then.
@@ -938,9 +938,9 @@ class Log:
             self._save(state)
         except OSError as error:
             if not (is_full(error) and self._saved_state_unchanged()):
-                self._status.fail(error, what, fatal=True)
+                self._status.fail(error, operation, fatal=True)
             self._flushed, self._high_watermark = flushed, watermark
-            self._status.fail(error, what)
+            self._status.fail(error, operation)
 
     def _saved_state_unchanged(self) -> bool:
         """Return whether a failed save left the old state on disk, so that recovery will not apply the truncation.
@@ -967,7 +967,7 @@ class Log:
                 active.create_file()
             finish_reset_snapshot(self._fs, self.directory, active.base_offset, self._now_ms())
             self._fs.sync_dir(self.directory)
-        self._save(msgspec.structs.replace(self._present_state(), pending=NOTHING))
+        self._save(msgspec.structs.replace(self._current_state(), pending=NOTHING))
         if pending == RESET:
             self._fs.unlink(f"{self.directory}/{RESET_FILE}")
 
@@ -990,16 +990,16 @@ class Log:
                 self._sync_active()  # otherwise a power failure could leave a log that ends before its start
                 self._flushed = end
             try:
-                self._raise_start(offset, learned_in)
+                self._save_log_start(offset, learned_in)
             except OSError as error:
                 self._status.fail(error, "advancing the log start offset")
 
-    def _raise_start(self, offset: int, learned_in: int) -> None:
+    def _save_log_start(self, offset: int, learned_in: int) -> None:
         epoch = self.leader_epochs.epoch_at(offset - 1)
         watermark = max(self._high_watermark, offset)
         self._save(
             msgspec.structs.replace(
-                self._present_state(),
+                self._current_state(),
                 log_start_offset=offset,
                 start_epoch=epoch,
                 high_watermark=watermark,
@@ -1033,17 +1033,17 @@ class Log:
         with self._lock:
             self._status.check_usable()
             count = max(0, min(count, len(self._segments.all) - 1))
-            gone, kept = self._segments.all[:count], self._segments.all[count:]
-            if not gone:
+            deleted, kept = self._segments.all[:count], self._segments.all[count:]
+            if not deleted:
                 return DeletedSegments(0, 0, self._range.start)
             try:
                 if kept[0].base_offset > self._range.start:
-                    self._raise_start(kept[0].base_offset, max(self.leader_epochs.latest, 0))
+                    self._save_log_start(kept[0].base_offset, max(self.leader_epochs.latest, 0))
                 self._segments.delete_oldest(count, self._clock.wall_ms())
                 self._fs.sync_dir(self.directory)
             except OSError as error:
                 self._status.fail(error, "deleting segments")
-            return DeletedSegments(count, sum(segment.size for segment in gone), self._range.start)
+            return DeletedSegments(count, sum(segment.size for segment in deleted), self._range.start)
 
     @property
     def has_deleted(self) -> bool:
@@ -1074,12 +1074,12 @@ class Log:
             if (oldest.base_offset, oldest.size) != (limits.base_offset, limits.size):
                 return 0
             try:
-                places = [oldest.locate_position(limits.position)]
+                scan_starts = [oldest.locate_position(limits.position)]
                 if limits.timestamp is not None:
-                    places.append(oldest.locate_time(limits.timestamp))
+                    scan_starts.append(oldest.locate_time(limits.timestamp))
             except OSError as error:
                 self._status.fail(error, "reading an index")
-            return oldest.base_offset + max(place.relative for place in places)
+            return oldest.base_offset + max(scan_start.relative for scan_start in scan_starts)
 
     @property
     def may_trim(self) -> bool:
@@ -1098,7 +1098,7 @@ class Log:
         Returns None unless the batches deleted since the last trim make up at least half of the segment's size. Runs
         in a worker and raises the same errors as `CompactionPass`.
         """
-        self._settle_last_swap()
+        self._clear_pending_operation()
         with self._lock:
             if not self.may_trim:
                 return None
@@ -1140,7 +1140,7 @@ class Log:
         return CompactionView(found, self.compacted_to, since, due)
 
     def compaction_backlog(self, now_ms: int) -> CompactionBacklog:
-        """Report what compaction can and cannot process now.
+        """Report how much of the log can be compacted now, and why the rest cannot.
 
         Runs in a worker. Raises `InvalidConfig` or like `compaction_view`.
         """
@@ -1170,7 +1170,7 @@ class Log:
         budget: int,
         salt: bytes,
         pace: Callable[[int], None],
-        keep_free: int = KEEP_FREE,
+        keep_free: int = COMPACTION_FREE_BYTES,
         keep_tombstones: bool = False,
     ) -> CompactionPass:
         """Create a compaction pass over the oldest `count` segments of a `compaction_view`. Runs in a worker.
@@ -1178,13 +1178,15 @@ class Log:
         `salt` must be random. Raises `LogClosed`, `CorruptLog`, `StorageFull`, `StorageFailed`, or `Abandoned` if fewer
         than `count` segments can still be compacted, for example because retention deleted some.
         """
-        self._settle_last_swap()
+        self._clear_pending_operation()
         segments, state, config = self._segments.all, self._state, self.config
         found = compactable([segment.info_at(now_ms) for segment in segments], config, now_ms, self._high_watermark)
         if not 0 < count <= len(found):
             raise Abandoned(f"only {len(found)} of the {count} selected segments can be compacted")
         expired = 0 if keep_tombstones else expired_below(state.marks, config, now_ms)
-        source = self._pass_source(segments[:count], state, expired, self._protected(segments[:count]), keep_free)
+        source = self._pass_source(
+            segments[:count], state, expired, self._protected_batches(segments[:count]), keep_free
+        )
         return CompactionPass(source, budget, salt, pace)
 
     def _pass_source(
@@ -1206,7 +1208,7 @@ class Log:
             self._new_segment,
         )
 
-    def _settle_last_swap(self) -> None:
+    def _clear_pending_operation(self) -> None:
         """Clear a finished swap or truncation that a full disk left pending in the state file.
 
         Otherwise recovery would repeat it, and could swap in the incomplete files of a new pass.
@@ -1216,11 +1218,11 @@ class Log:
             try:
                 self._finish_truncation()
                 if self._state.pending == SWAP:
-                    self._save(msgspec.structs.replace(self._present_state(), pending=NOTHING, pending_offset=0))
+                    self._save(msgspec.structs.replace(self._current_state(), pending=NOTHING, pending_offset=0))
             except OSError as error:
                 self._status.fail(error, "finishing a swap")
 
-    def _protected(self, segments: tuple[Segment, ...]) -> frozenset[int]:
+    def _protected_batches(self, segments: tuple[Segment, ...]) -> frozenset[int]:
         """Return the base offsets of each unexpired producer's last batches before the end of `segments`.
 
         Compaction keeps the headers of these batches. Wherever the high watermark moves later, they include every batch
@@ -1233,7 +1235,7 @@ class Log:
         except OSError as error:
             self._status.check_usable()  # the partition may have been deleted
             self._status.fail(error, "reading producer snapshots")
-        return windows(self.producers.rows_then(table, now_ms))
+        return window_base_offsets(self.producers.rows_then(table, now_ms))
 
     def swap(self, prepared: Prepared) -> bool:
         """Durably replace the source segments with the compacted one. Runs in a worker with appends paused.
@@ -1245,20 +1247,20 @@ class Log:
         with self._lock:
             prepared.swapped = False
             self._status.check_usable()
-            at = self._place_of(prepared)
-            if at < 0:
-                self._drop(prepared)
+            index = self._source_index(prepared)
+            if index < 0:
+                self._discard_swap(prepared)
                 return False
             self._commit_swap(prepared)
-            segments, fresh = self._segments.all, prepared.segment
-            fresh.written_ms = max(segment.written_ms for segment in prepared.sources)
-            self._segments.replace((*segments[:at], fresh, *segments[at + len(prepared.sources) :]))
+            segments, replacement = self._segments.all, prepared.segment
+            replacement.written_ms = max(segment.written_ms for segment in prepared.sources)
+            self._segments.replace((*segments[:index], replacement, *segments[index + len(prepared.sources) :]))
             for segment in prepared.sources:
                 segment.retire()
             self._reader.clear_hints()
             try:
-                put_in_place(self._fs, self.directory, fresh.base_offset, fresh.next_offset)
-                fresh.swapped_in()
+                complete_swap(self._fs, self.directory, replacement.base_offset, replacement.next_offset)
+                replacement.use_final_names()
                 self._swap_is_done()
             except OSError as error:
                 self._status.fail(error, "swapping in a compacted segment", fatal=True)
@@ -1266,13 +1268,13 @@ class Log:
             self._trimmed_to = max(self._trimmed_to, prepared.trimmed_to)
             return True
 
-    def _place_of(self, prepared: Prepared) -> int:
+    def _source_index(self, prepared: Prepared) -> int:
         """Return the index of the first source segment, or -1 if the swap is no longer valid."""
         sources, segments = prepared.sources, self._segments.all
         if prepared.generation != self._state.generation or sources[-1].next_offset > self._high_watermark:
             return -1
-        at = next((i for i, segment in enumerate(segments) if segment is sources[0]), -1)
-        return at if at >= 0 and segments[at : at + len(sources)] == sources else -1
+        index = next((i for i, segment in enumerate(segments) if segment is sources[0]), -1)
+        return index if index >= 0 and segments[index : index + len(sources)] == sources else -1
 
     def _commit_swap(self, prepared: Prepared) -> None:
         """Record the swap in the state file, after which even a crash cannot undo it. Raises like `swap`.
@@ -1281,7 +1283,7 @@ class Log:
         so both are durable before any segment is replaced.
         """
         state = msgspec.structs.replace(
-            self._present_state(),
+            self._current_state(),
             pending=SWAP,
             swap_base=prepared.segment.base_offset,
             pending_offset=prepared.segment.next_offset,
@@ -1291,10 +1293,10 @@ class Log:
             self._save(state)
         except OSError as error:
             # If the state file may record the swap, keep the new files so that recovery can complete it.
-            promised = not is_full(error) or self._swap_may_be_saved()
-            if not promised:
-                self._drop(prepared)
-            self._status.fail(error, "swapping in a compacted segment", fatal=promised)
+            committed = not is_full(error) or self._swap_may_be_saved()
+            if not committed:
+                self._discard_swap(prepared)
+            self._status.fail(error, "swapping in a compacted segment", fatal=committed)
 
     def _swap_may_be_saved(self) -> bool:
         """Return whether the state file records a swap, or cannot be read."""
@@ -1303,19 +1305,19 @@ class Log:
         except (OSError, CorruptState):
             return True
 
-    def _drop(self, prepared: Prepared) -> None:
+    def _discard_swap(self, prepared: Prepared) -> None:
         """Remove the files of an abandoned swap."""
         with contextlib.suppress(OSError):  # recovery removes any that remain
             drop_swap_files(self._fs, prepared.segment.stem)
 
     def _swap_is_done(self) -> None:
         try:
-            self._save(msgspec.structs.replace(self._present_state(), pending=NOTHING, pending_offset=0, swap_base=0))
+            self._save(msgspec.structs.replace(self._current_state(), pending=NOTHING, pending_offset=0, swap_base=0))
         except OSError as error:
             if not is_full(error):  # the swap stays pending, and repeating it in recovery is harmless
                 raise
 
-    def compacted(self, done: CompactionPass, now_ms: int) -> None:
+    def compacted(self, compaction: CompactionPass, now_ms: int) -> None:
         """Save the progress of a pass once all its segments are swapped in.
 
         Runs in a worker. Raises `StorageFull`, `StorageFailed`.
@@ -1323,12 +1325,14 @@ class Log:
         with self._lock:
             self._status.check_usable()
             state = self._state
-            if done.generation != state.generation or done.below < state.compacted_to:
+            if compaction.generation != state.generation or compaction.below < state.compacted_to:
                 return
-            fresh_tombstones = done.last_tombstone >= (state.marks[-1][0] if state.marks else 0)
-            marks = marks_after(state.marks, done.expired, done.below, now_ms, has_tombstones=fresh_tombstones)
+            new_tombstones = compaction.last_tombstone >= (state.marks[-1][0] if state.marks else 0)
+            marks = marks_after(
+                state.marks, compaction.expired, compaction.below, now_ms, has_tombstones=new_tombstones
+            )
             try:
-                self._save(msgspec.structs.replace(self._present_state(), compacted_to=done.below, marks=marks))
+                self._save(msgspec.structs.replace(self._current_state(), compacted_to=compaction.below, marks=marks))
             except OSError as error:
                 self._status.fail(error, "saving the compaction progress")
 
@@ -1340,9 +1344,9 @@ class Log:
         Limits take effect immediately. A new index strategy applies to new segments immediately, to sealed ones after
         `reindex_step`, and to the active one after `renew_active`.
         """
-        choice = choice_of_log(config, self.identity.partition)
+        strategy = choice_of_log(config, self.identity.partition)
         with self._lock:
-            self._indexes.set_strategy(choice)
+            self._indexes.set_strategy(strategy)
             self.config = config
 
     def renew_active(self) -> None:
@@ -1417,13 +1421,13 @@ class Log:
 
     def segment_details(self, seconds: float) -> dict[int, SegmentDetails]:
         """Read each segment's details, by base offset, counting records for at most `seconds`. Runs in a worker."""
-        until = self._clock.monotonic() + seconds
+        deadline = self._clock.monotonic() + seconds
 
-        def go_on() -> bool:
-            return self._clock.monotonic() < until
+        def has_time() -> bool:
+            return self._clock.monotonic() < deadline
 
         compacted_to = self._state.compacted_to
-        return {s.base_offset: details_of(self._fs, s, compacted_to, go_on) for s in self._segments.all}
+        return {s.base_offset: details_of(self._fs, s, compacted_to, has_time) for s in self._segments.all}
 
     def checkpoint(self) -> None:
         """Write pending index entries, and durably save the state and its recovery point if they changed.
@@ -1433,7 +1437,7 @@ class Log:
         with self._lock:
             self._status.check_usable()
             self._indexes.write_journal(1)
-            state = self._present_state()
+            state = self._current_state()
             if state == self._state:
                 return
             try:

@@ -27,13 +27,13 @@ from flyq.storage.segment.segment import (
 )
 from flyq.storage.segment.timestamps import first_at_or_after
 
-HINTS = 64
+POSITION_CACHE_SIZE = 64
 """Number of file positions cached for sequential readers."""
 READ_ATTEMPTS = 5
 """The number of attempts for a read whose segment is replaced by truncation, compaction or deletion."""
 _MIN_READ = 4 * KIB
 """Read at least a page, which often holds the first batch."""
-_MAX_AHEAD = 256 * KIB
+_MAX_READ_AHEAD = 256 * KIB
 """Maximum read-ahead from an index entry to the requested offset; a longer distance takes more reads."""
 
 
@@ -54,37 +54,37 @@ class LogReader:
         self.clear_hints()
 
     def clear_hints(self) -> None:
-        self._hints: list[tuple[int, Segment, int] | None] = [None] * HINTS
+        self._hints: list[tuple[int, Segment, int] | None] = [None] * POSITION_CACHE_SIZE
 
     def read(self, offset: int, max_bytes: int, limit: int, cached_only: bool) -> ReadResult | None:
         """One attempt of `Log.read`. Raises `SegmentChanged` if it must be retried."""
-        hint = self._hints[offset % HINTS]
+        hint = self._hints[offset % POSITION_CACHE_SIZE]
         if hint is not None and hint[0] == offset and not hint[1].retired and hint[2] < hint[1].size:
             _, segment, position = hint
-            expected, ahead = offset, 0
+            expected, read_ahead = offset, 0
         else:
             segment = self._segment_of(offset)
-            place = segment.locate_cached(offset) if cached_only else self._located(segment, offset)
-            if place is None:
+            scan_start = segment.locate_cached(offset) if cached_only else self._locate(segment, offset)
+            if scan_start is None:
                 return None
-            position, expected = place.position, segment.base_offset + place.relative
-            ahead = min((place.next_position or segment.size) - position, _MAX_AHEAD)
+            position, expected = scan_start.position, segment.base_offset + scan_start.relative
+            read_ahead = min((scan_start.next_position or segment.size) - position, _MAX_READ_AHEAD)
         try:
             file = segment.file_if_open() if cached_only else segment.file()
             if file is None:
                 return None
-            return self._read_at(segment, file, position, expected, ahead, (offset, max_bytes, limit), cached_only)
+            return self._read_at(segment, file, position, expected, read_ahead, (offset, max_bytes, limit), cached_only)
         except FileNotFoundError:
-            self._gone(segment, offset)
+            self._handle_missing_file(segment, offset)
         except Damage as damage:
             if segment.retired or offset < self._range.start:
                 raise SegmentChanged from None
             error = corrupt(segment, damage.offset, str(damage))
-            error.details["next"] = _behind(segment, damage)
+            error.details["next"] = _resume_offset(segment, damage)
             raise error from None
 
     @staticmethod
-    def _located(segment: Segment, offset: int) -> ScanStart:
+    def _locate(segment: Segment, offset: int) -> ScanStart:
         """Look up `offset`, raising `SegmentChanged` if the index was replaced along with the segment (S8)."""
         try:
             return segment.locate(offset)
@@ -99,12 +99,12 @@ class LogReader:
         file: File,
         position: int,
         expected: int,
-        ahead: int,
-        wanted: tuple[int, int, int],
+        read_ahead: int,
+        request: tuple[int, int, int],
         cached_only: bool,
     ) -> ReadResult | None:
-        offset, max_bytes, limit = wanted
-        epochs, need = self._epochs, max(max_bytes, _MIN_READ) + ahead
+        offset, max_bytes, limit = request
+        epochs, need = self._epochs, max(max_bytes, _MIN_READ) + read_ahead
         while True:
             length = min(segment.size - position, need)
             buffer = file.pread_cached(length, position) if cached_only else file.pread(length, position)
@@ -113,17 +113,17 @@ class LogReader:
             if len(buffer) < length:
                 raise Damage(position, expected, f"the file ends at position {position + len(buffer)}")
             view = memoryview(buffer)
-            found = select(view, position, expected, offset, max_bytes, limit, epochs)
-            following = found.next_offset
-            if following > found.start_offset:
-                self._hints[following % HINTS] = (following, segment, position + found.stop)
-                return ReadResult(view[found.start : found.stop], found.start_offset, following)
-            if not found.need:
+            selection = select(view, position, expected, offset, max_bytes, limit, epochs)
+            next_offset = selection.next_offset
+            if next_offset > selection.start_offset:
+                self._hints[next_offset % POSITION_CACHE_SIZE] = (next_offset, segment, position + selection.stop)
+                return ReadResult(view[selection.start : selection.stop], selection.start_offset, next_offset)
+            if not selection.need:
                 return ReadResult(b"", offset, offset)
-            position, expected = position + found.start, following
-            if position + found.need > segment.size:
-                raise Damage(position, expected, f"the file ends inside a batch of {found.need} bytes")
-            need = max(found.need, max_bytes)
+            position, expected = position + selection.start, next_offset
+            if position + selection.need > segment.size:
+                raise Damage(position, expected, f"the file ends inside a batch of {selection.need} bytes")
+            need = max(selection.need, max_bytes)
 
     def _segment_of(self, offset: int) -> Segment:
         """Return the segment that contains `offset`, which must be below the log end offset."""
@@ -148,7 +148,7 @@ class LogReader:
             {"start": self._range.start, "end": self._range.end},
         )
 
-    def _gone(self, segment: Segment, offset: int) -> NoReturn:
+    def _handle_missing_file(self, segment: Segment, offset: int) -> NoReturn:
         """Handle a missing segment file: retry if it was deleted concurrently, and otherwise report corruption."""
         if self._status.closed:
             self._status.check_usable()
@@ -164,7 +164,7 @@ class LogReader:
         """
         self._status.check_usable()
         end = self._range.end if from_offset is None else min(from_offset, self._range.end)
-        changed = 0
+        attempts = 0
         while True:
             try:
                 for data, fields in self._backwards(end, chunk_bytes):
@@ -172,8 +172,8 @@ class LogReader:
                     end = fields[BASE]
                 return
             except SegmentChanged:
-                changed += 1
-                if changed == READ_ATTEMPTS:
+                attempts += 1
+                if attempts == READ_ATTEMPTS:
                     raise CorruptLog(
                         f"cannot read {self._status.directory}: its segments were replaced repeatedly", {"offset": end}
                     ) from None
@@ -185,12 +185,12 @@ class LogReader:
         worker and raises like `backwards`.
         """
         found: list[Buffer] = []
-        left = max_bytes
+        remaining_bytes = max_bytes
         for data, fields in self.backwards(before, min(max(max_bytes, 64 * KIB), MIB)):
             if fields[BASE] + fields[DELTA] >= up_to:
                 continue
-            left -= len(data)
-            if found and left < 0:
+            remaining_bytes -= len(data)
+            if found and remaining_bytes < 0:
                 break
             found.append(data)
         return found[::-1]
@@ -254,9 +254,9 @@ class LogReader:
         return None
 
 
-def _behind(segment: Segment, damage: Damage) -> int:
+def _resume_offset(segment: Segment, damage: Damage) -> int:
     """Return the offset at which a reader can resume after `damage`: the next indexed batch or the segment's end."""
-    following = segment.locate_position(damage.position).next_position
-    if following is None:
+    next_position = segment.locate_position(damage.position).next_position
+    if next_position is None:
         return segment.next_offset
-    return max(segment.base_offset + segment.locate_position(following).relative, damage.offset + 1)
+    return max(segment.base_offset + segment.locate_position(next_position).relative, damage.offset + 1)

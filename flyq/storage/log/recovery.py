@@ -15,7 +15,7 @@ from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptLog, CorruptState
 from flyq.model.topic_config import TopicConfig
-from flyq.storage.compaction.swap import SWAP_SUFFIX, compacted_end, put_in_place
+from flyq.storage.compaction.swap import SWAP_SUFFIX, compacted_end, complete_swap
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import RecoveryPoint, RecoveryReport
 from flyq.storage.log.log_state import NOTHING, RESET, SWAP, TRUNCATE, LogState, read_state, reset_epochs, write_state
@@ -26,11 +26,11 @@ from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.epochs import NO_END, EpochEntry, LeaderEpochCache, epoch_check
 from flyq.storage.segment.index_format import OFFSETS
 from flyq.storage.segment.index_strategy import choice_of_log
-from flyq.storage.segment.refill import refill
+from flyq.storage.segment.refill import restore_from_file
 from flyq.storage.segment.scan import BASE, EPOCH, Damage, scan
 from flyq.storage.segment.sealed_index import read_footer
 from flyq.storage.segment.segment import DELETED_SUFFIX, LOG_SUFFIX, SEGMENT_SUFFIXES, Segment, corrupt, stem_of
-from flyq.storage.segment.torn_tail import good_behind, keep_tail
+from flyq.storage.segment.torn_tail import intact_batch_follows, save_tail
 
 
 class Recovered(msgspec.Struct):
@@ -63,7 +63,7 @@ class Recovery:
         self._clock = clock
         self._cache = cache
         self._point = point
-        self._choice = choice_of_log(config, partition)
+        self._strategy = choice_of_log(config, partition)
         self._report = RecoveryReport()
         self._state_lost = False
         self._names: list[str] = []
@@ -79,18 +79,18 @@ class Recovery:
         if state.pending == RESET:
             return self._finish_reset(state)
         if state.pending == SWAP:
-            put_in_place(self._fs, self._directory, state.swap_base, state.pending_offset)
+            complete_swap(self._fs, self._directory, state.swap_base, state.pending_offset)
             self._names = self._fs.list_dir(self._directory)
             self._report.removed.append(f"segments compacted into segment {state.swap_base}")
         bases = self._bases(state)
         point = state.flushed_to(self._point)
-        ceiling = state.pending_offset if state.pending == TRUNCATE else NO_END
+        truncate_at = state.pending_offset if state.pending == TRUNCATE else NO_END
         if state.pending == TRUNCATE:
-            bases = self._drop_above(bases, ceiling)
-            point = min(point, ceiling)
-        sealed = [self._sealed(base, following, point) for base, following in pairwise(bases)]
+            bases = self._drop_above(bases, truncate_at)
+            point = min(point, truncate_at)
+        sealed = [self._load_sealed(base, next_base, point) for base, next_base in pairwise(bases)]
         epochs = self._load_epochs(sealed, bases[-1])
-        active = self._active(bases[-1], point, ceiling, epochs, state)
+        active = self._recover_active(bases[-1], point, truncate_at, epochs, state)
         end = active.next_offset
         if end < state.log_start_offset:
             raise self._corrupt(end, f"log end offset {end} is below log start offset {state.log_start_offset}")
@@ -100,8 +100,8 @@ class Recovery:
         segments = (*sealed, active)
         for segment in segments:
             segment.recover_written_ms(self._clock.wall_ms())
-        producers = self._producers(segments, end)
-        state = self._settled(state, active)
+        producers = self._restore_producers(segments, end)
+        state = self._recovered_state(state, active)
         self._report.recovery_offset = point
         return Recovered(state, epochs, segments, self._report, producers)
 
@@ -149,14 +149,14 @@ class Recovery:
         kept = [base for base in bases if base <= offset]
         if not kept:
             raise self._corrupt(offset, f"the segment containing offset {offset} is missing")
-        gone = [stem_of(self._directory, base) for base in bases[len(kept) :]]
-        drop_files(self._fs, self._directory, gone, [stem_of(self._directory, kept[-1])])
+        dropped = [stem_of(self._directory, base) for base in bases[len(kept) :]]
+        drop_files(self._fs, self._directory, dropped, [stem_of(self._directory, kept[-1])])
         self._report.removed.append(f"records from offset {offset}, to complete an interrupted truncation")
         return kept
 
     def _finish_reset(self, state: LogState) -> Recovered:
         finish_reset(self._fs, self._directory)
-        segment = Segment.new_active(self._fs, self._cache, self._directory, state.pending_offset, self._choice)
+        segment = Segment.new_active(self._fs, self._cache, self._directory, state.pending_offset, self._strategy)
         segment.create_file()
         segment.close_append()
         producers = finish_reset_snapshot(self._fs, self._directory, state.pending_offset, self._now_ms())
@@ -171,20 +171,20 @@ class Recovery:
 
     # -- Segments ---------------------------------------------------------------------------------------------
 
-    def _sealed(self, base: int, following: int, point: int) -> Segment:
+    def _load_sealed(self, base: int, next_base: int, point: int) -> Segment:
         """Load a sealed segment, without a scan if it is below the recovery point and matches its index footer."""
         stem = stem_of(self._directory, base)
         size = self._fs.file_size(stem + LOG_SUFFIX)
         footer = read_footer(self._fs, stem, OFFSETS)
-        fits = footer is not None and (footer.base_offset, footer.next_offset, footer.log_size) == (
+        footer_matches = footer is not None and (footer.base_offset, footer.next_offset, footer.log_size) == (
             base,
-            following,
+            next_base,
             size,
         )
-        if footer is not None and fits and following <= point:
-            return Segment.from_footer(self._fs, self._cache, self._directory, footer, self._choice)
-        segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._choice)
-        segment.next_offset, segment.size = following, size
+        if footer is not None and footer_matches and next_base <= point:
+            return Segment.from_footer(self._fs, self._cache, self._directory, footer, self._strategy)
+        segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._strategy)
+        segment.next_offset, segment.size = next_base, size
         segment.mark_synced()
         segment.sealed_with(segment.index)
         segment.rebuild_index()
@@ -192,29 +192,31 @@ class Recovery:
         self._report.rebuilt.append(f"index of segment {base}")
         return segment
 
-    def _active(self, base: int, point: int, ceiling: int, epochs: LeaderEpochCache, state: LogState) -> Segment:
+    def _recover_active(
+        self, base: int, point: int, truncate_at: int, epochs: LeaderEpochCache, state: LogState
+    ) -> Segment:
         """Scan the last segment from the recovery point, and truncate a torn tail."""
-        segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._choice)
+        segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._strategy)
         assert isinstance(segment.index, ActiveIndex) and segment.journal is not None
         size = self._fs.file_size(segment.path)
         journal = segment.journal.read()
         if not segment.index.load(*journal, below=point - base - 1):
             self._report.rebuilt.append(f"index of segment {base}")
-        believed = segment.index.entries > 0
-        damage = self._scan_active(segment, size, ceiling, epochs)
-        if damage is not None and damage.offset < point and believed:
+        used_index = segment.index.entries > 0
+        damage = self._scan_active(segment, size, truncate_at, epochs)
+        if damage is not None and damage.offset < point and used_index:
             # The index may be wrong, so scan again without it.
-            segment.index = ActiveIndex(*self._choice)
-            damage = self._scan_active(segment, size, ceiling, epochs)
+            segment.index = ActiveIndex(*self._strategy)
+            damage = self._scan_active(segment, size, truncate_at, epochs)
         if segment.next_offset < point:
             reason = str(damage) if damage else f"the segment ends at offset {segment.next_offset}"
             raise corrupt(segment, segment.next_offset, f"{reason}, below the recovery point {point}")
         if segment.size < size:
             self._report.cut_bytes = size - segment.size
             self._report.cut_reason = str(damage) if damage else "a truncation was interrupted"
-            if damage is not None and good_behind(segment, size):
-                self._report.cut_kept = keep_tail(self._fs, self._directory, segment, size)
-            segment.open_after_cut(segment.size).sync()
+            if damage is not None and intact_batch_follows(segment, size):
+                self._report.cut_kept = save_tail(self._fs, self._directory, segment, size)
+            segment.truncate_and_open(segment.size).sync()
         elif segment.next_offset > point or state.pending:
             segment.sync(always=True)  # after a process crash, appends or a truncation may be only in the page cache
         segment.close_append()
@@ -224,13 +226,15 @@ class Recovery:
             segment.journal.reset()
             drop_files(self._fs, self._directory, [], [segment.stem])
         if segment.size:
-            known = state.active_since_ms if state.active_base == base else 0
-            segment.since_ms = known or self._clock.wall_ms()
+            saved_since_ms = state.active_since_ms if state.active_base == base else 0
+            segment.since_ms = saved_since_ms or self._clock.wall_ms()
         return segment
 
-    def _scan_active(self, segment: Segment, size: int, ceiling: int, epochs: LeaderEpochCache) -> Damage | None:
+    def _scan_active(self, segment: Segment, size: int, truncate_at: int, epochs: LeaderEpochCache) -> Damage | None:
         from_position = segment.index.locate(NO_END).position
-        damage = refill(segment, segment.file(), size, verify=True, below=ceiling, check=epoch_check(epochs))
+        damage = restore_from_file(
+            segment, segment.file(), size, verify=True, below=truncate_at, check=epoch_check(epochs)
+        )
         self._report.scanned_bytes += segment.size - from_position
         return damage
 
@@ -248,14 +252,14 @@ class Recovery:
             return epochs
         found: list[EpochEntry] = []
         for segment in sealed:
-            self._collect_epochs(segment.path, segment.base_offset, found, torn=False)
-        self._collect_epochs(stem + LOG_SUFFIX, last_base, found, torn=True)
+            self._collect_epochs(segment.path, segment.base_offset, found, may_be_torn=False)
+        self._collect_epochs(stem + LOG_SUFFIX, last_base, found, may_be_torn=True)
         if found:
             epochs.replace(tuple(found))
             self._report.rebuilt.append(f"leader epoch file: {reason}")
         return epochs
 
-    def _collect_epochs(self, path: str, base: int, found: list[EpochEntry], *, torn: bool) -> None:
+    def _collect_epochs(self, path: str, base: int, found: list[EpochEntry], *, may_be_torn: bool) -> None:
         file = self._fs.open_read(path)
         try:
             for _, fields, _ in scan(file, 0, file.size(), base):
@@ -264,14 +268,14 @@ class Recovery:
                 if not found or fields[EPOCH] > found[-1].epoch:
                     found.append(EpochEntry(fields[EPOCH], fields[BASE]))
         except Damage as damage:
-            if not torn:
+            if not may_be_torn:
                 raise self._corrupt(damage.offset, f"{path}: {damage}") from None
         finally:
             file.close()
 
     # -- Producers --------------------------------------------------------------------------------------------
 
-    def _producers(self, segments: tuple[Segment, ...], end: int) -> ProducerTable:
+    def _restore_producers(self, segments: tuple[Segment, ...], end: int) -> ProducerTable:
         """Restore the producer state (P2).
 
         Snapshots beyond `end` are removed durably, or they would appear valid once new records reach their offsets.
@@ -297,7 +301,7 @@ class Recovery:
                 self._fs.unlink(f"{self._directory}/{name}")
                 self._report.removed.append(name)
 
-    def _settled(self, state: LogState, active: Segment) -> LogState:
+    def _recovered_state(self, state: LogState, active: Segment) -> LogState:
         """Return the recovered state.
 
         It is also saved if the state file was lost, had a pending operation, or had a high watermark above the log end.
@@ -305,7 +309,7 @@ class Recovery:
         end, watermark, epoch = active.next_offset, state.high_watermark, state.high_watermark_epoch
         if self._point.generation == state.generation and self._point.high_watermark > watermark:
             watermark, epoch = self._point.high_watermark, self._point.high_watermark_epoch
-        settled = msgspec.structs.replace(
+        recovered = msgspec.structs.replace(
             state,
             recovery_offset=end,
             high_watermark=min(max(watermark, state.log_start_offset), end),
@@ -318,10 +322,10 @@ class Recovery:
         )
         # Overwrite a saved high watermark above the log end offset, or it would later cover new, uncommitted records.
         if state.pending or self._state_lost or state.high_watermark > end:
-            write_state(self._fs, self._directory, settled)
-            return settled
+            write_state(self._fs, self._directory, recovered)
+            return recovered
         return msgspec.structs.replace(
-            state, high_watermark=settled.high_watermark, high_watermark_epoch=settled.high_watermark_epoch
+            state, high_watermark=recovered.high_watermark, high_watermark_epoch=recovered.high_watermark_epoch
         )
 
     def _corrupt(self, offset: int, reason: str) -> CorruptLog:

@@ -29,12 +29,12 @@ class LogStatus:
         if self.closed:
             raise LogClosed(f"the log of {self.topic_partition} is closed")
 
-    def fail(self, error: OSError, what: str, *, fatal: bool = False) -> NoReturn:
+    def fail(self, error: OSError, operation: str, *, fatal: bool = False) -> NoReturn:
         """Raise the storage error for `error`. Unless the disk is merely full, the log fails permanently (S3).
 
         With `fatal`, a full disk also fails the log, because an operation is half done and needs recovery.
         """
-        problem = storage_error(error, f"{what} of {self.topic_partition}")
+        problem = storage_error(error, f"{operation} of {self.topic_partition}")
         if fatal or not is_full(error):
             problem = self.failure = StorageFailed(problem.message)
         raise problem from error

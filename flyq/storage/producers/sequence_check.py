@@ -58,25 +58,26 @@ def check_sequences(
         ):
             return None
         if state is None and isinstance(batches, ResumingBatches) and not _may_be_retrying(table, producer_id, now_ms):
-            _check_room(table, 0, now_ms, may_evict)
+            _check_producer_limit(table, 0, now_ms, may_evict)
             return None
-        found = _check_batch(table, header, state, None, 0, now_ms, may_evict)
-        return None if found == NEW else [found]
-    ahead: dict[int, tuple[int, int]] = {}  # each producer's epoch and last sequence after the preceding batches
-    newcomers = 0
-    verdicts = []
+        result = _check_batch(table, header, state, None, 0, now_ms, may_evict)
+        return None if result == NEW else [result]
+    # Each producer's epoch and last sequence after the preceding batches.
+    last_in_request: dict[int, tuple[int, int]] = {}
+    new_producers = 0
+    results = []
     for _, header in batches:
         producer_id = header.producer_id
         if producer_id < 0:
-            verdicts.append(NEW)
+            results.append(NEW)
             continue
-        state, before = table.live(producer_id, now_ms), ahead.get(producer_id)
-        found = _check_batch(table, header, state, before, newcomers, now_ms, may_evict)
-        verdicts.append(found)
-        if found == NEW:
-            newcomers += state is None and before is None
-            ahead[producer_id] = header.producer_epoch, _last_sequence(header)
-    return None if verdicts.count(NEW) == len(verdicts) else verdicts
+        state, previous = table.live(producer_id, now_ms), last_in_request.get(producer_id)
+        result = _check_batch(table, header, state, previous, new_producers, now_ms, may_evict)
+        results.append(result)
+        if result == NEW:
+            new_producers += state is None and previous is None
+            last_in_request[producer_id] = header.producer_epoch, _last_sequence(header)
+    return None if results.count(NEW) == len(results) else results
 
 
 def _may_be_retrying(table: ProducerTable, producer_id: int, now_ms: int) -> bool:
@@ -91,14 +92,14 @@ def _check_batch(
     table: ProducerTable,
     header: BatchHeader,
     state: ProducerState | None,
-    before: tuple[int, int] | None,
-    newcomers: int,
+    previous: tuple[int, int] | None,
+    new_producers: int,
     now_ms: int,
     may_evict: bool,
 ) -> int:
-    """Check one batch. `before` is its producer's epoch and last sequence after the request's earlier batches."""
+    """Check one batch. `previous` is its producer's epoch and last sequence after the request's earlier batches."""
     first, epoch = header.base_sequence, header.producer_epoch
-    if before is None:
+    if previous is None:
         if state is None:
             if header.producer_id in table.evicted:
                 raise FencedProducer(
@@ -110,34 +111,34 @@ def _check_batch(
                     f"producer {header.producer_id} is unknown (its state expired or was lost), and its batch starts "
                     f"at sequence {first}; bump the producer epoch and restart at sequence 0"
                 )
-            _check_room(table, newcomers, now_ms, may_evict)
+            _check_producer_limit(table, new_producers, now_ms, may_evict)
             return NEW
-        before = state.epoch, state.last_sequence
-    if epoch < before[0]:
+        previous = state.epoch, state.last_sequence
+    if epoch < previous[0]:
         raise FencedProducer(
-            f"producer {header.producer_id} is at epoch {before[0]}, but the batch has the older epoch {epoch}",
-            {"epoch": before[0]},
+            f"producer {header.producer_id} is at epoch {previous[0]}, but the batch has the older epoch {epoch}",
+            {"epoch": previous[0]},
         )
-    if epoch > before[0]:
+    if epoch > previous[0]:
         if first != 0:
             raise OutOfOrderSequence(
                 f"the first batch of epoch {epoch} of producer {header.producer_id} must begin at sequence 0, "
                 f"not {first}"
             )
         return NEW
-    expected = (before[1] + 1) & SEQUENCE_MASK
+    expected = (previous[1] + 1) & SEQUENCE_MASK
     if first == expected:
         return NEW
-    return _known_copy(header, state, expected)
+    return _duplicate_offset(header, state, expected)
 
 
-def _known_copy(header: BatchHeader, state: ProducerState | None, expected: int) -> int:
+def _duplicate_offset(header: BatchHeader, state: ProducerState | None, expected: int) -> int:
     """Return the base offset of the original of an out-of-sequence batch, or raise if it is not in the window."""
     first, last = header.base_sequence, _last_sequence(header)
     if state is not None and state.epoch == header.producer_epoch:
-        found = state.offset_of(first, last)
-        if found >= 0:
-            return found
+        result = state.offset_of(first, last)
+        if result >= 0:
+            return result
         oldest = state.batches[0]
         # The batch is behind the expected sequence and entirely before the window.
         if (first - expected) & SEQUENCE_MASK >= _BEHIND and (last - oldest.first) & SEQUENCE_MASK >= _BEHIND:
@@ -152,15 +153,15 @@ def _known_copy(header: BatchHeader, state: ProducerState | None, expected: int)
     )
 
 
-def _check_room(table: ProducerTable, newcomers: int, now_ms: int, may_evict: bool) -> None:
-    if len(table) + newcomers < table.limit:
+def _check_producer_limit(table: ProducerTable, new_producers: int, now_ms: int, may_evict: bool) -> None:
+    if len(table) + new_producers < table.limit:
         return
     table.expire(now_ms)
-    if len(table) + newcomers >= table.limit and (reason := _refusal(table, may_evict)):
+    if len(table) + new_producers >= table.limit and (reason := _rejection_reason(table, may_evict)):
         raise TooManyProducers(reason)
 
 
-def _refusal(table: ProducerTable, may_evict: bool) -> str:
+def _rejection_reason(table: ProducerTable, may_evict: bool) -> str:
     if not may_evict:
         cause = "none can be evicted until all brokers are upgraded"
     elif table.evicted.is_full:
@@ -174,7 +175,7 @@ def limit_problem(table: ProducerTable, now_ms: int, may_evict: bool) -> str:
     """Return why the producer limit needs an operator's attention, or an empty string."""
     if len(table) < table.limit:
         return ""
-    if reason := _refusal(table, may_evict):
+    if reason := _rejection_reason(table, may_evict):
         return reason
     if table.longest_idle_ms(now_ms) >= _RETRY_MS:
         return ""

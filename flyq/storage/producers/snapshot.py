@@ -104,9 +104,9 @@ def fold(table: ProducerTable, segments: Sequence[Segment], start: int, end: int
     for segment in segments:
         if segment.next_offset <= start or segment.base_offset >= end:
             continue
-        place = segment.locate(max(start, segment.base_offset))
+        scan_start = segment.locate(max(start, segment.base_offset))
         try:
-            for _, fields, _ in segment.scan(place):
+            for _, fields, _ in segment.scan(scan_start):
                 base = fields[BASE]
                 if base >= end:
                     break

@@ -27,7 +27,7 @@ SEQUENCE_MASK = SEQUENCES - 1
 _ENTRY = struct.Struct(">IIQ")
 _RANGE = struct.Struct(">II")
 ENTRY_SIZE = _ENTRY.size
-_KEPT = (WINDOW - 1) * ENTRY_SIZE
+_RETAINED_BYTES = (WINDOW - 1) * ENTRY_SIZE
 
 
 class SeenBatch(NamedTuple):
@@ -53,10 +53,10 @@ class ProducerState(msgspec.Struct, gc=False):
 
     def offset_of(self, first: int, last: int) -> int:
         """Return the base offset of the batch in the window with exactly these sequences, or -1."""
-        wanted = _RANGE.pack(first, last)
-        for at in range(0, len(self.window), ENTRY_SIZE):
-            if self.window.startswith(wanted, at):
-                return int.from_bytes(self.window[at + 8 : at + 16], "big")
+        sequences = _RANGE.pack(first, last)
+        for position in range(0, len(self.window), ENTRY_SIZE):
+            if self.window.startswith(sequences, position):
+                return int.from_bytes(self.window[position + 8 : position + 16], "big")
         return -1
 
 
@@ -102,7 +102,7 @@ class ProducerTable:
         entry = _ENTRY.pack(first, last, base_offset)
         state = states.get(producer_id)
         if state is not None and state.epoch == epoch and (state.last_sequence + 1) & SEQUENCE_MASK == first:
-            state.window = state.window[-_KEPT:] + entry
+            state.window = state.window[-_RETAINED_BYTES:] + entry
             state.last_sequence = last
             state.seen_ms = now_ms
             states.move_to_end(producer_id)
@@ -122,8 +122,8 @@ class ProducerTable:
     def active(self, now_ms: int, wall_ms: int) -> list[tuple[int, int, int, int]]:
         """Return the id, epoch, last sequence and wall-clock time of the last append of each unexpired producer."""
         return [
-            (number, state.epoch, state.last_sequence, wall_ms - (now_ms - state.seen_ms))
-            for number, state in list(self._states.items())
+            (producer_id, state.epoch, state.last_sequence, wall_ms - (now_ms - state.seen_ms))
+            for producer_id, state in list(self._states.items())
             if now_ms - state.seen_ms < PRODUCER_EXPIRY_MS
         ]
 
@@ -134,30 +134,32 @@ class ProducerTable:
     def expire(self, now_ms: int) -> int:
         """Remove the producers that have been idle for `PRODUCER_EXPIRY_MS`, and return their number."""
         self.evicted.expire(now_ms)
-        gone = []
+        expired = []
         for producer_id, state in self._states.items():
             if now_ms - state.seen_ms < PRODUCER_EXPIRY_MS:
                 break
-            gone.append(producer_id)
-        for producer_id in gone:
+            expired.append(producer_id)
+        for producer_id in expired:
             del self._states[producer_id]
-        return len(gone)
+        return len(expired)
 
     # -- snapshots ----------------------------------------------------------------------------------------
 
     def rows(self, now_ms: int) -> list[tuple[int, int, int, bytes]]:
         """Return the pages of evicted ids, then (id, epoch, idle ms, window) for each producer, longest idle first."""
         states = list(self._states.items())
-        rows = [(number, state.epoch, max(0, now_ms - state.seen_ms), state.window) for number, state in states]
+        rows = [
+            (producer_id, state.epoch, max(0, now_ms - state.seen_ms), state.window) for producer_id, state in states
+        ]
         return self.evicted.rows(now_ms) + rows
 
-    def rows_then(self, then: ProducerTable, now_ms: int) -> list[tuple[int, int, int, bytes]]:
-        """Return the rows of `then`, which is this table as of an earlier offset.
+    def rows_then(self, earlier: ProducerTable, now_ms: int) -> list[tuple[int, int, int, bytes]]:
+        """Return the rows of `earlier`, which is this table as of an earlier offset.
 
         Producers that are no longer in this table are omitted, and idle times are taken from this table (P4).
         """
         states = list(self._states.items())
-        found = [(number, state.seen_ms, then._states.get(number)) for number, state in states]
+        found = [(producer_id, state.seen_ms, earlier._states.get(producer_id)) for producer_id, state in states]
         rows = [(n, old.epoch, max(0, now_ms - seen), old.window) for n, seen, old in found if old is not None]
         return self.evicted.rows(now_ms) + rows
 
@@ -189,6 +191,6 @@ class ProducerTable:
         return {producer_id: (state.epoch, tuple(state.batches)) for producer_id, state in self._states.items()}
 
 
-def windows(rows: Iterable[tuple[int, int, int, bytes]]) -> frozenset[int]:
+def window_base_offsets(rows: Iterable[tuple[int, int, int, bytes]]) -> frozenset[int]:
     """Return the base offsets of all batches in the windows of `rows`."""
     return frozenset(base for row in rows if row[0] < FIRST_PAGE_ROW for _, _, base in _ENTRY.iter_unpack(row[3]))

@@ -50,66 +50,75 @@ START = ScanStart(0, 0, None)
 class ActiveIndex:
     """A segment's index in memory. The predicate `wants` selects the batches that get an entry."""
 
-    __slots__ = ("_last_position", "_last_relative", "_positions", "_relatives", "_timed", "_times", "_wants", "tag")
+    __slots__ = (
+        "_last_position",
+        "_last_relative",
+        "_positions",
+        "_relative_offsets",
+        "_time_offsets",
+        "_times",
+        "_wants",
+        "tag",
+    )
 
     def __init__(self, tag: str, wants: Wants) -> None:
         self.tag = tag
         self._wants = wants
-        self._relatives = array("I")
+        self._relative_offsets = array("I")
         self._positions = array("I")
         self._times = array("q")
-        self._timed = array("I")
+        self._time_offsets = array("I")
         self._last_position = self._last_relative = 0
 
     def note(self, position: int, relative: int, max_before: int) -> None:
         """Index a batch if the strategy selects it. `max_before` is the segment's largest timestamp before it."""
         newest = self._times[-1] if self._times else NO_TIMESTAMP
         # `tuple.__new__` avoids the Python frame of a named tuple's constructor.
-        at = tuple.__new__(
+        candidate = tuple.__new__(
             Candidate, (position, relative, max_before, self._last_position, self._last_relative, newest)
         )
-        if not self._wants(at) or relative > MAX_RELATIVE:
+        if not self._wants(candidate) or relative > MAX_RELATIVE:
             return
         self._positions.append(position)
-        self._relatives.append(relative)
+        self._relative_offsets.append(relative)
         self._last_position, self._last_relative = position, relative
         if max_before > newest:
-            self._timed.append(relative)
+            self._time_offsets.append(relative)
             self._times.append(max_before)
 
     def locate(self, relative: int) -> ScanStart:
         """The last entry at or below `relative`."""
-        relatives = self._relatives
-        i = bisect_right(relatives, min(relative, MAX_RELATIVE))
-        following = self._positions[i] if i < len(relatives) else None
+        relative_offsets = self._relative_offsets
+        i = bisect_right(relative_offsets, min(relative, MAX_RELATIVE))
+        next_position = self._positions[i] if i < len(relative_offsets) else None
         if not i:
-            return ScanStart(0, 0, following)
-        return ScanStart(relatives[i - 1], self._positions[i - 1], following)
+            return ScanStart(0, 0, next_position)
+        return ScanStart(relative_offsets[i - 1], self._positions[i - 1], next_position)
 
     def locate_position(self, position: int) -> ScanStart:
         """The last entry at or below a position of the file."""
-        i = bisect_right(self._positions, position, 0, len(self._relatives))
-        return ScanStart(self._relatives[i - 1], self._positions[i - 1], None) if i else START
+        i = bisect_right(self._positions, position, 0, len(self._relative_offsets))
+        return ScanStart(self._relative_offsets[i - 1], self._positions[i - 1], None) if i else START
 
     def locate_time(self, timestamp: int) -> int:
         """A relative offset before which every record is older than `timestamp`."""
         i = bisect_left(self._times, timestamp)
-        return self._timed[i - 1] if i else 0
+        return self._time_offsets[i - 1] if i else 0
 
     def newest_time_below(self, relative: int) -> int:
         """Largest timestamp of the batches before the entry at `relative`."""
-        i = bisect_right(self._timed, relative)
+        i = bisect_right(self._time_offsets, relative)
         return self._times[i - 1] if i else NO_TIMESTAMP
 
     @property
     def entries(self) -> int:
         """Number of offset entries."""
-        return len(self._relatives)
+        return len(self._relative_offsets)
 
     @property
     def size(self) -> int:
         """Bytes of all entries."""
-        return len(self._relatives) * OFFSET_ENTRY.size + len(self._times) * TIME_ENTRY.size
+        return len(self._relative_offsets) * OFFSET_ENTRY.size + len(self._times) * TIME_ENTRY.size
 
     def raw(self) -> tuple[bytes, bytes]:
         """Return all offset and time entries in their file encoding."""
@@ -124,25 +133,25 @@ class ActiveIndex:
 
     def offset_bytes(self, start: int) -> bytes:
         """Encode the offset entries from index `start` on."""
-        count = len(self._relatives)
-        return _interleave("<%dI", self._relatives[start:count], self._positions[start:count])
+        count = len(self._relative_offsets)
+        return _interleave("<%dI", self._relative_offsets[start:count], self._positions[start:count])
 
     def time_bytes(self, start: int) -> bytes:
         """Encode the time entries from index `start` on."""
         count = len(self._times)
-        pairs = zip(self._times[start:count], self._timed[start:count], strict=True)
+        pairs = zip(self._times[start:count], self._time_offsets[start:count], strict=True)
         return b"".join([TIME_ENTRY.pack(*pair) for pair in pairs])
 
     def drop_from(self, position: int) -> None:
         """Drop the entries at or after a file position, for a truncation. Not safe during concurrent searches."""
         while self._positions and self._positions[-1] >= position:
             self._positions.pop()
-            relative = self._relatives.pop()
-            while self._timed and self._timed[-1] >= relative:
-                self._timed.pop()
+            relative = self._relative_offsets.pop()
+            while self._time_offsets and self._time_offsets[-1] >= relative:
+                self._time_offsets.pop()
                 self._times.pop()
         self._last_position = self._positions[-1] if self._positions else 0
-        self._last_relative = self._relatives[-1] if self._relatives else 0
+        self._last_relative = self._relative_offsets[-1] if self._relative_offsets else 0
 
     def load(self, offsets: bytes, times: bytes, below: int) -> bool:
         """Load entries up to and including the relative offset `below`. The caller has verified their checksums.
@@ -150,19 +159,19 @@ class ActiveIndex:
         Returns False and loads nothing unless the offsets, positions and timestamps all strictly increase.
         """
         pairs = list(OFFSET_ENTRY.iter_unpack(offsets))
-        timed = list(TIME_ENTRY.iter_unpack(times))
-        if not _rises(pairs) or not _rises(timed):
+        time_entries = list(TIME_ENTRY.iter_unpack(times))
+        if not _strictly_increasing(pairs) or not _strictly_increasing(time_entries):
             return False
         for relative, position in pairs:
             if relative > below:
                 break
             self._positions.append(position)
-            self._relatives.append(relative)
+            self._relative_offsets.append(relative)
             self._last_position, self._last_relative = position, relative
-        for timestamp, relative in timed:
+        for timestamp, relative in time_entries:
             if relative > below:
                 break
-            self._timed.append(relative)
+            self._time_offsets.append(relative)
             self._times.append(timestamp)
         return True
 
@@ -177,9 +186,9 @@ class IndexJournal:
     def __init__(self, fs: FileSystem, stem: str, base_offset: int, tag: str) -> None:
         self._fs = fs
         self._stem = stem
-        self._offsets = _Part(OFFSETS, journal_seed(OFFSETS, base_offset, tag))
-        self._times = _Part(TIMES, journal_seed(TIMES, base_offset, tag))
-        self._fresh = True
+        self._offsets = _JournalFile(OFFSETS, journal_seed(OFFSETS, base_offset, tag))
+        self._times = _JournalFile(TIMES, journal_seed(TIMES, base_offset, tag))
+        self._start_new_files = True
 
     def read(self) -> tuple[bytes, bytes]:
         """Return the valid offset and time entries. If either file has an invalid part, the next write starts anew."""
@@ -188,8 +197,8 @@ class IndexJournal:
         offsets = decode_journal(OFFSETS, offset_data, self._offsets.seed, times.crcs)
         self._offsets.written, self._offsets.crc = offsets.counts[-1], offsets.crcs[-1]
         self._times.written, self._times.crc = times.counts[offsets.link], times.crcs[offsets.link]
-        whole = offsets.good == len(offset_data) and times.good == len(time_data)
-        self._fresh = not (whole and offsets.good and offsets.link == len(times.crcs) - 1)
+        intact = offsets.good == len(offset_data) and times.good == len(time_data)
+        self._start_new_files = not (intact and offsets.good and offsets.link == len(times.crcs) - 1)
         return offsets.entries, times.entries[: self._times.written * TIMES.entry.size]
 
     def _bytes(self, kind: IndexKind) -> bytes:
@@ -204,30 +213,30 @@ class IndexJournal:
 
     def reset(self) -> None:
         """Make the next write start new files, because the existing ones no longer match the index."""
-        self._fresh = True
+        self._start_new_files = True
 
     def pending(self, index: ActiveIndex) -> int:
         """Count the offset entries not yet written."""
-        return index.entries if self._fresh else index.entries - self._offsets.written
+        return index.entries if self._start_new_files else index.entries - self._offsets.written
 
     def write(self, index: ActiveIndex) -> None:
         """Append the new entries. After an `OSError`, the next write starts new files."""
-        fresh, self._fresh = self._fresh, True
-        for part, encode in ((self._times, index.time_bytes), (self._offsets, index.offset_bytes)):
-            if fresh:
-                part.written, part.crc = 0, part.seed
-            link = self._times.crc if part is self._offsets else 0
-            self._append(part, encode(part.written), link, fresh)
-        self._fresh = False
+        start_new_files, self._start_new_files = self._start_new_files, True
+        for journal, encode in ((self._times, index.time_bytes), (self._offsets, index.offset_bytes)):
+            if start_new_files:
+                journal.written, journal.crc = 0, journal.seed
+            link = self._times.crc if journal is self._offsets else 0
+            self._append(journal, encode(journal.written), link, start_new_files)
+        self._start_new_files = False
 
-    def _append(self, part: _Part, entries: bytes, link: int, fresh: bool) -> None:
-        path = self._stem + part.kind.suffix
+    def _append(self, journal: _JournalFile, entries: bytes, link: int, start_new_files: bool) -> None:
+        path = self._stem + journal.kind.suffix
         if not entries:
-            if fresh:
+            if start_new_files:
                 self._fs.unlink(path)
             return
-        block, crc = encode_block(part.kind, entries, part.crc, link)
-        target = path + ".tmp" if fresh or not part.written else path
+        block, crc = encode_block(journal.kind, entries, journal.crc, link)
+        target = path + ".tmp" if start_new_files or not journal.written else path
         if target != path:
             self._fs.unlink(target)
         file = self._fs.open_append(target)
@@ -238,11 +247,11 @@ class IndexJournal:
             file.close()
         if target != path:
             self._fs.rename(target, path)
-        part.crc = crc
-        part.written += len(entries) // part.kind.entry.size
+        journal.crc = crc
+        journal.written += len(entries) // journal.kind.entry.size
 
 
-class _Part:
+class _JournalFile:
     """The entry count and running checksum of one journal file."""
 
     __slots__ = ("crc", "kind", "seed", "written")
@@ -253,14 +262,14 @@ class _Part:
         self.written = 0
 
 
-def _rises(pairs: list[tuple[int, ...]]) -> bool:
+def _strictly_increasing(pairs: list[tuple[int, ...]]) -> bool:
     return all(a[0] < b[0] and a[1] < b[1] for a, b in pairwise(pairs))
 
 
 def _interleave(layout: str, first: array[int], second: array[int]) -> bytes:
-    mixed = array("I", bytes(first.itemsize * 2 * len(first)))
-    mixed[::2] = first
-    mixed[1::2] = second
-    if mixed.itemsize == 4 and sys.byteorder == "little":
-        return mixed.tobytes()
-    return struct.pack(layout % len(mixed), *mixed)
+    interleaved = array("I", bytes(first.itemsize * 2 * len(first)))
+    interleaved[::2] = first
+    interleaved[1::2] = second
+    if interleaved.itemsize == 4 and sys.byteorder == "little":
+        return interleaved.tobytes()
+    return struct.pack(layout % len(interleaved), *interleaved)

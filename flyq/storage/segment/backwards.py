@@ -23,13 +23,15 @@ def backwards(
     file = segment.file()
     stop = segment.size
     if end_offset < segment.next_offset:
-        place = segment.locate(end_offset)
-        stop = place.next_position or segment.size
+        scan_start = segment.locate(end_offset)
+        stop = scan_start.next_position or segment.size
     while stop > 0:
-        place = segment.locate_position(max(stop - chunk, 0))
-        marks = _marks(segment, place.position, segment.base_offset + place.relative, stop, end_offset, chunk)
-        for start, offset, upto in reversed(marks):
-            batches = [(fields, data) for _, fields, data in scan(file, start, upto, offset)]
+        scan_start = segment.locate_position(max(stop - chunk, 0))
+        ranges = _split_range(
+            segment, scan_start.position, segment.base_offset + scan_start.relative, stop, end_offset, chunk
+        )
+        for start, offset, end in reversed(ranges):
+            batches = [(fields, data) for _, fields, data in scan(file, start, end, offset)]
             for fields, data in reversed(batches):
                 if fields[BASE] >= end_offset:
                     continue
@@ -37,30 +39,30 @@ def backwards(
                     return
                 _check_epoch(fields, epochs)
                 yield data, fields
-        stop = place.position
+        stop = scan_start.position
 
 
-def _marks(
+def _split_range(
     segment: Segment, position: int, offset: int, stop: int, end_offset: int, chunk: int
 ) -> list[tuple[int, int, int]]:
     """Split `[position, stop)` into pieces of about `chunk` bytes, as (position, base offset, end position)."""
     if stop - position <= 2 * chunk:
         return [(position, offset, stop)]
-    marks: list[tuple[int, int, int]] = []
+    ranges: list[tuple[int, int, int]] = []
     start, first = position, offset
-    for at, fields, data in scan(segment.file(), position, stop, offset, verify=False, chunk=chunk):
+    for batch_position, fields, data in scan(segment.file(), position, stop, offset, verify=False, chunk=chunk):
         if fields[BASE] >= end_offset:
-            stop = at
+            stop = batch_position
             break
-        if at + len(data) - start > chunk and at > start:
-            marks.append((start, first, at))
-            start, first = at, fields[BASE]
+        if batch_position + len(data) - start > chunk and batch_position > start:
+            ranges.append((start, first, batch_position))
+            start, first = batch_position, fields[BASE]
     if stop > start:
-        marks.append((start, first, stop))
-    return marks
+        ranges.append((start, first, stop))
+    return ranges
 
 
 def _check_epoch(fields: Fields, epochs: LeaderEpochCache) -> None:
-    known = epochs.epoch_at(fields[BASE])
-    if known not in (fields[EPOCH], UNKNOWN_EPOCH):
-        raise Damage(0, fields[BASE], f"the batch has leader epoch {fields[EPOCH]}, but the epoch file has {known}")
+    expected = epochs.epoch_at(fields[BASE])
+    if expected not in (fields[EPOCH], UNKNOWN_EPOCH):
+        raise Damage(0, fields[BASE], f"the batch has leader epoch {fields[EPOCH]}, but the epoch file has {expected}")

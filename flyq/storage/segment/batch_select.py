@@ -38,56 +38,56 @@ def select(
     at most `offset`. Only batches entirely below the offset `limit` are selected. Raises `Damage` if an invalid batch
     is found before any was selected.
     """
-    have, at, start, first = len(data), 0, -1, expected
+    available, cursor, start, first = len(data), 0, -1, expected
     epoch, epoch_end = UNKNOWN_EPOCH, -1
-    bad = ""
-    while have - at >= HEADER_SIZE:
-        fields = _unpack(data, at)
+    problem = ""
+    while available - cursor >= HEADER_SIZE:
+        fields = _unpack(data, cursor)
         size = fields[LENGTH] + PREFIX_SIZE
-        following = expected + fields[DELTA] + 1
-        if fields[BASE] != expected or not HEADER_SIZE <= size <= MAX_BATCH_BYTES or following <= expected:
-            bad = f"invalid batch header (base offset {fields[BASE]}, {size} bytes)"
+        next_offset = expected + fields[DELTA] + 1
+        if fields[BASE] != expected or not HEADER_SIZE <= size <= MAX_BATCH_BYTES or next_offset <= expected:
+            problem = f"invalid batch header (base offset {fields[BASE]}, {size} bytes)"
             break
-        if following <= offset:
-            at += size
-            expected = following
+        if next_offset <= offset:
+            cursor += size
+            expected = next_offset
             continue
-        if following > limit:
+        if next_offset > limit:
             if start < 0:  # verify before returning nothing: a corrupt offset delta could also exceed the limit
-                if at + size > have:
-                    return Selection(at, at, expected, expected, size)
-                bad = _misfit(data, at, size, fields, UNKNOWN_EPOCH)
+                if cursor + size > available:
+                    return Selection(cursor, cursor, expected, expected, size)
+                problem = _validate_batch(data, cursor, size, fields, UNKNOWN_EPOCH)
             break
         if start < 0:
-            start, first = at, expected
-        elif at + size - start > max_bytes:
+            start, first = cursor, expected
+        elif cursor + size - start > max_bytes:
             break
-        if at + size > have:
-            if at == start:
-                return Selection(at, at, expected, expected, size)
+        if cursor + size > available:
+            if cursor == start:
+                return Selection(cursor, cursor, expected, expected, size)
             break
         if expected >= epoch_end:
             epoch, epoch_end = epochs.span(expected)
-        bad = _misfit(data, at, size, fields, epoch)
-        if bad:
+        problem = _validate_batch(data, cursor, size, fields, epoch)
+        if problem:
             break
-        at += size
-        expected = following
-        if at < have and at - start < max_bytes and expected < limit:
+        cursor += size
+        expected = next_offset
+        if cursor < available and cursor - start < max_bytes and expected < limit:
             size, expected = scan_run(
-                data[at : start + max_bytes], expected, min(limit, epoch_end), fields[EPOCH], True
+                data[cursor : start + max_bytes], expected, min(limit, epoch_end), fields[EPOCH], True
             )
-            at += size
-    if at > start >= 0:
-        return Selection(start, at, first, expected, 0)  # the next read reports any damage after these batches
-    if bad:
-        raise Damage(position + at, expected, bad)
-    return Selection(at, at, expected, expected, HEADER_SIZE if have - at < HEADER_SIZE else 0)
+            cursor += size
+    if cursor > start >= 0:
+        return Selection(start, cursor, first, expected, 0)  # the next read reports any damage after these batches
+    if problem:
+        raise Damage(position + cursor, expected, problem)
+    return Selection(cursor, cursor, expected, expected, HEADER_SIZE if available - cursor < HEADER_SIZE else 0)
 
 
-def _misfit(data: memoryview, at: int, size: int, fields: Fields, epoch: int) -> str:
+def _validate_batch(data: memoryview, cursor: int, size: int, fields: Fields, epoch: int) -> str:
     """Return why a batch must not be served (S5), or "" if it is valid."""
-    if crc32c(data[at + CRC_FROM : at + size]) != fields[CRC]:
+    if crc32c(data[cursor + CRC_FROM : cursor + size]) != fields[CRC]:
         return "checksum mismatch"
     if fields[F_MAGIC] != MAGIC and fields[F_MAGIC] != MAGIC_KAFKA:
         return f"the batch has unknown format {fields[F_MAGIC]}"

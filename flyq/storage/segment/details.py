@@ -13,7 +13,7 @@ from flyq.storage.segment.sealed_index import SealedIndex
 from flyq.storage.segment.segment import Segment
 
 _FIRST_TIMESTAMP = 7
-_HEADERS_AT_ONCE = 64
+_HEADERS_PER_CHECK = 64
 """Number of batch headers read between deadline checks."""
 
 
@@ -53,11 +53,11 @@ def details_of(fs: FileSystem, segment: Segment, compacted_to: int, go_on: Calla
 
 def _walk(file: File, size: int, *, everything: bool, go_on: Callable[[], bool]) -> tuple[int, int]:
     """Return the record count and first timestamp. Stops at the first non-empty batch unless `everything` is set."""
-    records, first, at, seen = 0, -1, 0, 0
-    while at + HEADER_SIZE <= size:
-        if seen % _HEADERS_AT_ONCE == 0 and not go_on():
+    records, first, position, headers_read = 0, -1, 0, 0
+    while position + HEADER_SIZE <= size:
+        if headers_read % _HEADERS_PER_CHECK == 0 and not go_on():
             return -1, first
-        header = file.pread(HEADER_SIZE, at)
+        header = file.pread(HEADER_SIZE, position)
         if len(header) < HEADER_SIZE:
             return -1, first
         fields = HEADER.unpack_from(header)
@@ -68,6 +68,6 @@ def _walk(file: File, size: int, *, everything: bool, go_on: Callable[[], bool])
                 break
         if fields[LENGTH] <= 0:
             return -1, first  # corrupt; a read of the batch will report it
-        at += fields[LENGTH] + PREFIX_SIZE
-        seen += 1
+        position += fields[LENGTH] + PREFIX_SIZE
+        headers_read += 1
     return records, first

@@ -41,7 +41,7 @@ class LeaderEpochCache:
         self._fs = fs
         self._path = f"{directory}/{EPOCH_FILE}"
         self._state = _freeze(entries)
-        self.in_doubt = False
+        self.write_unconfirmed = False
         """Set after a failed write, when the file may differ from memory. Appends wait for a successful rewrite."""
 
     @classmethod
@@ -69,9 +69,9 @@ class LeaderEpochCache:
 
     @property
     def latest(self) -> int:
-        """The newest epoch, -1 if there is none, or -2 while `in_doubt` is set."""
+        """The newest epoch, -1 if there is none, or -2 while `write_unconfirmed` is set."""
         entries = self._state[2]
-        if self.in_doubt:
+        if self.write_unconfirmed:
             return IN_DOUBT
         return entries[-1].epoch if entries else UNKNOWN_EPOCH
 
@@ -114,25 +114,25 @@ class LeaderEpochCache:
         latest = entries[-1].epoch if entries else UNKNOWN_EPOCH
         if epoch < latest:
             raise FencedLeaderEpoch(f"leader epoch {epoch} is older than {latest}", {"epoch": latest})
-        if epoch == latest and not self.in_doubt:
+        if epoch == latest and not self.write_unconfirmed:
             return
         if epoch != latest:
             entries = (*(entry for entry in entries if entry.start < start), EpochEntry(epoch, start))
-        self.in_doubt = True
+        self.write_unconfirmed = True
         self._write(entries)
-        self.in_doubt = False
+        self.write_unconfirmed = False
 
     def cut_end(self, log_end: int) -> bool:
         """Drop entries at or beyond `log_end` (S4, F5); True if there were any."""
         return self._keep(tuple(entry for entry in self.entries if entry.start < log_end))
 
     def forget_beyond(self, log_end: int) -> None:
-        """Durably drop the epochs that start at or beyond `log_end`, and rewrite the file if `in_doubt` is set.
+        """Durably drop the epochs that start at or beyond `log_end`. Also rewrite the file if `write_unconfirmed`.
 
-        If the write fails, the entries are still dropped in memory, and `in_doubt` is set.
+        If the write fails, the entries are still dropped in memory, and `write_unconfirmed` is set.
         """
         entries = tuple(entry for entry in self.entries if entry.start < log_end)
-        if self.in_doubt or len(entries) < len(self.entries):
+        if self.write_unconfirmed or len(entries) < len(self.entries):
             self.replace(entries)
 
     def cut_start(self, log_start: int) -> bool:
@@ -142,10 +142,10 @@ class LeaderEpochCache:
         return self._keep(entries[max(i - 1, 0) :])
 
     def replace(self, entries: tuple[EpochEntry, ...]) -> None:
-        """Durably replace all entries. If the write fails, memory still has the new ones, and `in_doubt` is set."""
-        self.in_doubt, self._state = True, _freeze(entries)
+        """Durably replace all entries. If the write fails, they change in memory and `write_unconfirmed` is set."""
+        self.write_unconfirmed, self._state = True, _freeze(entries)
         self._write(entries)
-        self.in_doubt = False
+        self.write_unconfirmed = False
 
     def _keep(self, entries: tuple[EpochEntry, ...]) -> bool:
         if len(entries) == len(self.entries):
@@ -170,14 +170,14 @@ def epoch_check(epochs: LeaderEpochCache) -> Callable[[Fields], str]:
 
     The function must be called for the batches in offset order.
     """
-    known, end = UNKNOWN_EPOCH, -1
+    expected, end = UNKNOWN_EPOCH, -1
 
     def check(fields: Fields) -> str:
-        nonlocal known, end
+        nonlocal expected, end
         if fields[BASE] >= end:
-            known, end = epochs.span(fields[BASE])
-        if known in (fields[EPOCH], UNKNOWN_EPOCH):
+            expected, end = epochs.span(fields[BASE])
+        if expected in (fields[EPOCH], UNKNOWN_EPOCH):
             return ""
-        return f"the batch has leader epoch {fields[EPOCH]}, but the epoch file has {known}"
+        return f"the batch has leader epoch {fields[EPOCH]}, but the epoch file has {expected}"
 
     return check

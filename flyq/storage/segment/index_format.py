@@ -73,8 +73,8 @@ def encode_sealed(kind: IndexKind, entries: bytes, footer: Footer) -> bytes:
         kind.magic, footer.base_offset, footer.next_offset, footer.log_size, footer.max_timestamp,
         len(entries) // kind.entry.size, crc32c(entries), footer.tag.encode("ascii", "replace"),
     )  # fmt: skip
-    unsigned = _FOOTER.pack(*head, 0, 0)[:-4]
-    return entries + unsigned + crc32c(unsigned).to_bytes(4, "little")
+    without_crc = _FOOTER.pack(*head, 0, 0)[:-4]
+    return entries + without_crc + crc32c(without_crc).to_bytes(4, "little")
 
 
 def decode_footer(kind: IndexKind, tail: Buffer, file_size: int) -> Footer | None:
@@ -139,18 +139,18 @@ def decode_journal(kind: IndexKind, data: Buffer, seed: int, links: Sequence[int
     entries = bytearray()
     crcs, counts = [seed], [0]
     block, link = 0, 0
-    for at in range(0, len(view) - width + 1, width):
-        if first.unpack_from(view, at)[0] != kind.check:
+    for position in range(0, len(view) - width + 1, width):
+        if first.unpack_from(view, position)[0] != kind.check:
             continue
-        stored, plain = kind.entry.unpack_from(view, at)[1], crc32c(view[block:at], crcs[-1])
-        found = [n for n in range(link, len(links)) if crc32c(links[n].to_bytes(4, "little"), plain) == stored]
+        stored, entries_crc = kind.entry.unpack_from(view, position)[1], crc32c(view[block:position], crcs[-1])
+        found = [n for n in range(link, len(links)) if crc32c(links[n].to_bytes(4, "little"), entries_crc) == stored]
         if not found:
             break
         link = found[0]
-        entries += view[block:at]
+        entries += view[block:position]
         crcs.append(stored)
         counts.append(len(entries) // width)
-        block = at + width
+        block = position + width
     return Journal(bytes(entries), block, crcs, counts, link)
 
 

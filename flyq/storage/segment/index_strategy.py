@@ -78,7 +78,7 @@ class SparseBytes:
 
     def wants(self, config: TopicConfig) -> Wants:
         interval = config.index_interval_bytes
-        return lambda at: at.position - at.last_position >= interval
+        return lambda candidate: candidate.position - candidate.last_position >= interval
 
 
 class SparseRecords:
@@ -90,8 +90,11 @@ class SparseRecords:
     def wants(self, config: TopicConfig) -> Wants:
         interval = config.index_interval_records
 
-        def choose(at: Candidate) -> bool:
-            return at.relative - at.last_relative >= interval or at.position - at.last_position >= MOST_SCANNED
+        def choose(candidate: Candidate) -> bool:
+            return (
+                candidate.relative - candidate.last_relative >= interval
+                or candidate.position - candidate.last_position >= MOST_SCANNED
+            )
 
         return choose
 
@@ -108,8 +111,11 @@ class SparseTime:
     def wants(self, config: TopicConfig) -> Wants:
         interval = config.index_interval_ms
 
-        def choose(at: Candidate) -> bool:
-            return at.newest - at.last_newest >= interval or at.position - at.last_position >= MOST_SCANNED
+        def choose(candidate: Candidate) -> bool:
+            return (
+                candidate.newest - candidate.last_newest >= interval
+                or candidate.position - candidate.last_position >= MOST_SCANNED
+            )
 
         return choose
 
@@ -121,7 +127,7 @@ class PerBatch:
         return "per-batch"
 
     def wants(self, config: TopicConfig) -> Wants:
-        return lambda at: True
+        return lambda candidate: True
 
 
 _SPARSE = SparseBytes()
@@ -160,16 +166,16 @@ def choice_of_log(config: TopicConfig, partition: int) -> tuple[str, Wants]:
 
 def _guarded(name: str, wants: Wants) -> Wants:
     """Wrap a predicate so that it cannot fail an append. When it raises, sparse-bytes decides for that batch."""
-    told = False
+    warned = False
 
-    def choose(at: Candidate) -> bool:
-        nonlocal told
+    def choose(candidate: Candidate) -> bool:
+        nonlocal warned
         try:
-            return wants(at)
+            return wants(candidate)
         except Exception as error:
-            if not told:
-                told = True
+            if not warned:
+                warned = True
                 _log.warning("index strategy %r failed: %r", name, error, extra={"event": "index_strategy"})
-            return at.position - at.last_position >= _FALLBACK_BYTES
+            return candidate.position - candidate.last_position >= _FALLBACK_BYTES
 
     return choose

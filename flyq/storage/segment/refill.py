@@ -12,7 +12,7 @@ from flyq.storage.segment.scan import BASE, DELTA, MAX_TIMESTAMP, Damage, Fields
 from flyq.storage.segment.segment import Segment
 
 
-def refill(
+def restore_from_file(
     segment: Segment,
     file: File,
     file_size: int,
@@ -27,15 +27,15 @@ def refill(
     `check` returns the reason why a batch is invalid, or "".
     """
     index = segment.index
-    place = index.locate(MAX_RELATIVE)
+    scan_start = index.locate(MAX_RELATIVE)
     assert isinstance(index, ActiveIndex)
     indexed = index.entries > 0  # the first scanned batch already has an entry
-    segment.max_timestamp = index.newest_time_below(place.relative)
-    segment.size, segment.next_offset = place.position, segment.base_offset + place.relative
+    segment.max_timestamp = index.newest_time_below(scan_start.relative)
+    segment.size, segment.next_offset = scan_start.position, segment.base_offset + scan_start.relative
     try:
         for position, fields, data in scan(file, segment.size, file_size, segment.next_offset, verify=verify):
-            following = fields[BASE] + fields[DELTA] + 1
-            if following > below:
+            next_offset = fields[BASE] + fields[DELTA] + 1
+            if next_offset > below:
                 break
             if check is not None and (reason := check(fields)):
                 raise Damage(position, fields[BASE], reason)
@@ -44,7 +44,7 @@ def refill(
             elif fields[MAX_TIMESTAMP] > segment.max_timestamp:
                 segment.max_timestamp = fields[MAX_TIMESTAMP]
             indexed = False
-            segment.size, segment.next_offset = position + len(data), following
+            segment.size, segment.next_offset = position + len(data), next_offset
     except Damage as damage:
         return damage
     finally:

@@ -54,8 +54,8 @@ class TimeAndSize:
         count = 0
         for segment in deletable(segments, high_watermark):
             expired = config.retention_ms != FOREVER and segment.max_timestamp < now_ms - config.retention_ms
-            too_much = config.retention_bytes != FOREVER and remaining - segment.size >= config.retention_bytes
-            if not (expired or too_much):
+            over_size_limit = config.retention_bytes != FOREVER and remaining - segment.size >= config.retention_bytes
+            if not (expired or over_size_limit):
                 break
             remaining -= segment.size
             count += 1
@@ -168,7 +168,7 @@ def segments_to_delete(log: RetainedLog, now_ms: int) -> ExpiredSegments:
         return ExpiredSegments(0, 0, False)
     segments = tuple(log.segments)
     strategy = RETENTION_STRATEGIES.get(log.config.retention_strategy)
-    asked = strategy.choose(segments, log.config, now_ms, log.high_watermark)
-    allowed = min(asked, len(deletable(segments, log.high_watermark)))
+    selected = strategy.choose(segments, log.config, now_ms, log.high_watermark)
+    allowed = min(selected, len(deletable(segments, log.high_watermark)))
     count = min(allowed, MAX_SEGMENTS_PER_STEP)
     return ExpiredSegments(count, segments[count - 1].next_offset if count > 0 else 0, allowed > count)

@@ -41,30 +41,30 @@ def scan(
     """
     position, need = start, 0
     while position < end:
-        want = min(max(chunk, need), end - position)
-        view = memoryview(file.pread(want, position))
-        have, at, need = len(view), 0, HEADER_SIZE
-        while have - at >= HEADER_SIZE:
-            fields = _unpack(view, at)
+        read_size = min(max(chunk, need), end - position)
+        view = memoryview(file.pread(read_size, position))
+        available, cursor, need = len(view), 0, HEADER_SIZE
+        while available - cursor >= HEADER_SIZE:
+            fields = _unpack(view, cursor)
             size = fields[LENGTH] + PREFIX_SIZE
-            if reason := _misfit(fields, size, expected):
-                raise Damage(position + at, expected, reason)
-            if at + size > have:
+            if reason := _validate_header(fields, size, expected):
+                raise Damage(position + cursor, expected, reason)
+            if cursor + size > available:
                 need = size
                 break
-            if verify and crc32c(view[at + CRC_FROM : at + size]) != fields[CRC]:
-                raise Damage(position + at, expected, "checksum mismatch")
-            yield position + at, fields, view[at : at + size]
+            if verify and crc32c(view[cursor + CRC_FROM : cursor + size]) != fields[CRC]:
+                raise Damage(position + cursor, expected, "checksum mismatch")
+            yield position + cursor, fields, view[cursor : cursor + size]
             expected += fields[DELTA] + 1
-            at += size
-        position += at
+            cursor += size
+        position += cursor
         if position + need > end and position < end:
             raise Damage(position, expected, f"the batch needs {need} bytes, but only {end - position} remain")
-        if have < want:
+        if available < read_size:
             raise Damage(position, expected, "unexpected end of file")
 
 
-def _misfit(fields: Fields, size: int, expected: int) -> str:
+def _validate_header(fields: Fields, size: int, expected: int) -> str:
     if size < HEADER_SIZE or size > MAX_BATCH_BYTES:
         return f"invalid batch size of {size} bytes"
     if fields[BASE] != expected:

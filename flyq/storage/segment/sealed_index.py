@@ -82,13 +82,13 @@ class SealedIndex:
         view = self._entries(OFFSETS, self._offset_token)
         count = len(view) // OFFSET_ENTRY.size
         unpack, width = OFFSET_ENTRY.unpack_from, OFFSET_ENTRY.size
-        wanted = min(relative, MAX_RELATIVE)
-        i = bisect_right(range(count), wanted, key=lambda n: unpack(view, n * width)[0])
-        following = unpack(view, i * width)[1] if i < count else None
+        target = min(relative, MAX_RELATIVE)
+        i = bisect_right(range(count), target, key=lambda n: unpack(view, n * width)[0])
+        next_position = unpack(view, i * width)[1] if i < count else None
         if not i:
-            return ScanStart(0, 0, following)
-        at, position = unpack(view, (i - 1) * width)
-        return ScanStart(at, position, following)
+            return ScanStart(0, 0, next_position)
+        entry_relative, position = unpack(view, (i - 1) * width)
+        return ScanStart(entry_relative, position, next_position)
 
     def locate_position(self, position: int) -> ScanStart:
         """The last entry at or below a position of the file. Raises `IndexDamaged`."""

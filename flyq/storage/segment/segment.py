@@ -44,17 +44,17 @@ def stem_of(directory: str, base_offset: int) -> str:
 class Segment:
     """The offsets [base_offset, next_offset), stored in `size` bytes.
 
-    `retired` is set once the segment is replaced, removed or closed. `choice` is the index strategy: its tag and its
-    rule for indexing a batch. Methods raise `OSError` unless stated otherwise.
+    `retired` is set once the segment is replaced, removed or closed. `strategy` is the index strategy's tag and the
+    predicate that selects the batches to index. Methods raise `OSError` unless stated otherwise.
     """
 
     def __init__(
-        self, fs: FileSystem, cache: FileCache, directory: str, base_offset: int, choice: tuple[str, Wants]
+        self, fs: FileSystem, cache: FileCache, directory: str, base_offset: int, strategy: tuple[str, Wants]
     ) -> None:
         self._fs = fs
         self._cache = cache
         self._directory = directory
-        self._choice = choice
+        self._strategy = strategy
         self._token = Token()
         self._append_file: File | None = None
         self._synced_size = 0
@@ -79,25 +79,25 @@ class Segment:
 
     @classmethod
     def new_active(
-        cls, fs: FileSystem, cache: FileCache, directory: str, base_offset: int, choice: tuple[str, Wants]
+        cls, fs: FileSystem, cache: FileCache, directory: str, base_offset: int, strategy: tuple[str, Wants]
     ) -> Segment:
         """Return an empty active segment without touching the disk. Call `create_file` unless the file exists."""
-        segment = cls(fs, cache, directory, base_offset, choice)
-        segment.begin_index(choice)
+        segment = cls(fs, cache, directory, base_offset, strategy)
+        segment.begin_index(strategy)
         return segment
 
-    def begin_index(self, choice: tuple[str, Wants]) -> None:
+    def begin_index(self, strategy: tuple[str, Wants]) -> None:
         """Give an empty active segment a new index."""
-        self._choice = choice
-        self.index = ActiveIndex(*choice)
-        self.journal = IndexJournal(self._fs, self.stem, self.base_offset, choice[0])
+        self._strategy = strategy
+        self.index = ActiveIndex(*strategy)
+        self.journal = IndexJournal(self._fs, self.stem, self.base_offset, strategy[0])
 
     @classmethod
     def from_footer(
-        cls, fs: FileSystem, cache: FileCache, directory: str, footer: Footer, choice: tuple[str, Wants]
+        cls, fs: FileSystem, cache: FileCache, directory: str, footer: Footer, strategy: tuple[str, Wants]
     ) -> Segment:
-        """Return the sealed segment that an index footer describes. `choice` is used if the index must be rebuilt."""
-        segment = cls(fs, cache, directory, footer.base_offset, choice)
+        """Return the sealed segment that an index footer describes. `strategy` is used if the index must be rebuilt."""
+        segment = cls(fs, cache, directory, footer.base_offset, strategy)
         segment.next_offset = footer.next_offset
         segment.size = segment._synced_size = footer.log_size
         segment.max_timestamp = footer.max_timestamp
@@ -152,17 +152,17 @@ class Segment:
         if file is None:
             file = self._fs.open_append(self.path)
             if file.size() != self.size:
-                found = file.size()
+                actual_size = file.size()
                 file.close()
                 raise CorruptLog(
-                    f"{self.path} has {found} bytes, expected {self.size}: another process may be writing to it",
+                    f"{self.path} has {actual_size} bytes, expected {self.size}: another process may be writing to it",
                     {"folder": self._directory, "offset": self.next_offset},
                 )
             self._append_file = file
             self._cache.opened_for_append(self._token, self)
         return file
 
-    def open_after_cut(self, size: int) -> File:
+    def truncate_and_open(self, size: int) -> File:
         """Truncate the file to `size`, the segment's size, and keep it open for appends. The caller syncs it."""
         file = self._fs.open_append(self.path)
         if file.size() > size:
@@ -308,7 +308,7 @@ class Segment:
         self.sealed = True
         self.close_append()
 
-    def swapped_in(self) -> None:
+    def use_final_names(self) -> None:
         """Switch a compacted segment to its final file names after the swap has renamed them."""
         assert isinstance(self.index, ActiveIndex)
         self.suffix = LOG_SUFFIX
@@ -321,7 +321,7 @@ class Segment:
 
     def locate(self, offset: int) -> ScanStart:
         """Return where to start scanning for `offset`, rebuilding a damaged index first. Raises `CorruptLog`."""
-        return self._searched(lambda index: index.locate(offset - self.base_offset))
+        return self._search_index(lambda index: index.locate(offset - self.base_offset))
 
     def locate_cached(self, offset: int) -> ScanStart | None:
         """Like `locate`, but return None if the index is damaged or not in memory."""
@@ -335,13 +335,13 @@ class Segment:
 
     def locate_position(self, position: int) -> ScanStart:
         """The last indexed batch at or below a position. Raises `CorruptLog`."""
-        return self._searched(lambda index: index.locate_position(position))
+        return self._search_index(lambda index: index.locate_position(position))
 
     def locate_time(self, timestamp: int) -> ScanStart:
         """An indexed batch before which every record is older than `timestamp`. Raises `CorruptLog`."""
-        return self._searched(lambda index: index.locate(index.locate_time(timestamp)))
+        return self._search_index(lambda index: index.locate(index.locate_time(timestamp)))
 
-    def _searched(self, search: Callable[[ActiveIndex | SealedIndex], ScanStart]) -> ScanStart:
+    def _search_index(self, search: Callable[[ActiveIndex | SealedIndex], ScanStart]) -> ScanStart:
         index = self.index
         try:
             return search(index)
@@ -350,18 +350,18 @@ class Segment:
         try:
             return search(self.index)
         except IndexDamaged:  # the rebuilt file is unreadable too, so keep the index in memory
-            self.index = self.built_index(self._choice)
+            self.index = self.built_index(self._strategy)
             return search(self.index)
 
-    def scan(self, place: ScanStart, *, verify: bool = True) -> Iterator[tuple[int, Fields, memoryview]]:
+    def scan(self, scan_start: ScanStart, *, verify: bool = True) -> Iterator[tuple[int, Fields, memoryview]]:
         """Iterate over the batches from an index entry to the end of the segment. Raises `Damage`."""
-        return scan(self.file(), place.position, self.size, self.base_offset + place.relative, verify=verify)
+        return scan(self.file(), scan_start.position, self.size, self.base_offset + scan_start.relative, verify=verify)
 
     # -- Indexes --------------------------------------------------------------------------------------------
 
-    def built_index(self, choice: tuple[str, Wants]) -> ActiveIndex:
+    def built_index(self, strategy: tuple[str, Wants]) -> ActiveIndex:
         """Build an in-memory index from the log file. Raises `CorruptLog` on damage or an unexpected end offset."""
-        index, newest, next_offset = ActiveIndex(*choice), NO_TIMESTAMP, self.base_offset
+        index, newest, next_offset = ActiveIndex(*strategy), NO_TIMESTAMP, self.base_offset
         try:
             for position, fields, _ in scan(self.file(), 0, self.size, self.base_offset):
                 index.note(position, fields[BASE] - self.base_offset, newest)
@@ -375,7 +375,7 @@ class Segment:
         return index
 
     def rebuild_index(
-        self, choice: tuple[str, Wants] | None = None, *, instead_of: ActiveIndex | SealedIndex | None = None
+        self, strategy: tuple[str, Wants] | None = None, *, instead_of: ActiveIndex | SealedIndex | None = None
     ) -> None:
         """Rebuild a sealed segment's index and rename it into place, or keep it in memory if the disk is full.
 
@@ -386,22 +386,22 @@ class Segment:
             old = self.index
             if instead_of is not None and old is not instead_of:
                 return
-            self.install_index(self.built_index(choice or self._choice))
+            self.install_index(self.built_index(strategy or self._strategy))
 
-    def install_index(self, fresh: ActiveIndex) -> None:
+    def install_index(self, rebuilt: ActiveIndex) -> None:
         """Write an index from `built_index` to disk and start using it."""
         with self._rebuilding:
             old = self.index
             if self.retired:  # the file names may now belong to another segment
-                self.index = fresh
+                self.index = rebuilt
                 return
-            footer = self.footer(fresh)
+            footer = self.footer(rebuilt)
             try:
-                write_sealed(self._fs, self._directory, self.stem, fresh.sealed(footer))
+                write_sealed(self._fs, self._directory, self.stem, rebuilt.sealed(footer))
             except OSError as error:
                 if not cannot_write(error):
                     raise storage_error(error, f"rebuilding the index of {self.path}") from error
-                self.index = fresh
+                self.index = rebuilt
             else:
                 self.index = SealedIndex(self._fs, self._cache, self.stem, footer)
             if isinstance(old, SealedIndex):

@@ -34,7 +34,14 @@ def _first_in_batch(
     try:
         with open_slices(batch, header) as slices:
             records = offsets_and_timestamps(slices)
-            return next(((at, time) for at, time in records if time >= timestamp_ms and start <= at < end), None)
+            return next(
+                (
+                    (record_offset, time)
+                    for record_offset, time in records
+                    if time >= timestamp_ms and start <= record_offset < end
+                ),
+                None,
+            )
     except (CorruptBatch, UnsupportedCodec):
         # The records cannot be decoded, so approximate the result from the batch header.
         offset = max(header.base_offset, start)

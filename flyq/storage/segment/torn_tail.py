@@ -15,23 +15,23 @@ from flyq.storage.segment.segment import Segment
 CUT_SUFFIX = ".cut-at-"
 
 
-def good_behind(segment: Segment, size: int) -> bool:
+def intact_batch_follows(segment: Segment, size: int) -> bool:
     """Return whether an intact batch follows the invalid one at `segment.size`, in a file of `size` bytes."""
-    file, at = segment.file(), segment.size
-    head = file.pread(HEADER_SIZE, at)
+    file, position = segment.file(), segment.size
+    head = file.pread(HEADER_SIZE, position)
     if len(head) < HEADER_SIZE:
         return False
-    follows = at + parse_header(head).size
-    if not at < follows < size:
+    next_position = position + parse_header(head).size
+    if not position < next_position < size:
         return False
-    data = file.pread(min(MAX_BATCH_BYTES, size - follows), follows)
+    data = file.pread(min(MAX_BATCH_BYTES, size - next_position), next_position)
     try:
         return check_batch(data, 0, len(data)).base_offset > segment.next_offset
     except CorruptBatch:
         return False
 
 
-def keep_tail(fs: FileSystem, directory: str, segment: Segment, size: int) -> str:
+def save_tail(fs: FileSystem, directory: str, segment: Segment, size: int) -> str:
     """Durably copy the tail that is about to be truncated to a file next to the segment, and return its path.
 
     On `OSError`, including a full disk, the partial copy is removed. The caller must then not truncate, so that the
@@ -46,22 +46,22 @@ def keep_tail(fs: FileSystem, directory: str, segment: Segment, size: int) -> st
         with contextlib.suppress(OSError):
             fs.unlink(path)
         if is_full(error):
-            why = f"{size - segment.size} bytes after a damaged batch must be saved before truncation"
-            raise OSError(error.errno, why, path) from error
+            reason = f"{size - segment.size} bytes after a damaged batch must be saved before truncation"
+            raise OSError(error.errno, reason, path) from error
         raise
     return path
 
 
-def _copy(source: File, at: int, end: int, fs: FileSystem, path: str) -> None:
+def _copy(source: File, position: int, end: int, fs: FileSystem, path: str) -> None:
     target = fs.open_append(path, exclusive=True)
     try:
-        while at < end:
-            piece = source.pread(min(MIB, end - at), at)
-            if not piece:
+        while position < end:
+            chunk = source.pread(min(MIB, end - position), position)
+            if not chunk:
                 raise OSError(errno.EIO, "the file was truncated while being read", source.path)
-            if target.append([piece]) != len(piece):
+            if target.append([chunk]) != len(chunk):
                 raise OSError(errno.ENOSPC, "short write", path)
-            at += len(piece)
+            position += len(chunk)
         target.sync()
     finally:
         target.close()

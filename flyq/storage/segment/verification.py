@@ -12,7 +12,7 @@ from flyq.storage.segment.scan import BASE, DELTA, EPOCH, MAX_TIMESTAMP, Damage,
 from flyq.storage.segment.sealed_index import IndexDamaged
 from flyq.storage.segment.segment import Segment, corrupt
 
-PIECE = 64 * KIB
+PACE_INTERVAL_BYTES = 64 * KIB
 """Bytes between calls of `pace`. Small, because verifying a MiB of tiny batches holds the GIL for milliseconds."""
 
 
@@ -31,7 +31,7 @@ def verify(segment: Segment, epochs: LeaderEpochCache, pace: Callable[[int], Non
             )
         expected = fields[BASE] + fields[DELTA] + 1
         unpaced += len(data)
-        if unpaced >= PIECE:
+        if unpaced >= PACE_INTERVAL_BYTES:
             pace(unpaced)
             unpaced = 0
     if expected != segment.next_offset:
@@ -40,7 +40,7 @@ def verify(segment: Segment, epochs: LeaderEpochCache, pace: Callable[[int], Non
 
 
 def index_fault(segment: Segment) -> str:
-    """Return what is wrong with a segment's index, or "" if it is correct.
+    """Return a description of the fault in a segment's index, or "" if it is correct.
 
     Detects invalid files, entries that point to no batch, and time entries with too low a timestamp. Reads the whole
     segment, and ignores entries added during the check. Raises `OSError`, or `CorruptLog` if the log file is damaged.
@@ -50,21 +50,26 @@ def index_fault(segment: Segment) -> str:
     except IndexDamaged as damaged:
         return str(damaged)
     entries = OFFSET_ENTRY.iter_unpack(offsets)
-    timed = TIME_ENTRY.iter_unpack(times)
+    time_entries = TIME_ENTRY.iter_unpack(times)
     relative, position = next(entries, (-1, -1))
-    promised, before = next(timed, (NO_TIMESTAMP, -1))
+    entry_timestamp, entry_relative = next(time_entries, (NO_TIMESTAMP, -1))
     newest = NO_TIMESTAMP
     try:
-        for at, fields, _ in scan(segment.file(), 0, segment.size, segment.base_offset):
-            here = fields[BASE] - segment.base_offset
-            if relative >= 0 and (relative < here or position < at or (relative == here) != (position == at)):
+        for batch_position, fields, _ in scan(segment.file(), 0, segment.size, segment.base_offset):
+            batch_relative = fields[BASE] - segment.base_offset
+            if relative >= 0 and (
+                relative < batch_relative
+                or position < batch_position
+                or (relative == batch_relative) != (position == batch_position)
+            ):
                 break
-            if relative == here:
+            if relative == batch_relative:
                 relative, position = next(entries, (-1, -1))
-            while 0 <= before <= here:
-                if newest > promised:
-                    return f"a record before offset {segment.base_offset + before} is newer than its time index entry"
-                promised, before = next(timed, (NO_TIMESTAMP, -1))
+            while 0 <= entry_relative <= batch_relative:
+                if newest > entry_timestamp:
+                    offset = segment.base_offset + entry_relative
+                    return f"a record before offset {offset} is newer than its time index entry"
+                entry_timestamp, entry_relative = next(time_entries, (NO_TIMESTAMP, -1))
             newest = max(newest, fields[MAX_TIMESTAMP])
     except Damage as damage:
         raise corrupt(segment, damage.offset, str(damage)) from None
@@ -73,6 +78,6 @@ def index_fault(segment: Segment) -> str:
             f"the offset index points to offset {segment.base_offset + relative}, byte {position}, where no batch "
             "begins"
         )
-    if before >= 0:
-        return f"the time index points to offset {segment.base_offset + before}, where no batch begins"
+    if entry_relative >= 0:
+        return f"the time index points to offset {segment.base_offset + entry_relative}, where no batch begins"
     return ""

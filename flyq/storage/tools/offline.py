@@ -36,7 +36,7 @@ from flyq.storage.segment.scan import Damage, scan
 from flyq.storage.segment.sealed_index import write_sealed
 from flyq.storage.segment.segment import LOG_SUFFIX, Segment, stem_of
 
-_MOST_INDEX_BYTES = 1 << 30
+_MAX_INDEX_BYTES = 1 << 30
 NO_PARTITION = -1
 """Passed to `index_choice` so that no per-partition setting applies, because those are unknown offline."""
 
@@ -74,7 +74,7 @@ class IndexStat(msgspec.Struct, frozen=True):
 
 
 class SegmentStat(msgspec.Struct, frozen=True):
-    """Statistics of a segment. Timestamps are in ms, or -1 if there are none."""
+    """Statistics of a segment. `holes` counts batches emptied by compaction. Timestamps are in ms, or -1 if none."""
 
     path: str
     base_offset: int
@@ -105,7 +105,7 @@ class DirectoryStat(msgspec.Struct, frozen=True):
 def find_segments(fs: FileSystem, path: str) -> list[SegmentFile]:
     """Return the log files at `path`, oldest first. Raises `OSError`, or `UnknownPartition` if there are none."""
     path = path.rstrip("/") or "/"
-    directory, _, wanted = path.rpartition("/") if path.endswith(LOG_SUFFIX) else (path, "", "")
+    directory, _, file_name = path.rpartition("/") if path.endswith(LOG_SUFFIX) else (path, "", "")
     directory = directory or ("/" if path.startswith("/") else ".")
     names = fs.list_dir(directory) if fs.is_dir(directory) else []
     bases = sorted(int(stem) for name in names if (stem := _stem(name)) is not None)
@@ -113,7 +113,7 @@ def find_segments(fs: FileSystem, path: str) -> list[SegmentFile]:
         SegmentFile(file, base, fs.file_size(file), base == bases[-1])
         for base in bases
         for file in [stem_of(directory, base) + LOG_SUFFIX]
-        if wanted in ("", file.rpartition("/")[2])
+        if file_name in ("", file.rpartition("/")[2])
     ]
     if not found:
         raise UnknownPartition(f"{path} contains no log files; specify a partition directory or one of its .log files")
@@ -196,7 +196,7 @@ def stat_index(fs: FileSystem, stem: str, base_offset: int, *, last: bool) -> In
         return IndexStat("missing", "", 0, 0, 0)
     if not last:
         return IndexStat("damaged", "", 0, 0, sum(sizes))
-    for tag in _usual_tags():
+    for tag in _default_tags():
         offsets, times = IndexJournal(fs, stem, base_offset, tag).read()
         if offsets:
             return IndexStat(
@@ -207,9 +207,9 @@ def stat_index(fs: FileSystem, stem: str, base_offset: int, *, last: bool) -> In
 
 def _count(fs: FileSystem, path: str, kind: IndexKind) -> int:
     """Count the entries of an index journal without verifying them, because its strategy is unknown."""
-    data = fs.read_bytes(path, limit=_MOST_INDEX_BYTES) if fs.exists(path) else b""
-    whole = memoryview(data)[: len(data) // kind.entry.size * kind.entry.size]
-    return sum(first != kind.check for first, _ in kind.entry.iter_unpack(whole))
+    data = fs.read_bytes(path, limit=_MAX_INDEX_BYTES) if fs.exists(path) else b""
+    complete_entries = memoryview(data)[: len(data) // kind.entry.size * kind.entry.size]
+    return sum(first != kind.check for first, _ in kind.entry.iter_unpack(complete_entries))
 
 
 # -- reindex ----------------------------------------------------------------------------------------------------
@@ -221,7 +221,7 @@ def reindex(fs: FileSystem, path: str, config: TopicConfig) -> Iterator[tuple[Se
     The newest segment's index files are deleted instead, and the broker rebuilds them at startup.
     Raises `CorruptLog`, `InvalidConfig`, `OSError`, `UnknownPartition`.
     """
-    choice = index_choice(config, NO_PARTITION)
+    strategy = index_choice(config, NO_PARTITION)
     for segment in find_segments(fs, path):
         stem = segment.path.removesuffix(LOG_SUFFIX)
         directory = segment.path.rpartition("/")[0]
@@ -231,20 +231,20 @@ def reindex(fs: FileSystem, path: str, config: TopicConfig) -> Iterator[tuple[Se
             fs.sync_dir(directory)
             yield segment, 0
             continue
-        yield segment, _reindex(fs, directory, segment, choice)
+        yield segment, _reindex(fs, directory, segment, strategy)
 
 
-def _reindex(fs: FileSystem, directory: str, segment: SegmentFile, choice: tuple[str, Wants]) -> int:
+def _reindex(fs: FileSystem, directory: str, segment: SegmentFile, strategy: tuple[str, Wants]) -> int:
     following = [other.base_offset for other in find_segments(fs, directory) if other.base_offset > segment.base_offset]
-    scratch = Segment.new_active(fs, FileCache(), directory, segment.base_offset, choice)
+    scratch = Segment.new_active(fs, FileCache(), directory, segment.base_offset, strategy)
     scratch.size, scratch.next_offset = segment.size, following[0]
-    index = scratch.built_index(choice)
-    footer = Footer(segment.base_offset, scratch.next_offset, segment.size, scratch.max_timestamp, 0, 0, choice[0])
+    index = scratch.built_index(strategy)
+    footer = Footer(segment.base_offset, scratch.next_offset, segment.size, scratch.max_timestamp, 0, 0, strategy[0])
     write_sealed(fs, directory, scratch.stem, index.sealed(footer))
     return index.entries
 
 
-# -- small readers ------------------------------------------------------------------------------------------------
+# -- file readers -------------------------------------------------------------------------------------------------
 
 
 def _stem(name: str) -> str | None:
@@ -257,7 +257,7 @@ def read_index(fs: FileSystem, stem: str) -> tuple[Footer, list[tuple[int, int]]
     found = []
     for kind in (OFFSETS, TIMES):
         try:
-            data = fs.read_bytes(stem + kind.suffix, limit=_MOST_INDEX_BYTES)
+            data = fs.read_bytes(stem + kind.suffix, limit=_MAX_INDEX_BYTES)
         except FileNotFoundError:
             return None
         decoded = decode_sealed(kind, data) if len(data) >= FOOTER_SIZE else None
@@ -283,6 +283,6 @@ def load_state(fs: FileSystem, directory: str) -> LogState | None:
         return None
 
 
-def _usual_tags() -> list[str]:
+def _default_tags() -> list[str]:
     """Return the tags to try on an active segment's index journal, which does not store its tag."""
     return [index_choice(TopicConfig(index_strategy=name), NO_PARTITION)[0] for name in INDEX_STRATEGIES.names()]

@@ -49,15 +49,15 @@ def verify(fs: FileSystem, path: str, *, deep: bool = False) -> Iterator[Problem
     """
     segments = find_segments(fs, path)
     directory = segments[0].path.rpartition("/")[0]
-    whole = not path.endswith(LOG_SUFFIX)
-    if whole:
+    is_directory = not path.endswith(LOG_SUFFIX)
+    if is_directory:
         yield from _verify_state(fs, directory, segments)
     epochs = load_epochs(fs, directory)
     if epochs is None:
         yield Problem("epoch", directory, -1, -1, "the leader epoch file is damaged")
     expected = -1
     for segment in segments:
-        if whole and expected not in (-1, segment.base_offset):
+        if is_directory and expected not in (-1, segment.base_offset):
             reason = f"the previous segment ends at offset {expected}"
             yield Problem("gap", segment.path, 0, segment.base_offset, reason)
         expected = yield from _verify_segment(fs, segment, epochs, deep)
@@ -67,19 +67,23 @@ def _verify_segment(
     fs: FileSystem, segment: SegmentFile, epochs: LeaderEpochCache | None, deep: bool
 ) -> Generator[Problem, None, int]:
     """Yield a segment's problems, then return its next offset, or -1 if it has an invalid batch."""
-    places: dict[int, int] = {}
+    positions: dict[int, int] = {}
     timeline: list[tuple[int, int]] = []  # (base offset, largest timestamp before it)
     newest, expected, epoch = -1, segment.base_offset, UNKNOWN_EPOCH
     try:
         for batch in iter_batches(fs, segment):
             header = batch.header
-            places[header.base_offset] = batch.position
+            positions[header.base_offset] = batch.position
             timeline.append((header.base_offset, newest))
             newest = max(newest, header.max_timestamp)
-            known = epochs.epoch_at(header.base_offset) if epochs is not None else UNKNOWN_EPOCH
-            if header.leader_epoch < epoch or known not in (header.leader_epoch, UNKNOWN_EPOCH):
-                wanted = f"the epoch file has {known}" if known != UNKNOWN_EPOCH else f"an earlier batch has {epoch}"
-                reason = f"leader epoch {header.leader_epoch}, but {wanted}"
+            recorded_epoch = epochs.epoch_at(header.base_offset) if epochs is not None else UNKNOWN_EPOCH
+            if header.leader_epoch < epoch or recorded_epoch not in (header.leader_epoch, UNKNOWN_EPOCH):
+                expectation = (
+                    f"the epoch file has {recorded_epoch}"
+                    if recorded_epoch != UNKNOWN_EPOCH
+                    else f"an earlier batch has {epoch}"
+                )
+                reason = f"leader epoch {header.leader_epoch}, but {expectation}"
                 yield Problem("epoch", segment.path, batch.position, header.base_offset, reason)
             epoch = header.leader_epoch
             if deep:
@@ -89,7 +93,7 @@ def _verify_segment(
         kind = "tail" if segment.last and damage.offset >= _flushed_to(fs, segment) else "damage"
         yield Problem(kind, segment.path, damage.position, damage.offset, damage.reason)
         return -1
-    yield from _verify_index(fs, segment, expected, places, dict(timeline), newest)
+    yield from _verify_index(fs, segment, expected, positions, dict(timeline), newest)
     return expected
 
 
@@ -118,7 +122,7 @@ def _verify_index(
     fs: FileSystem,
     segment: SegmentFile,
     next_offset: int,
-    places: dict[int, int],
+    positions: dict[int, int],
     newest_before: dict[int, int],
     newest: int,
 ) -> Iterator[Problem]:
@@ -141,7 +145,7 @@ def _verify_index(
         )
         return
     for relative, position in offsets:
-        if places.get(segment.base_offset + relative) != position:
+        if positions.get(segment.base_offset + relative) != position:
             reason = f"no batch with offset {segment.base_offset + relative} at position {position}"
             yield Problem("index", stem + OFFSETS.suffix, -1, segment.base_offset + relative, reason)
     for timestamp, relative in times:
