@@ -26,10 +26,27 @@ if TYPE_CHECKING:
     from flyq.client.api import Client as Client
     from flyq.client.api import connect as connect
     from flyq.client.consumer.consumer import Consumer as Consumer
+    from flyq.client.events import EventKind as EventKind
+    from flyq.client.events import StateEvent as StateEvent
+    from flyq.client.group.consumer import GroupConsumer as GroupConsumer
     from flyq.client.listener import RebalanceListener as RebalanceListener
+    from flyq.client.options import Acks as Acks
+    from flyq.client.options import AutoOffsetReset as AutoOffsetReset
+    from flyq.client.options import ClientOptions as ClientOptions
+    from flyq.client.options import Compression as Compression
+    from flyq.client.options import ConsumerOptions as ConsumerOptions
+    from flyq.client.options import GroupConfigs as GroupConfigs
+    from flyq.client.options import NewTopic as NewTopic
+    from flyq.client.options import OffsetPosition as OffsetPosition
+    from flyq.client.options import Ordering as Ordering
+    from flyq.client.options import ProducerOptions as ProducerOptions
+    from flyq.client.options import QuotaLimits as QuotaLimits
+    from flyq.client.options import TopicChange as TopicChange
+    from flyq.client.options import TopicConfigs as TopicConfigs
     from flyq.client.producer.batch import Delivery as Delivery
     from flyq.client.producer.producer import Producer as Producer
     from flyq.client.producer.results import SendResults as SendResults
+    from flyq.client.records import ConsumerBatch as ConsumerBatch
     from flyq.client.records import ConsumerRecord as ConsumerRecord
     from flyq.client.records import OffsetAndMetadata as OffsetAndMetadata
     from flyq.client.records import RecordMetadata as RecordMetadata
@@ -56,6 +73,23 @@ _EXPORTS = {
     "TopicPartition": "flyq.model.ids",
     "Message": "flyq.records.message",
     "StoredRecord": "flyq.records.message",
+    "GroupConsumer": "flyq.client.group.consumer",
+    "ConsumerBatch": "flyq.client.records",
+    "EventKind": "flyq.client.events",
+    "StateEvent": "flyq.client.events",
+    "Acks": "flyq.client.options",
+    "AutoOffsetReset": "flyq.client.options",
+    "ClientOptions": "flyq.client.options",
+    "Compression": "flyq.client.options",
+    "ConsumerOptions": "flyq.client.options",
+    "GroupConfigs": "flyq.client.options",
+    "NewTopic": "flyq.client.options",
+    "OffsetPosition": "flyq.client.options",
+    "Ordering": "flyq.client.options",
+    "ProducerOptions": "flyq.client.options",
+    "QuotaLimits": "flyq.client.options",
+    "TopicChange": "flyq.client.options",
+    "TopicConfigs": "flyq.client.options",
 }
 
 _SUBMODULES = ("codecs", "errors", "plugins", "sync")

@@ -35,6 +35,7 @@ async def test_only_valid_orders_are_published(flyq_broker, http):
     assert (await http.post("/orders", json={"id": 2})).status_code == 422
     assert (await http.post("/orders", json=ORDER.model_dump())).status_code == 202
     [record] = await flyq_broker.aio.read_records(TOPIC)
+    assert record.value is not None
     assert (record.key, VALUE.decode(record.value)) == (b"alice", ORDER)
 
 
@@ -50,8 +51,8 @@ async def test_a_declined_order_becomes_a_dead_letter(flyq_broker, http, charge)
     charge.side_effect = ValueError("card declined")
     await http.post("/orders", json=ORDER.model_dump())
     [letter] = await flyq_broker.aio.read_records(DEAD_LETTERS, 1)
-    assert VALUE.decode(letter.value) == ORDER
-    assert b"card declined" in dict(letter.headers)["flyq-error"]
+    assert letter.value == VALUE.encode(ORDER)
+    assert dict(letter.headers)["flyq-error"] == b"ValueError: card declined"
 
 
 async def test_an_undecodable_record_keeps_its_bytes(flyq_broker, charge):

@@ -9,7 +9,7 @@ from datetime import timedelta
 from random import Random
 from ssl import SSLContext
 from types import TracebackType
-from typing import Any, Literal, TypeAlias
+from typing import Any, Unpack, overload
 
 from flyq.client.admin.admin import Admin
 from flyq.client.arguments import check_listener, checked, to_ms, topic_names
@@ -23,6 +23,9 @@ from flyq.client.consumer.lookup import look_up, wanted
 from flyq.client.events import Notifier, OnState
 from flyq.client.group.consumer import GroupConsumer
 from flyq.client.group.heartbeats import Heartbeats
+from flyq.client.listener import Listener
+from flyq.client.options import Acks as Acks
+from flyq.client.options import AutoOffsetReset, Compression, ConsumerOptions
 from flyq.client.producer.producer import Producer
 from flyq.client.producer.serializing import SerializingProducer
 from flyq.client.records import ConsumerRecord
@@ -42,8 +45,6 @@ from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PAYLOAD, MIB
 from flyq.records.type_variables import K, V
 from flyq.security.tls.port_tls import client_tls
-
-Acks: TypeAlias = Literal[0, 1, -1, "0", "1", "-1", "all"]
 
 
 class Client:
@@ -137,7 +138,7 @@ class Client:
         buffer_memory: int = 64 * MIB,
         max_in_flight: int = 5,
         max_request_bytes: int | None = None,
-        compression: str = "none",
+        compression: Compression = "none",
         delivery_timeout_ms: int | timedelta = 120_000,
         partitioner: str = "",
         key_serializer: Serializer[K] | None = None,
@@ -190,6 +191,24 @@ class Client:
             return producer
         return SerializingProducer(producer, serializer)
 
+    @overload
+    def consumer(
+        self,
+        *topics: str | Iterable[str],
+        group_id: str | bytes,
+        key_deserializer: Deserializer[K] | None = None,
+        value_deserializer: Deserializer[V] | None = None,
+        **options: Unpack[ConsumerOptions],
+    ) -> GroupConsumer[K, V]: ...
+    @overload
+    def consumer(
+        self,
+        *topics: str | Iterable[str],
+        group_id: str | bytes | None = None,
+        key_deserializer: Deserializer[K] | None = None,
+        value_deserializer: Deserializer[V] | None = None,
+        **options: Unpack[ConsumerOptions],
+    ) -> Consumer[K, V]: ...
     @checked
     def consumer(
         self,
@@ -203,8 +222,8 @@ class Client:
         max_poll_interval_ms: int | timedelta = 300_000,
         enable_auto_commit: bool = True,
         auto_commit_interval_ms: int | timedelta = 1_000,
-        listener: Any = None,
-        auto_offset_reset: str | None = None,
+        listener: Listener | None = None,
+        auto_offset_reset: AutoOffsetReset | None = None,
         fetch_max_wait_ms: int | timedelta = 500,
         fetch_min_bytes: int = 1,
         fetch_max_bytes: int = 16 * MIB,
@@ -229,7 +248,7 @@ class Client:
             max_poll_interval_ms: How long a member may process records before it loses its partitions.
             enable_auto_commit: Commit processed records periodically.
             auto_commit_interval_ms: The interval between automatic commits.
-            listener: A `RebalanceListener`.
+            listener: A `RebalanceListener`, or an object with some of its methods.
             auto_offset_reset: Where to read without a valid offset: `"earliest"`, `"latest"` or `"none"` (raise).
                 `None` is like `"latest"`, except that an existing group does not skip records. For a group with
                 `pattern` or `wait_for_topics`, it is `"earliest"`.
@@ -245,7 +264,7 @@ class Client:
             value_deserializer: The same for values.
 
         Returns:
-            The consumer, which is a context manager.
+            The consumer, which is a context manager. With `group_id`, it is a `GroupConsumer`.
 
         Raises:
             UsageError: A setting is invalid or requires `group_id`.
@@ -288,7 +307,7 @@ class Client:
         partitions: Iterable[TopicPartition],
         settings: ConsumerSettings,
         group: GroupSettings | None,
-        listener: Any,
+        listener: Listener | None,
         deserializer: RecordDeserializer | None,
     ) -> Consumer[Any, Any]:
         names, chosen = topic_names(topics), [TopicPartition(*tp) for tp in partitions or ()]

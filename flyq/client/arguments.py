@@ -8,13 +8,14 @@ empty. Per-record calls do not use `checked`.
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum
 from functools import cache, wraps
 from numbers import Real
 from types import UnionType
-from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
 
 from flyq.client.events import log
 from flyq.model.errors import InvalidName, InvalidRecord, UsageError
@@ -119,7 +120,34 @@ def is_partition(value: object) -> bool:
     return isinstance(value[0], str) and isinstance(value[1], _SUBSTITUTES[int])
 
 
+def _value_type(typed_dict: Any) -> Any:
+    """Return `int` for a `TypedDict` of integers, and otherwise `Any`."""
+    return int if all(hint is int for hint in get_type_hints(typed_dict).values()) else Any
+
+
+def _expanded(annotation: str, namespace: Mapping[str, Any]) -> str:
+    """Replace the names of option types in an annotation by what they accept, for an error message."""
+
+    def expand(name: re.Match[str]) -> str:
+        hint = namespace.get(name[0])
+        if is_typeddict(hint):
+            return f"Mapping[str, {_value_type(hint).__name__}]"
+        if get_origin(hint) is Literal:
+            return " | ".join(map(repr, get_args(hint)))
+        return "Iterable[str]" if hint == Iterable[str] else name[0]
+
+    return re.sub(r"\w+", expand, annotation)
+
+
+def _mapping_of(key: Callable[[Any], bool], item: Callable[[Any], bool]) -> Callable[[Any], bool]:
+    return lambda value: hasattr(value, "items") and all(key(k) and item(v) for k, v in value.items())
+
+
 def _predicate(hint: Any) -> Callable[[Any], bool]:
+    if is_typeddict(hint):  # the broker validates the keys, and may know more of them than this client
+        return _mapping_of(_predicate(str), _predicate(_value_type(hint)))
+    if getattr(hint, "_is_protocol", False):  # `check_listener` only warns
+        return _predicate(Any)
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if origin in (Union, UnionType):
         # If the union also has str, as `ssl` does, the function branches on the type, so only a real bool is accepted.
@@ -128,8 +156,7 @@ def _predicate(hint: Any) -> Callable[[Any], bool]:
         ]
         return lambda value: any(option(value) for option in options)
     if origin is Mapping:
-        key, item = map(_predicate, arguments)
-        return lambda value: hasattr(value, "items") and all(key(k) and item(v) for k, v in value.items())
+        return _mapping_of(*map(_predicate, arguments))
     if origin in (Iterable, Collection, Sequence):
         item = _predicate(arguments[0])  # an iterator's items are not checked, which would consume them
         return lambda value: _is_iterable(value) and (not isinstance(value, Collection) or all(map(item, value)))
@@ -160,7 +187,7 @@ def _checker(function: Callable[..., Any]) -> Callable[[tuple[Any, ...], dict[st
     def check(args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         for name, value in (*zip(positional + rest * len(args), args, strict=False), *kwargs.items()):
             if name in accepts and not accepts[name](value) and not _is_unset(parameters[name], value):
-                raise wrong_type(name, parameters[name].annotation, value)
+                raise wrong_type(name, _expanded(str(parameters[name].annotation), function.__globals__), value)
 
     return check
 

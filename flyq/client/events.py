@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any, Literal, TypeAlias, get_args
 
 import msgspec
 
 log = logging.getLogger("flyq.client")
 
-KINDS = (
+EventKind: TypeAlias = Literal[
     "connected",
     "disconnected",
     "unreachable",
@@ -34,8 +34,10 @@ KINDS = (
     "record_retried",
     "dead_letter",
     "closed",
-)
+]
 """All event kinds; docs/guides/client.md describes when each is emitted."""
+
+KINDS: tuple[EventKind, ...] = get_args(EventKind)
 
 _LOUD = {"unreachable", "metadata_failed", "offset_reset", "log_truncated", "fetch_failed", "corrupt_batch",
          "possible_duplicate", "producer_epoch_raised", "delivery_failed",
@@ -53,7 +55,7 @@ class StateEvent(msgspec.Struct, frozen=True):
         facts: Structured details for logs and metrics.
     """
 
-    kind: str
+    kind: EventKind
     message: str
     facts: dict[str, Any]
 
@@ -68,7 +70,7 @@ class Notifier:
         self._hook = hook
         self.counts: dict[str, int] = dict.fromkeys(KINDS, 0)
 
-    def emit(self, kind: str, message: str, *, quiet: bool = False, **facts: Any) -> None:
+    def emit(self, kind: EventKind, message: str, *, quiet: bool = False, **facts: Any) -> None:
         """Report an event. `quiet` marks a repetition that should not clutter the log."""
         self.counts[kind] += 1
         level = logging.WARNING if kind in _LOUD and not quiet else _LEVELS.get(kind, logging.DEBUG)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Protocol, TypeAlias
 
 from flyq.client import user_code
 from flyq.model.ids import TopicPartition
@@ -35,6 +35,22 @@ class RebalanceListener:
         Args:
             partitions: The lost partitions.
         """
+
+
+class _OnAssigned(Protocol):
+    def on_partitions_assigned(self, partitions: list[TopicPartition], /) -> object: ...
+
+
+class _OnRevoked(Protocol):
+    def on_partitions_revoked(self, partitions: list[TopicPartition], /) -> object: ...
+
+
+class _OnLost(Protocol):
+    def on_partitions_lost(self, partitions: list[TopicPartition], /) -> object: ...
+
+
+Listener: TypeAlias = _OnAssigned | _OnRevoked | _OnLost
+"""A `RebalanceListener`, or any other object with at least one of its methods."""
 
 
 async def call(listener: Any, name: str, partitions: Iterable[TopicPartition]) -> None:

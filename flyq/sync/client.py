@@ -12,13 +12,13 @@ from datetime import timedelta
 from functools import partial
 from ssl import SSLContext
 from types import TracebackType
-from typing import Any
 
 from flyq.client import api
-from flyq.client.api import Acks
 from flyq.client.arguments import checked, topic_names
 from flyq.client.consumer.consumer import Consumer as AsyncConsumer
 from flyq.client.events import Notifier, OnState
+from flyq.client.listener import Listener
+from flyq.client.options import Acks, AutoOffsetReset, Compression
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Deserializer, RecordSerializer, Serializer
@@ -142,7 +142,7 @@ class Client:
         buffer_memory: int = 64 * MIB,
         max_in_flight: int = 5,
         max_request_bytes: int | None = None,
-        compression: str = "none",
+        compression: Compression = "none",
         delivery_timeout_ms: int | timedelta = 120_000,
         partitioner: str = "",
         key_serializer: Serializer[K] | None = None,
@@ -195,8 +195,8 @@ class Client:
         max_poll_interval_ms: int | timedelta = 300_000,
         enable_auto_commit: bool = True,
         auto_commit_interval_ms: int | timedelta = 1_000,
-        listener: Any = None,
-        auto_offset_reset: str | None = None,
+        listener: Listener | None = None,
+        auto_offset_reset: AutoOffsetReset | None = None,
         fetch_max_wait_ms: int | timedelta = 500,
         fetch_min_bytes: int = 1,
         fetch_max_bytes: int = 16 * MIB,

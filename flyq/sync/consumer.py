@@ -17,6 +17,7 @@ from flyq.client import records
 from flyq.client.arguments import check_listener, checked
 from flyq.client.consumer.consumer import Consumer as AsyncConsumer
 from flyq.client.group.consumer import GroupConsumer
+from flyq.client.options import Ordering
 from flyq.client.records import AnyRecord, ConsumerRecord, Handler, Offsets
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
@@ -231,7 +232,7 @@ class Consumer(Generic[K, V]):
         handler: Handler[K, V],
         *,
         concurrency: int = 64,
-        ordering: str = "key",
+        ordering: Ordering = "key",
         retry: Retry | None = None,
         dead_letter_topic: str | None = None,
         shutdown_timeout_ms: int | timedelta = 5_000,

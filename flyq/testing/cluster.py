@@ -8,7 +8,7 @@ import datetime
 import signal
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
 from flyq.app.new_broker import plan_join, write_broker
 from flyq.app.new_cluster import make_plan, parse_broker, write_cluster
@@ -29,6 +29,7 @@ from flyq.testing.silent import SilentNotifier
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
+    from flyq.client.options import ConnectionOptions
     from flyq.model.messages.cluster import PartitionDescription
 
 T = TypeVar("T")
@@ -204,7 +205,7 @@ class LocalCluster:
     def _log(self, broker_id: int) -> str:
         return f"{self._directory}/{broker_id}/broker.log"
 
-    def connect(self, client_id: str, **options: Any) -> Client:
+    def connect(self, client_id: str, **options: Unpack[ConnectionOptions]) -> Client:
         """Return a new client for this cluster; `options` are those of `flyq.connect`."""
         from flyq.client.api import connect
 

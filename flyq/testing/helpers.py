@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from datetime import timedelta
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
 from flyq.client.admin.admin import Admin
 from flyq.client.api import Client, connect
 from flyq.client.arguments import to_seconds, wrong_type
+from flyq.client.options import SendOptions, TopicConfigs
 from flyq.client.records import ConsumerRecord, RecordMetadata
 from flyq.model.errors import BrokerUnreachable, FlyqError, UnknownGroup, UnknownTopic, UsageError
 from flyq.model.ids import TopicPartition
@@ -39,7 +40,7 @@ class AsyncHelpers:
     def __init__(self, addresses: Callable[[], Sequence[str]]) -> None:
         self._addresses = addresses
 
-    async def create_topic(self, name: str, partitions: int = 1, *, configs: Mapping[str, Any] | None = None) -> None:
+    async def create_topic(self, name: str, partitions: int = 1, *, configs: TopicConfigs | None = None) -> None:
         """Create a topic and wait until it accepts writes.
 
         Args:
@@ -54,7 +55,7 @@ class AsyncHelpers:
         async with self._connect() as client:
             await client.admin.create_topics({name: {"num_partitions": partitions, "configs": configs or {}}})
 
-    async def send(self, /, topic: str, value: bytes | None, **options: Any) -> RecordMetadata:
+    async def send(self, /, topic: str, value: bytes | None, **options: Unpack[SendOptions]) -> RecordMetadata:
         """Write one record and wait for the acknowledgement.
 
         Args:

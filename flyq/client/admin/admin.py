@@ -21,6 +21,15 @@ from flyq.client.arguments import checked_methods, to_ms, to_seconds, to_timesta
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.consumer.lag import Lag
+from flyq.client.options import (
+    GroupConfigs,
+    NewTopic,
+    OffsetPosition,
+    QuotaLimits,
+    TopicChange,
+    TopicConfigs,
+    TopicNames,
+)
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.errors import (
     FlyqError,
@@ -62,7 +71,7 @@ class Admin:
 
     async def create_topics(
         self,
-        topics: Mapping[str, Mapping[str, Any] | None] | Iterable[str],
+        topics: Mapping[str, NewTopic | None] | TopicNames,
         *,
         timeout_ms: int | timedelta = 30_000,
         validate_only: bool = False,
@@ -109,7 +118,7 @@ class Admin:
 
     async def alter_topics(
         self,
-        topics: Mapping[str, Mapping[str, Any]],
+        topics: Mapping[str, TopicChange],
         *,
         timeout_ms: int | timedelta = 30_000,
         validate_only: bool = False,
@@ -135,7 +144,7 @@ class Admin:
             topics, timeout_ms=to_ms(timeout_ms), validate_only=validate_only, raise_errors=raise_errors
         )
 
-    async def alter_configs(self, topic: str, set: Mapping[str, Any] | None = None, remove: Iterable[str] = ()) -> None:
+    async def alter_configs(self, topic: str, set: TopicConfigs | None = None, remove: Iterable[str] = ()) -> None:
         """Change the configuration of a topic.
 
         Args:
@@ -180,7 +189,7 @@ class Admin:
         return await self._topics.describe_topics(topics, raise_errors=raise_errors)
 
     async def list_offsets(
-        self, at: Mapping[TopicPartition, int | str | datetime]
+        self, at: Mapping[TopicPartition, int | OffsetPosition | datetime]
     ) -> dict[TopicPartition, m.OffsetResult]:
         """Look up offsets by position or timestamp.
 
@@ -359,7 +368,7 @@ class Admin:
     async def alter_group(
         self,
         group: GroupName,
-        set: Mapping[str, Any] | None = None,
+        set: GroupConfigs | None = None,
         remove: Iterable[str] = (),
         *,
         timeout_ms: int | timedelta = 30_000,
@@ -636,7 +645,7 @@ class Admin:
 
     async def alter_cluster_configs(
         self,
-        set: Mapping[str, Any] | None = None,
+        set: TopicConfigs | None = None,
         remove: Sequence[str] = (),
         *,
         expected: Mapping[str, str | None] | None = None,
@@ -1086,7 +1095,7 @@ class Admin:
     async def alter_quota(
         self,
         subject: str,
-        set: Mapping[str, int] | None = None,
+        set: QuotaLimits | None = None,
         remove: Sequence[str] = (),
         *,
         validate_only: bool = False,
@@ -1108,6 +1117,7 @@ class Admin:
             InvalidRequest: A limit is invalid.
             InvalidName: The subject is invalid.
         """
-        request = s.AlterQuotaRequest(subject, dict(set or {}), list(remove), TIMEOUT_MS, validate_only)
+        limits: dict[str, Any] = dict(set or {})
+        request = s.AlterQuotaRequest(subject, limits, list(remove), TIMEOUT_MS, validate_only)
         found = await self._executor.write(apis.ALTER_QUOTA, request, s.AlterQuotaResponse, TIMEOUT_MS)
         return found.limits

@@ -21,6 +21,8 @@ from flyq.protocol import apis
 from flyq.protocol.apis import Api
 
 OFFSETS = {"earliest": m.AT_EARLIEST, "latest": m.AT_LATEST, "log_end": m.AT_LOG_END}
+NEW_TOPIC_KEYS = ("num_partitions", "replication_factor", "configs")
+CHANGE_KEYS = ("set", "remove", "num_partitions")
 
 
 class TopicOutcome(msgspec.Struct, frozen=True):
@@ -206,7 +208,7 @@ def _number(name: str, spec: Mapping[str, Any], key: str, default: int) -> int:
 
 
 def _new_topic(name: str, spec: Mapping[str, Any]) -> m.NewTopic:
-    _known_keys(name, spec, ("num_partitions", "replication_factor", "configs"))
+    _known_keys(name, spec, NEW_TOPIC_KEYS)
     return m.NewTopic(
         name,
         _number(name, spec, "num_partitions", 1),
@@ -216,7 +218,7 @@ def _new_topic(name: str, spec: Mapping[str, Any]) -> m.NewTopic:
 
 
 def _alteration(name: str, spec: Mapping[str, Any]) -> m.TopicAlteration:
-    _known_keys(name, spec, ("set", "remove", "num_partitions"))
+    _known_keys(name, spec, CHANGE_KEYS)
     return m.TopicAlteration(
         name,
         config_strings(spec.get("set") or {}),

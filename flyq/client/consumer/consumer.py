@@ -32,6 +32,7 @@ from flyq.client.consumer.fetch_state import POLICY, PartitionState, Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.lag import Lag, lag_of
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
+from flyq.client.options import Ordering
 from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, OffsetAndTimestamp
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
@@ -626,7 +627,7 @@ class Consumer(Generic[K, V]):
         handler: Handler[K, V],
         *,
         concurrency: int = 64,
-        ordering: str = "key",
+        ordering: Ordering = "key",
         retry: Retry | None = None,
         dead_letter_topic: str | None = None,
         shutdown_timeout_ms: int | timedelta = 5_000,

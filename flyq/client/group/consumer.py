@@ -33,6 +33,7 @@ from flyq.client.group.offsets import (
 )
 from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.group.session import GroupSession
+from flyq.client.options import Ordering
 from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, Offsets
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
@@ -287,7 +288,7 @@ class GroupConsumer(Consumer[K, V]):
         handler: Handler[K, V],
         *,
         concurrency: int = 64,
-        ordering: str = "key",
+        ordering: Ordering = "key",
         retry: Retry | None = None,
         dead_letter_topic: str | None = None,
         shutdown_timeout_ms: int | timedelta = 5_000,

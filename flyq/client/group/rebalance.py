@@ -16,7 +16,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.consumer.fetch_state import POLICY, Reset
 from flyq.client.consumer.fetcher import Fetcher
-from flyq.client.events import log
+from flyq.client.events import EventKind, log
 from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.committer import Committer
 from flyq.client.group.member import PartitionKey
@@ -162,7 +162,7 @@ class Rebalance:
         except TimeoutError:
             return
 
-    def _emit(self, kind: str, message: str, **facts: Any) -> None:
+    def _emit(self, kind: EventKind, message: str, **facts: Any) -> None:
         group = self._group.group_id.decode(errors="backslashreplace")
         self._cluster.events.emit(kind, f"group {group}: {message}", group=group, **facts)
 
