@@ -22,6 +22,7 @@ from flyq.records.compression import CODEC_NAMES
 if TYPE_CHECKING:
     from flyq.client.api import Acks
     from flyq.client.consumer.consumer import Consumer
+    from flyq.client.options import Compression
     from flyq.client.producer.producer import Producer
     from flyq.model.ids import TopicPartition
 
@@ -61,7 +62,7 @@ def produce(
     size: int,
     batch: int,
     acks: Acks,
-    compression: str,
+    compression: Compression,
     no_progress: bool,
     form: str,
 ) -> int:

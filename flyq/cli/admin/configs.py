@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -28,6 +28,7 @@ from flyq.model.topic_config import TOPIC_CONFIG_KEYS
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
+    from flyq.client.options import TopicChange, TopicConfigs
     from flyq.model.messages.core import ConfigValue
 
 CLUSTER = "(cluster)"
@@ -130,7 +131,7 @@ def alter_configs(
                     confirm("Change these values for every topic that does not override them?", yes=yes)
                 errors[CLUSTER] = await _alter_cluster(client, values, removed, timeout_ms, dry_run=dry_run)
             else:
-                spec = {"set": values, "remove": list(removed)}
+                spec: TopicChange = {"set": cast("TopicConfigs", values), "remove": list(removed)}
                 changes = dict.fromkeys(await select_topics(client, names, regex=regex, changing=True), spec)
                 outcomes = await client.admin.alter_topics(
                     changes, timeout_ms=timeout_ms, validate_only=dry_run, raise_errors=False
@@ -147,7 +148,9 @@ async def _alter_cluster(
     client: Client, values: Mapping[str, str], removed: Sequence[str], timeout_ms: int, *, dry_run: bool
 ) -> FlyqError | None:
     try:
-        await client.admin.alter_cluster_configs(values, removed, timeout_ms=timeout_ms, validate_only=dry_run)
+        await client.admin.alter_cluster_configs(
+            cast("TopicConfigs", values), removed, timeout_ms=timeout_ms, validate_only=dry_run
+        )
     except FlyqError as error:
         return error
     return None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -14,6 +14,9 @@ from flyq.cli.common.runtime import Target, run_async
 from flyq.model.errors import UsageError
 from flyq.model.security import QUOTA_LIMITS
 from flyq.model.units import parse_size
+
+if TYPE_CHECKING:
+    from flyq.client.options import QuotaLimits
 
 subject_argument = click.argument("subject", metavar="SUBJECT")
 
@@ -98,7 +101,7 @@ def _alter(
 ) -> int:
     async def work() -> dict[str, int]:
         async with target.connect() as client:
-            return await client.admin.alter_quota(subject, limits, removed, validate_only=dry_run)
+            return await client.admin.alter_quota(subject, cast("QuotaLimits", limits), removed, validate_only=dry_run)
 
     document: dict[str, Any] = {"subject": subject, "limits": run_async(work())}
     if form == JSON:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -31,6 +31,7 @@ from flyq.model.names import is_internal
 if TYPE_CHECKING:
     from flyq.client.admin.admin import TopicOutcome
     from flyq.client.api import Client
+    from flyq.client.options import NewTopic, TopicChange, TopicConfigs
     from flyq.model.messages.core import TopicDescription, TopicInfo
 
 names_argument = click.argument("names", nargs=-1, required=True, metavar="TOPIC...")
@@ -178,10 +179,10 @@ def create(
     form: str,
 ) -> int:
     """Create topics and wait until they are writable."""
-    spec = {
+    spec: NewTopic = {
         "num_partitions": partitions,
         "replication_factor": replication_factor,
-        "configs": parse_topic_configs(configs),
+        "configs": cast("TopicConfigs", parse_topic_configs(configs)),
     }
 
     async def work() -> dict[str, TopicOutcome]:
@@ -237,7 +238,11 @@ def alter(
         raise UsageError("--throttle and --wait need --replication-factor")
     values = parse_topic_configs(configs)
     show_retention(values)
-    spec = {"set": values, "remove": list(removed), "num_partitions": partitions or 0}
+    spec: TopicChange = {
+        "set": cast("TopicConfigs", values),
+        "remove": list(removed),
+        "num_partitions": partitions or 0,
+    }
     if not configs and not removed and partitions is None:
         raise UsageError("no changes specified; pass -c KEY=VALUE, --remove KEY, -p N or --replication-factor N")
     if partitions is not None and not dry_run:

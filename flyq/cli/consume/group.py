@@ -6,7 +6,7 @@ import asyncio
 import signal
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 import click
 
@@ -17,9 +17,9 @@ from flyq.model.ids import TopicPartition
 if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.client.consumer.consumer import Consumer
-    from flyq.client.group.consumer import GroupConsumer
+    from flyq.client.options import AutoOffsetReset
 
-_RESET = {From.STORED: None, From.START: "earliest", From.END: "latest"}
+_RESET: dict[From, AutoOffsetReset | None] = {From.STORED: None, From.START: "earliest", From.END: "latest"}
 
 
 def check_spec(spec: OffsetSpec) -> None:
@@ -50,7 +50,7 @@ def group_consumer(
         enable_auto_commit=commit,
         auto_offset_reset=_RESET[spec.kind],
     )
-    cast("GroupConsumer", consumer).stores_start_offsets = commit
+    consumer.stores_start_offsets = commit
     return consumer
 
 
