@@ -73,6 +73,10 @@ _EXPORTS = {
     "TopicPartition": "flyq.model.ids",
     "Message": "flyq.records.message",
     "StoredRecord": "flyq.records.message",
+}
+
+# Not in `__all__`, so that `from flyq import *` does not replace an application's own `NewTopic` or `Compression`.
+_TYPES = {
     "GroupConsumer": "flyq.client.group.consumer",
     "ConsumerBatch": "flyq.client.records",
     "EventKind": "flyq.client.events",
@@ -103,9 +107,10 @@ if not TYPE_CHECKING:
     def __getattr__(name: str) -> Any:
         if name in _SUBMODULES:
             return import_module(f"flyq.{name}")
-        if name not in _EXPORTS:
+        module = _EXPORTS.get(name) or _TYPES.get(name)
+        if module is None:
             raise AttributeError(f"module 'flyq' has no attribute {name!r}")
-        return getattr(import_module(_EXPORTS[name]), name)
+        return getattr(import_module(module), name)
 
     def __dir__() -> list[str]:
-        return sorted({*globals(), *_EXPORTS, *_SUBMODULES})
+        return sorted({*globals(), *_EXPORTS, *_TYPES, *_SUBMODULES})

@@ -655,6 +655,7 @@ class Consumer(Generic[K, V]):
         Raises:
             HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
+            UsageError: An argument is invalid, or `run` is already active.
             FlyqError: As `getmany`.
         """
         raise _group_required("run")

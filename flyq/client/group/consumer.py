@@ -101,6 +101,7 @@ class GroupConsumer(Consumer[K, V]):
             UnknownTopic: A topic does not exist.
             GroupFull: The group cannot take another member.
             InvalidConfig: The assignor does not exist.
+            UsageError: The consumer was already started or closed.
         """
         self._cluster.check_loop()
         if self._fetcher is not None or self._closed:
