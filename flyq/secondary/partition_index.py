@@ -215,8 +215,8 @@ class PartitionIndex:
             with self._lock:
                 for field_index, part, extracted in zip(field_indexes, parts, found, strict=True):
                     part.add(extracted.terms, max(header.base_offset, part.base))
-                    covered = min(header.next_offset, limit)
-                    part.covered(covered, header.leader_epoch, header.record_count, extracted.failures)
+                    covered_to = min(header.next_offset, limit)
+                    part.covered(covered_to, header.leader_epoch, header.record_count, extracted.failures)
                     if part not in field_index.parts:
                         field_index.put(part)
             pace(header.size)

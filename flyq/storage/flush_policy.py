@@ -105,8 +105,9 @@ class FlushPolicy:
         return oldest + self._interval
 
     def must_wait(self, size: int) -> bool:
-        """Return whether an append of `size` bytes must wait. If so, the caller calls `hurry` and flushes.
+        """Return whether an append of `size` bytes must wait.
 
+        If so, the caller calls `hurry` and flushes.
         An append of any size may proceed when nothing is unflushed.
         """
         if self.policy == "os" or not self._marks:

@@ -97,7 +97,9 @@ class CompactionPass:
 
     `budget` limits the key map's size in bytes. If the keys do not fit, the pass covers part of the dirty section and
     the next pass continues from there. `pace` is called with the bytes read or written, and may block or raise
-    `Abandoned`. Methods raise `Abandoned`, `CorruptLog`, `StorageFull`, `StorageFailed`, `RecordTooLarge`.
+    `Abandoned`.
+
+    Methods raise `Abandoned`, `CorruptLog`, `StorageFull`, `StorageFailed`, `RecordTooLarge`.
     """
 
     def __init__(self, source: PassSource, budget: int, salt: bytes, pace: Callable[[int], None]) -> None:

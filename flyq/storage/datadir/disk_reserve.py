@@ -32,8 +32,8 @@ class DiskReserve:
     def __init__(self, fs: FileSystem, data_dir: str, reserve: int) -> None:
         self.full = self.low = False
         self.borrowers = 0
-        """The number of running jobs that use the reserve file's space. While there are any, `look` does not recreate
-        the file. Changed only on the event loop."""
+        """The number of running jobs that use the reserve file's space. While there are any, `look` does not
+        recreate the file. Changed only on the event loop."""
         self._credit = 0
         """Bytes that may be appended before the free space is read again."""
         self._fs = fs

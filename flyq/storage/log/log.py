@@ -1051,9 +1051,9 @@ class Log:
         return bool(self._segments.deleted)
 
     def purge_deleted(self, now_ms: int, *, at_once: bool = False) -> int:
-        """Unlink segments deleted at least `file.delete.delay.ms` ago, or all with `at_once`. Return the bytes freed.
+        """Unlink segments deleted at least `file.delete.delay.ms` ago, and return the bytes freed.
 
-        Runs in a worker. Raises `StorageFailed`.
+        With `at_once`, the delay is skipped. Runs in a worker. Raises `StorageFailed`.
         """
         with self._lock:
             self._status.check_usable()
@@ -1175,8 +1175,8 @@ class Log:
     ) -> CompactionPass:
         """Create a compaction pass over the oldest `count` segments of a `compaction_view`. Runs in a worker.
 
-        `salt` must be random. Raises `LogClosed`, `CorruptLog`, `StorageFull`, `StorageFailed`, or `Abandoned` if fewer
-        than `count` segments can still be compacted, for example because retention deleted some.
+        `salt` must be random. Raises `LogClosed`, `CorruptLog`, `StorageFull`, `StorageFailed`, or `Abandoned`
+        if fewer than `count` segments can still be compacted, for example because retention deleted some.
         """
         self._clear_pending_operation()
         segments, state, config = self._segments.all, self._state, self.config

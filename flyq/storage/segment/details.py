@@ -35,7 +35,7 @@ class SegmentDetails(NamedTuple):
 def details_of(fs: FileSystem, segment: Segment, compacted_to: int, go_on: Callable[[], bool]) -> SegmentDetails:
     """Read a segment's details. Runs in a worker.
 
-    In a compacted segment, records are counted from the batch headers; the count is -1 if `go_on` returns False first.
+    A compacted segment's records are counted from the batch headers; the count is -1 once `go_on` returns False.
     In other segments every offset is a record. If the segment is deleted concurrently, values from its file are -1.
     """
     is_open, index = segment.file_if_open() is not None, segment.index

@@ -156,7 +156,7 @@ def index_choice(config: TopicConfig, partition: int) -> tuple[str, Wants]:
 
 
 def choice_of_log(config: TopicConfig, partition: int) -> tuple[str, Wants]:
-    """Like `index_choice`, but fall back to sparse-bytes, so that a broken plugin cannot take a log offline."""
+    """Like `index_choice`, but fall back to sparse-bytes, so that a broken plugin leaves the log online."""
     try:
         return index_choice(config, partition)
     except InvalidConfig as error:
