@@ -23,11 +23,12 @@ from flyq.app.config import (
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import confirm, yes_option
 from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.topic_names import ensure_topic
 from flyq.cli.serving import create_broker, serve_until_stopped
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.temporary import temporary_directory
-from flyq.model.errors import ReadOnlyFolder, TopicExists, UsageError
+from flyq.model.errors import ReadOnlyFolder, UsageError
 from flyq.model.names import check_topic_name
 from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE
 from flyq.storage.datadir.quarantine import QUARANTINE
@@ -107,7 +108,9 @@ async def _run(config: BrokerConfig, topics: Sequence[tuple[str, int]], *, tempo
 
     async def started() -> None:
         if topics:
-            await _create(Target(ClientSection(bootstrap_servers=broker.address)), topics)
+            async with Target(ClientSection(bootstrap_servers=broker.address)).connect() as client:
+                for topic, partitions in topics:
+                    await ensure_topic(client, topic, partitions)
         _welcome(
             broker.address,
             broker.kafka_address,
@@ -117,13 +120,6 @@ async def _run(config: BrokerConfig, topics: Sequence[tuple[str, int]], *, tempo
         )
 
     await serve_until_stopped(broker, started)
-
-
-async def _create(target: Target, topics: Sequence[tuple[str, int]]) -> None:
-    async with target.connect() as client:
-        for topic, partitions in topics:
-            with contextlib.suppress(TopicExists):
-                await client.admin.create_topics({topic: {"num_partitions": partitions}})
 
 
 def _welcome(address: str, kafka: str, directory: str, topic: str, *, temporary: bool) -> None:

@@ -9,18 +9,16 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES, OK
-from flyq.cli.common.options import format_option, progress_option, target_options
+from flyq.cli.common.options import acks_option, format_option, progress_option, with_client
 from flyq.cli.common.output import Column, emit
 from flyq.cli.common.progress import Progress
-from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.common.topic_names import find_partitions
-from flyq.cli.produce.command import ensure_topic
+from flyq.cli.common.topic_names import ensure_topic, find_partitions
 from flyq.model.errors import RequestTimedOut
 from flyq.model.limits import MIB
 from flyq.records.compression import CODEC_NAMES
 
 if TYPE_CHECKING:
-    from flyq.client.api import Acks
+    from flyq.client.api import Acks, Client
     from flyq.client.consumer.consumer import Consumer
     from flyq.client.options import Compression
     from flyq.client.producer.producer import Producer
@@ -42,21 +40,15 @@ def perf() -> None:
 @click.option(
     "--batch", type=click.IntRange(1, 100_000), default=1000, show_default=True, help="Records per send call."
 )
-@click.option(
-    "--acks",
-    type=click.Choice(("0", "1", "all")),
-    default="all",
-    show_default=True,
-    help="Acknowledgements to wait for.",
-)
+@acks_option
 @click.option(
     "-z", "--compression", type=click.Choice(CODEC_NAMES), default="none", show_default=True, help="Compression codec."
 )
 @progress_option
 @format_option
-@target_options
-def produce(
-    target: Target,
+@with_client
+async def produce(
+    client: Client,
     topic: str,
     count: int,
     size: int,
@@ -71,26 +63,22 @@ def produce(
     Writes random records to TOPIC, creating it if necessary.
     """
     values: list[bytes | None] = [os.urandom(size) for _ in range(batch)]
+    await ensure_topic(client, topic, 1)
+    async with client.producer(acks=acks, compression=compression) as producer:
+        await producer.send_many(topic, values[:1])  # warm up connections and metadata before measuring
+        with Progress("produced", enabled=not no_progress, total=count) as progress:
+            left = iter(range(0, count, batch))
 
-    async def work() -> dict[str, Any]:
-        async with target.connect() as client:
-            await ensure_topic(client, topic, 1)
-            async with client.producer(acks=acks, compression=compression) as producer:
-                await producer.send_many(topic, values[:1])  # warm up connections and metadata before measuring
-                with Progress("produced", enabled=not no_progress, total=count) as progress:
-                    left = iter(range(0, count, batch))
+            async def calls() -> None:
+                for start in left:
+                    some = values[: count - start]
+                    if (error := (await producer.send_many(topic, some)).first_error) is not None:
+                        raise error
+                    progress.add(len(some), len(some) * size)
 
-                    async def calls() -> None:
-                        for start in left:
-                            some = values[: count - start]
-                            if (error := (await producer.send_many(topic, some)).first_error) is not None:
-                                raise error
-                            progress.add(len(some), len(some) * size)
-
-                    await asyncio.gather(*(calls() for _ in range(_AT_ONCE)))
-                    return _figures("produce", topic, progress)
-
-    _print(form, run_async(work()))
+            await asyncio.gather(*(calls() for _ in range(_AT_ONCE)))
+            figures = _figures("produce", topic, progress)
+    _print(form, figures)
     return OK
 
 
@@ -99,30 +87,26 @@ def produce(
 @click.option("-n", "--count", type=click.IntRange(1), help="Stop after about COUNT records.  [default: at the end]")
 @progress_option
 @format_option
-@target_options
-def consume(target: Target, topic: str, count: int | None, no_progress: bool, form: str) -> int:
+@with_client
+async def consume(client: Client, topic: str, count: int | None, no_progress: bool, form: str) -> int:
     """Measure consumer throughput.
 
     Reads TOPIC from start to end.
     """
-
-    async def work() -> dict[str, Any]:
-        async with target.connect() as client:
-            tps = await find_partitions(client, [topic], None, regex=False)
-            async with client.consumer(topic, auto_offset_reset="earliest") as consumer:
-                ends = await consumer.end_offsets(tps)
-                with Progress("consumed", enabled=not no_progress, total=count) as progress:
-                    while [tp for tp in tps if await consumer.position(tp) < ends[tp]]:
-                        found = await consumer.getmany(timeout_ms=_SILENCE_MS)
-                        if not found:
-                            raise RequestTimedOut(f"no record arrived from {topic} for {_SILENCE_MS // 1000} s")
-                        for records in found.values():
-                            progress.add(len(records), sum(len(record.value or b"") for record in records))
-                        if count is not None and progress.records >= count:
-                            break
-                    return _figures("consume", topic, progress)
-
-    _print(form, run_async(work()))
+    tps = await find_partitions(client, [topic], None, regex=False)
+    async with client.consumer(topic, auto_offset_reset="earliest") as consumer:
+        ends = await consumer.end_offsets(tps)
+        with Progress("consumed", enabled=not no_progress, total=count) as progress:
+            while [tp for tp in tps if await consumer.position(tp) < ends[tp]]:
+                found = await consumer.getmany(timeout_ms=_SILENCE_MS)
+                if not found:
+                    raise RequestTimedOut(f"no record arrived from {topic} for {_SILENCE_MS // 1000} s")
+                for records in found.values():
+                    progress.add(len(records), sum(len(record.value or b"") for record in records))
+                if count is not None and progress.records >= count:
+                    break
+            figures = _figures("consume", topic, progress)
+    _print(form, figures)
     return OK
 
 
@@ -134,26 +118,21 @@ def consume(target: Target, topic: str, count: int | None, no_progress: bool, fo
     "--acks", type=click.Choice(("1", "all")), default="all", show_default=True, help="Acknowledgements to wait for."
 )
 @format_option
-@target_options
-def e2e(target: Target, topic: str, count: int, size: int, acks: Acks, form: str) -> int:
+@with_client
+async def e2e(client: Client, topic: str, count: int, size: int, acks: Acks, form: str) -> int:
     """Measure acknowledgement and end-to-end latency.
 
     Sends records to TOPIC one at a time.
     """
-
-    async def work() -> list[dict[str, Any]]:
-        async with target.connect() as client:
-            await ensure_topic(client, topic, 1)
-            tps = await find_partitions(client, [topic], None, regex=False)
-            async with (
-                client.producer(acks=acks, linger_ms=0) as producer,
-                client.consumer(partitions=tps[:1]) as consumer,
-            ):
-                await consumer.seek_to_end()
-                acked, seen = await _round_trips(producer, consumer, tps[0], count, os.urandom(size))
-        return [_percentiles("acknowledged", acked), _percentiles("end to end", seen)]
-
-    rows = run_async(work())
+    await ensure_topic(client, topic, 1)
+    tps = await find_partitions(client, [topic], None, regex=False)
+    async with (
+        client.producer(acks=acks, linger_ms=0) as producer,
+        client.consumer(partitions=tps[:1]) as consumer,
+    ):
+        await consumer.seek_to_end()
+        acked, seen = await _round_trips(producer, consumer, tps[0], count, os.urandom(size))
+    rows = [_percentiles("acknowledged", acked), _percentiles("end to end", seen)]
     columns = [Column("LATENCY", "latency"), Column("RECORDS", "records", "{:,}".format, number=True)]
     columns += [Column(f"{name.upper()} MS", f"{name}_ms", number=True) for name in ("p50", "p99", "p999", "max")]
     emit(form, {"topic": topic, "latencies": rows}, rows, columns)

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import click
 
 from flyq.cli.admin.users import one_change
 from flyq.cli.common.exit_codes import EXIT_CODES, FAILED
 from flyq.cli.common.group_names import group_bytes
-from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
-from flyq.cli.common.output import JSON, Column, emit, emit_json
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.options import change_options, confirm, dry_run_option, format_option, target_options, with_client
+from flyq.cli.common.output import JSON, Column, emit, emit_json, yes_no
+from flyq.cli.common.runtime import Target
 from flyq.model.errors import UsageError
 from flyq.model.security import CLUSTER, Acl, Operation, ResourceKind, resource_name
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+
 
 principal_argument = click.argument("principal", metavar="PRINCIPAL")
 deny_option = click.option("--deny", is_flag=True, help="Deny instead of allow. Deny ACLs take precedence.")
@@ -115,15 +119,10 @@ def acls() -> None:
 @acls.command("list", epilog=EXIT_CODES)
 @click.argument("principals", nargs=-1, metavar="[PRINCIPAL]...")
 @format_option
-@target_options
-def list_acls(target: Target, principals: tuple[str, ...], form: str) -> int:
+@with_client
+async def list_acls(client: Client, principals: tuple[str, ...], form: str) -> int:
     """List ACLs and show whether they are enforced."""
-
-    async def work() -> tuple[bool, list[Acl]]:
-        async with target.connect() as client:
-            return await client.admin.are_acls_enforced(), await client.admin.describe_acls()
-
-    enforced, found = run_async(work())
+    enforced, found = await client.admin.are_acls_enforced(), await client.admin.describe_acls()
     rows = [_row(acl) for acl in found if not principals or acl.principal in principals]
     columns = (
         Column("PRINCIPAL", "principal"),
@@ -175,9 +174,7 @@ def create_acls(
 @operations_option
 @resource_options
 @deny_option
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def delete_acls(
     target: Target,
@@ -196,11 +193,7 @@ def delete_acls(
 
 
 def _change(target: Target, add: Sequence[Acl], remove: Sequence[Acl], form: str, *, dry_run: bool) -> int:
-    async def work() -> tuple[int, int]:
-        async with target.connect() as client:
-            return await client.admin.alter_acls(add, remove, validate_only=dry_run)
-
-    added, removed = run_async(work())
+    added, removed = target.run(lambda client: client.admin.alter_acls(add, remove, validate_only=dry_run))
     would = "would be " if dry_run else ""
     if form == JSON:
         emit_json({"added": added, "removed": removed})
@@ -227,21 +220,20 @@ def check_acls(
     if any(resource.prefix or resource.pattern == "*" for resource in resources):
         raise UsageError("check requires a resource name, not a pattern")
 
-    async def work() -> list[dict[str, Any]]:
+    async def work(client: Client) -> list[dict[str, Any]]:
         rows = []
-        async with target.connect() as client:
-            for acl in rules(principal, operations, resources, allow=True):
-                answer = await client.admin.check_access(principal, acl.operation, acl.resource_kind, acl.pattern)
-                rows.append({**_row(acl), "allowed": answer.allowed, "reason": answer.reason})
-                del rows[-1]["rule"]
+        for acl in rules(principal, operations, resources, allow=True):
+            answer = await client.admin.check_access(principal, acl.operation, acl.resource_kind, acl.pattern)
+            rows.append({**_row(acl), "allowed": answer.allowed, "reason": answer.reason})
+            del rows[-1]["rule"]
         return rows
 
-    rows = run_async(work())
+    rows = target.run(work)
     columns = (
         Column("OPERATION", "operation"),
         Column("KIND", "kind"),
         Column("NAME", "name"),
-        Column("ALLOWED", "allowed", lambda allowed: "yes" if allowed else "no"),
+        Column("ALLOWED", "allowed", yes_no),
         Column("WHY", "reason"),
     )
     emit(form, {"checks": rows}, rows, columns)
@@ -250,9 +242,7 @@ def check_acls(
 
 @acls.command("enforce", epilog=EXIT_CODES)
 @click.argument("switch", type=click.Choice(("on", "off")))
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def enforce_acls(target: Target, switch: str, dry_run: bool, yes: bool, form: str) -> int:
     """Turn ACL enforcement on or off.

@@ -6,7 +6,7 @@ import contextlib
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -24,7 +24,7 @@ from flyq.cli.common.options import (
     yes_option,
 )
 from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, note
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.runtime import Target
 from flyq.client.backup.create import BackupRun
 from flyq.client.backup.directory import MANIFEST, BackupDirectory
 from flyq.client.backup.manifest import Manifest
@@ -38,6 +38,10 @@ from flyq.model.errors import CorruptState, UnknownTopic
 from flyq.model.limits import MAX_BROKERS
 from flyq.model.nearest import did_you_mean
 from flyq.model.units import format_size
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+
 
 _COLUMNS = (
     Column("TOPIC", "name"),
@@ -80,23 +84,22 @@ def create(path: str, full: bool, dry_run: bool, no_progress: bool, form: str, t
     """
     directory = BackupDirectory(path)
     if dry_run:
-        run_async(_preview_backup(directory, target, form))
+        target.run(_preview_backup, directory, form)
         return
 
-    async def run() -> dict[str, Any]:
-        async with target.connect() as client:
-            with directory.opened(write=True), _progress("copying", None, no_progress) as advance:
-                job = BackupRun(Remote(client), directory, advance, full=full)
-                manifest = await job.run(SystemClock().wall_ms())
-                reused = {file.name for file in job.previous.files()} if job.previous else set()
-                copied = sum(file.size for file in manifest.files() if file.name not in reused)
-                return _describe(directory, manifest) | {
-                    "result": "backed up",
-                    "copied_bytes": copied,
-                    "warnings": job.warnings,
-                }
+    async def run(client: Client) -> dict[str, Any]:
+        with directory.opened(write=True), _progress("copying", None, no_progress) as advance:
+            job = BackupRun(Remote(client), directory, advance, full=full)
+            manifest = await job.run(SystemClock().wall_ms())
+            reused = {file.name for file in job.previous.files()} if job.previous else set()
+            copied = sum(file.size for file in manifest.files() if file.name not in reused)
+            return _describe(directory, manifest) | {
+                "result": "backed up",
+                "copied_bytes": copied,
+                "warnings": job.warnings,
+            }
 
-    document = run_async(run())
+    document = target.run(run)
     _warn(document["warnings"])
     _show(form, document, f"{format_size(document['copied_bytes'])} copied")
 
@@ -170,17 +173,16 @@ def restore(
     """
     directory, overrides = BackupDirectory(path), normalize_config(parse_topic_configs(configs))
 
-    async def run(manifest: Manifest, options: RestoreOptions) -> dict[str, Any]:
-        async with target.connect() as client:
-            remote = Remote(client)
-            plan = RestorePlan(manifest, await remote.metadata(), options, remote.principal, SystemClock().wall_ms())
-            job = RestoreRun(remote, directory, plan)
-            await job.validate()
-            document = _preview(plan, form)
-            if not dry_run:
-                confirm(f"Restore {len(plan.pending)} topic(s) into cluster {plan.additions.cluster_id}?", yes=yes)
-                await _restore(job, plan, no_progress)
-            return document
+    async def run(client: Client, manifest: Manifest, options: RestoreOptions) -> dict[str, Any]:
+        remote = Remote(client)
+        plan = RestorePlan(manifest, await remote.metadata(), options, remote.principal, SystemClock().wall_ms())
+        job = RestoreRun(remote, directory, plan)
+        await job.validate()
+        document = _preview(plan, form)
+        if not dry_run:
+            confirm(f"Restore {len(plan.pending)} topic(s) into cluster {plan.additions.cluster_id}?", yes=yes)
+            await _restore(job, plan, no_progress)
+        return document
 
     with directory.opened():
         manifest = directory.read_manifest(name)
@@ -188,7 +190,7 @@ def restore(
         if _verify(directory, manifest, topics, no_progress):
             raise CorruptState("the backup is damaged; nothing was restored")
         options = RestoreOptions(topics, replication_factor, overrides, not names if access is None else access)
-        document = run_async(run(manifest, options))
+        document = target.run(run, manifest, options)
     result = "would restore" if dry_run else "restored"
     if form == JSON:
         emit_json({"result": result, **document})
@@ -196,10 +198,9 @@ def restore(
         print(f"{result}: " + ", ".join(f"{kind} {count}" for kind, count in document["added"].items()))
 
 
-async def _preview_backup(directory: BackupDirectory, target: Target, form: str) -> None:
-    async with target.connect() as client:
-        with directory.opened():
-            metadata = await BackupRun(Remote(client), directory, lambda size: None).validate()
+async def _preview_backup(client: Client, directory: BackupDirectory, form: str) -> None:
+    with directory.opened():
+        metadata = await BackupRun(Remote(client), directory, lambda size: None).validate()
     rows = [{"name": topic.name, "partitions": topic.partitions} for topic in metadata.topics if not topic.incomplete]
     emit(form, {"result": "would back up", "cluster_id": metadata.cluster_id, "topics": rows}, rows, _COLUMNS[:2])
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -10,15 +9,24 @@ import click
 
 from flyq.cli.admin.reassign import move_options, run_plan
 from flyq.cli.common.exit_codes import EXIT_CODES
-from flyq.cli.common.options import confirm, dry_run_option, format_option, parse_numbers, target_options, yes_option
-from flyq.cli.common.output import JSON, Column, emit, emit_json, note
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.options import (
+    change_options,
+    confirm,
+    dry_run_option,
+    format_option,
+    parse_numbers,
+    target_options,
+    with_client,
+)
+from flyq.cli.common.output import JSON, Column, emit, emit_json, note, yes_no
+from flyq.cli.common.runtime import Target, run_async, utc_now
 from flyq.model.errors import UnknownBroker
 from flyq.model.limits import MAX_NODE_ID
 
 if TYPE_CHECKING:
     from flyq.client.admin.admin import Admin
-    from flyq.model.messages.cluster import BrokerDescription, DescribeClusterResponse
+    from flyq.client.api import Client
+    from flyq.model.messages.cluster import BrokerDescription
 
 
 @click.group(epilog=EXIT_CODES)
@@ -28,15 +36,10 @@ def brokers() -> None:
 
 @brokers.command("list", epilog=EXIT_CODES)
 @format_option
-@target_options
-def list_brokers(target: Target, form: str) -> None:
+@with_client
+async def list_brokers(client: Client, form: str) -> None:
     """List brokers with address, state and leader count."""
-
-    async def work() -> DescribeClusterResponse:
-        async with target.connect() as client:
-            return await client.admin.describe_cluster()
-
-    found = run_async(work())
+    found = await client.admin.describe_cluster()
     rows = [broker_row(broker, found.controller) for broker in found.brokers]
     columns = (
         Column("BROKER", "broker", number=True),
@@ -48,7 +51,7 @@ def list_brokers(target: Target, form: str) -> None:
         Column("LEADS", "leads", number=True),
         Column("REPLICAS", "replicas", number=True),
         Column("IN SYNC", "in_sync", number=True),
-        Column("VOTER", "voter", lambda on: "yes" if on else "no"),
+        Column("VOTER", "voter", yes_no),
         Column("DRAINING", "draining", lambda on: "yes" if on else ""),
     )
     emit(form, {"brokers": rows}, rows, columns)
@@ -80,7 +83,7 @@ def describe_brokers(target: Target, ids: tuple[str, ...], form: str) -> None:
     Shows addresses, incarnation, feature level, partitions and health problems. ID can be a range, such as 1-3.
     """
     wanted = parse_numbers(",".join(ids), "ID") if ids else None
-    rows = run_async(_describe(target, wanted))
+    rows = target.run(_describe, wanted)
     if form == JSON:
         emit_json({"brokers": rows})
         return
@@ -90,14 +93,13 @@ def describe_brokers(target: Target, ids: tuple[str, ...], form: str) -> None:
         print()
 
 
-async def _describe(target: Target, wanted: list[int] | None) -> list[dict[str, Any]]:
-    async with target.connect() as client:
-        found = await client.admin.describe_cluster()
-        known = {broker.broker_id: broker for broker in found.brokers}
-        missing = [broker for broker in wanted or () if broker not in known]
-        if missing:
-            raise UnknownBroker(f"there is no broker {missing[0]}; known brokers: {', '.join(map(str, sorted(known)))}")
-        health = await client.admin.describe_health(raise_errors=False)
+async def _describe(client: Client, wanted: list[int] | None) -> list[dict[str, Any]]:
+    found = await client.admin.describe_cluster()
+    known = {broker.broker_id: broker for broker in found.brokers}
+    missing = [broker for broker in wanted or () if broker not in known]
+    if missing:
+        raise UnknownBroker(f"there is no broker {missing[0]}; known brokers: {', '.join(map(str, sorted(known)))}")
+    health = await client.admin.describe_health(raise_errors=False)
     return [
         {
             **broker_row(broker, found.controller),
@@ -181,17 +183,15 @@ async def _write_directory(
 ) -> None:
     from flyq.app.new_broker import plan_join, write_broker
     from flyq.app.new_cluster import parse_broker
-    from flyq.host.clock import SystemClock
     from flyq.host.os_filesystem import OsFileSystem
 
     fs, broker = OsFileSystem(), parse_broker(address)._replace(kafka_port=kafka_port or 0)
     broker_id = broker.member.broker_id
-    now = datetime.datetime.fromtimestamp(SystemClock().wall_ms() / 1000, datetime.UTC)
     async with target.connect() as client:
         if not replace:
             await client.admin.add_broker(broker_id, validate_only=True)
         cluster = await client.admin.describe_cluster()
-        files = plan_join(fs, directory, cluster, broker, now, replace=replace, **options)
+        files = plan_join(fs, directory, cluster, broker, utc_now(), replace=replace, **options)
         if replace:
             await _warn_of_sole_replicas(client.admin, broker_id)
         elif not dry_run:
@@ -221,12 +221,10 @@ async def _warn_of_sole_replicas(admin: Admin, broker_id: int) -> None:
 @click.argument("broker_id", metavar="ID", type=click.IntRange(0, MAX_NODE_ID))
 @click.option("--cancel", is_flag=True, help="Keep a draining broker, and cancel the moves away from it.")
 @move_options
-@dry_run_option
-@yes_option
-@format_option
-@target_options
-def decommission(
-    target: Target, broker_id: int, cancel: bool, throttle: int | None, wait: bool, dry_run: bool, yes: bool, form: str
+@change_options
+@with_client
+async def decommission(
+    client: Client, broker_id: int, cancel: bool, throttle: int | None, wait: bool, dry_run: bool, yes: bool, form: str
 ) -> None:
     """Drain and remove a broker that does not vote.
 
@@ -234,13 +232,10 @@ def decommission(
     is interrupted, run it again.
     """
 
-    async def work() -> str:
-        async with target.connect() as client:
-            if cancel:
-                return await _keep(client.admin, broker_id, dry_run)
-            return await _drain_and_remove(client.admin, broker_id, throttle, dry_run, yes, form)
-
-    result = run_async(work())
+    if cancel:
+        result = await _keep(client.admin, broker_id, dry_run)
+    else:
+        result = await _drain_and_remove(client.admin, broker_id, throttle, dry_run, yes, form)
     if form == JSON:
         emit_json({"broker": broker_id, "result": result})
     else:

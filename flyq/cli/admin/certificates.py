@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import datetime
 import os
 from collections.abc import Mapping
 
@@ -15,8 +14,8 @@ from flyq.app.peers import read_tls_files
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import dry_run_option, format_option
 from flyq.cli.common.output import Column, emit, note
+from flyq.cli.common.runtime import utc_now
 from flyq.gateway.origin import split_host
-from flyq.host.clock import SystemClock
 from flyq.host.filesystem import write_durably
 from flyq.host.os_filesystem import OsFileSystem, replace_as_owner, write_private
 from flyq.model.errors import ConfigError, StorageFailed, UsageError
@@ -58,7 +57,7 @@ def certificates() -> None:
 @format_option
 def issue_client(user: str, directory: str, out: str, days: int, dry_run: bool, form: str) -> None:
     """Issue USER.pem and USER.key for a client."""
-    _write_new(out, user, pki.issue_client(_authority(directory), user, _now(), days), dry_run, form)
+    _write_new(out, user, pki.issue_client(_authority(directory), user, utc_now(), days), dry_run, form)
     note(f"to log in with it, user {user} must exist and the brokers' listen.client_authority must name this CA")
 
 
@@ -90,9 +89,8 @@ def issue_broker(
     if FS.exists(current := config.peer.certificate or config.listen.certificate):
         hosts += sorted(pki.host_names(_read(current)))
     identity = Identity(config.broker.cluster_id, config.broker.id)
-    _write_new(
-        out, "node", pki.issue_node(_authority(directory), identity, _now(), dict.fromkeys(hosts), days), dry_run, form
-    )
+    pair = pki.issue_node(_authority(directory), identity, utc_now(), dict.fromkeys(hosts), days)
+    _write_new(out, "node", pair, dry_run, form)
 
 
 @certificates.command(epilog=EXIT_CODES)
@@ -114,7 +112,7 @@ def renew(
     for path in files:
         content = _read(path)
         try:
-            renewed[path] = pki.renew(authority, content, _now(), hosts, days)
+            renewed[path] = pki.renew(authority, content, utc_now(), hosts, days)
         except ConfigError as error:
             raise ConfigError(f"{path}: {error.message}; nothing was changed") from None
     for path, content in renewed.items():
@@ -124,10 +122,6 @@ def renew(
         except OSError as error:
             raise StorageFailed(f"{path} cannot be replaced: {error.strerror}") from None
     _report(renewed, dry_run, form)
-
-
-def _now() -> datetime.datetime:
-    return datetime.datetime.fromtimestamp(SystemClock().wall_ms() / 1000, datetime.UTC)
 
 
 def _read(path: str) -> bytes:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import datetime
 import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
@@ -13,9 +12,9 @@ import click
 from flyq.cli.admin.raft import node_rows
 from flyq.cli.admin.reassign import rebalance
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY
-from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
-from flyq.cli.common.output import TABLE, Column, emit, note
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.options import change_options, confirm, dry_run_option, format_option, with_client
+from flyq.cli.common.output import TABLE, Column, emit, note, yes_no
+from flyq.cli.common.runtime import utc_now
 from flyq.model import reasons as codes
 from flyq.model.disk_health import disk_reasons
 from flyq.model.errors import FlyqError, UnknownApi, UsageError
@@ -41,31 +40,26 @@ existing partitions stay on the old brokers until you run:
 
 @cluster.command("describe", epilog=EXIT_CODES)
 @format_option
-@target_options
-def describe_cluster(target: Target, form: str) -> None:
+@with_client
+async def describe_cluster(client: Client, form: str) -> None:
     """Describe the cluster.
 
     Shows the cluster ID, controller, brokers, and topic and partition counts.
     """
-
-    async def work() -> dict[str, Any]:
-        async with target.connect() as client:
-            found = await client.admin.describe_cluster()
-        return {
-            "cluster_id": found.cluster_id,
-            "controller": found.controller,
-            "metadata_index": found.index,
-            "feature_level": found.feature_level,
-            "brokers": [broker.broker_id for broker in found.brokers],
-            "fenced": [broker.broker_id for broker in found.brokers if broker.fenced],
-            "topics": found.topics,
-            "partitions": found.partitions,
-            "leaderless": found.leaderless,
-            "under_min_isr": found.under_min_isr,
-            "under_replicated": found.under_replicated,
-        }
-
-    document = run_async(work())
+    found = await client.admin.describe_cluster()
+    document = {
+        "cluster_id": found.cluster_id,
+        "controller": found.controller,
+        "metadata_index": found.index,
+        "feature_level": found.feature_level,
+        "brokers": [broker.broker_id for broker in found.brokers],
+        "fenced": [broker.broker_id for broker in found.brokers if broker.fenced],
+        "topics": found.topics,
+        "partitions": found.partitions,
+        "leaderless": found.leaderless,
+        "under_min_isr": found.under_min_isr,
+        "under_replicated": found.under_replicated,
+    }
     rows = [{"what": key.replace("_", " "), "value": value} for key, value in document.items()]
     emit(form, document, rows, (Column("WHAT", "what"), Column("VALUE", "value", _shown)))
 
@@ -76,15 +70,15 @@ def _shown(value: Any) -> str:
 
 @cluster.command("health", epilog=EXIT_CODES)
 @format_option
-@target_options
-def health(target: Target, form: str) -> int:
+@with_client
+async def health(client: Client, form: str) -> int:
     """Check cluster health.
 
     If the cluster is unhealthy, prints every reason and exits with 10.
     """
     rows = [
         {"what": what, "code": code, "reason": reason, "runbook": runbook(code)}
-        for what, code, reason in run_async(_reasons(target))
+        for what, code, reason in await _reasons(client)
     ]
     columns = (Column("WHAT", "what"), Column("REASON", "reason"), Column("RUNBOOK", "code"))
     if rows or form == "json":
@@ -94,14 +88,13 @@ def health(target: Target, form: str) -> int:
     return UNHEALTHY if rows else OK
 
 
-async def _reasons(target: Target) -> list[tuple[str, str, str]]:
+async def _reasons(client: Client) -> list[tuple[str, str, str]]:
     """Return (subject, code, reason) for each health problem. Raises `FlyqError` if no broker responds."""
-    async with target.connect() as client:
-        described = await client.admin.describe_cluster()
-        # Run concurrently, because each call may wait for unresponsive brokers.
-        told, nodes, states = await asyncio.gather(
-            broker_reasons(client), client.admin.describe_raft(), client.admin.describe_partitions(unhealthy_only=True)
-        )
+    described = await client.admin.describe_cluster()
+    # Run concurrently, because each call may wait for unresponsive brokers.
+    told, nodes, states = await asyncio.gather(
+        broker_reasons(client), client.admin.describe_raft(), client.admin.describe_partitions(unhealthy_only=True)
+    )
     if described.reassigning:
         note(f"{described.reassigning} partition(s) are being reassigned")
     found: list[tuple[str, str, str]] = []
@@ -207,7 +200,6 @@ def init(
     """
     from flyq.app.config import KAFKA_PORT
     from flyq.app.new_cluster import check_free, make_plan, write_cluster
-    from flyq.host.clock import SystemClock
     from flyq.host.os_filesystem import OsFileSystem
 
     wanted = [part for part in (part.strip() for part in brokers.split(",")) if part]
@@ -225,8 +217,7 @@ def init(
     path, fs = os.path.abspath(directory), OsFileSystem()
     check_free(fs, path, plan)
     if not dry_run:
-        now = datetime.datetime.fromtimestamp(SystemClock().wall_ms() / 1000, datetime.UTC)
-        write_cluster(fs, path, plan, now)
+        write_cluster(fs, path, plan, utc_now())
     _show(plan, path, form, dry_run=dry_run)
 
 
@@ -285,9 +276,7 @@ def _show(plan: Plan, path: str, form: str, *, dry_run: bool) -> None:
     metavar="PORT",
     help="Kafka port of the new brokers, as for init.  [default: the copied one, or the next unused]",
 )
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 def grow(
     paths: tuple[str, ...],
     brokers: str,
@@ -308,14 +297,12 @@ def grow(
     """
     from flyq.app.grow import Growth
     from flyq.app.new_cluster import parse_broker, with_kafka_ports
-    from flyq.host.clock import SystemClock
     from flyq.host.os_filesystem import OsFileSystem
 
     new = [parse_broker(part.strip()) for part in brokers.split(",") if part.strip()]
     if kafka_ports:
         new = list(with_kafka_ports(new, kafka_ports))
-    now = datetime.datetime.fromtimestamp(SystemClock().wall_ms() / 1000, datetime.UTC)
-    arguments = OsFileSystem(), new, directory and os.path.abspath(directory), now, names
+    arguments = OsFileSystem(), new, directory and os.path.abspath(directory), utc_now(), names
     results = Growth(*arguments).run(paths, dry_run=True)
     if not dry_run:
         voters = ", ".join(str(result.broker_id) for result in results if result.voter)
@@ -324,7 +311,7 @@ def grow(
     rows = [{"broker": r.broker_id, "voter": r.voter, "action": r.action, "config": r.config} for r in results]
     columns = (
         Column("BROKER", "broker", number=True),
-        Column("VOTER", "voter", lambda on: "yes" if on else "no"),
+        Column("VOTER", "voter", yes_no),
         Column("ACTION", "action"),
         Column("CONFIG", "config"),
     )

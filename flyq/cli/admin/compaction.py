@@ -8,22 +8,20 @@ import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, PARTLY_FAILED
 from flyq.cli.common.options import (
+    change_options,
     confirm,
-    dry_run_option,
     format_option,
     numbers_option,
     parse_numbers,
     regex_option,
-    target_options,
     topics_argument,
-    yes_option,
+    with_client,
 )
-from flyq.cli.common.output import JSON, Column, emit, emit_json, note, short_seconds, to_dict
-from flyq.cli.common.results import Results, error_document
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.output import JSON, REPLICA_KEY, Column, emit, emit_json, note, short_seconds, to_dict
+from flyq.cli.common.results import Results, error_document, error_of
 from flyq.cli.common.topic_names import select_topics
 from flyq.host.clock import SystemClock
-from flyq.model.errors import FlyqError, UnknownBroker, UnknownPartition, UnknownTopic, error_from_code
+from flyq.model.errors import FlyqError, UnknownBroker, UnknownPartition, UnknownTopic
 from flyq.model.names import check_changeable
 from flyq.model.units import format_size
 
@@ -49,23 +47,18 @@ def compaction() -> None:
 @broker_option
 @regex_option
 @format_option
-@target_options
-def describe(
-    target: Target, names: tuple[str, ...], numbers: str | None, brokers: str | None, regex: bool, form: str
+@with_client
+async def describe(
+    client: Client, names: tuple[str, ...], numbers: list[int] | None, brokers: str | None, regex: bool, form: str
 ) -> int:
     """Show each replica's compaction state.
 
     Shows dirty and cleanable bytes, what blocks the rest, the last pass, and the space reclaimed since the broker
     started. Without TOPIC, covers all compacted topics.
     """
-
-    async def work() -> tuple[list[BrokerCompaction], dict[int, FlyqError]]:
-        async with target.connect() as client:
-            wanted = await select_topics(client, names, regex=regex) if names else None
-            found, silent = await _copies(client, wanted)
-            return _chosen(found, parse_numbers(numbers), parse_numbers(brokers, "--broker")), silent
-
-    copies, silent = run_async(work())
+    wanted = await select_topics(client, names, regex=regex) if names else None
+    found, silent = await _copies(client, wanted)
+    copies = _chosen(found, numbers, parse_numbers(brokers, "--broker"))
     rows, now_ms = [_row(one) for one in copies], SystemClock().wall_ms()
     errors = [{"broker": broker, "error": error_document(error)} for broker, error in silent.items()]
     emit(form, {"partitions": rows, "errors": errors}, [_cells(row, now_ms) for row in rows], COLUMNS)
@@ -105,7 +98,7 @@ def _chosen(
 def _row(one: BrokerCompaction) -> dict[str, Any]:
     info = one.info
     fields = to_dict(info)
-    failed = error_from_code(info.error, info.message, info.details) if info.error else None
+    failed = error_of(info)
     for name in ("error", "message", "details", "topic", "partition"):
         del fields[name]
     for name in ("running", "last"):
@@ -159,9 +152,7 @@ def _cells(row: dict[str, Any], now_ms: int) -> dict[str, Any]:
 
 
 COLUMNS = (
-    Column("TOPIC", "topic"),
-    Column("PARTITION", "partition", number=True),
-    Column("BROKER", "broker", number=True),
+    *REPLICA_KEY,
     Column("STATE", "state"),
     Column("RATIO", "ratio", number=True),
     Column("CLEAN", "clean_bytes", format_size, number=True),
@@ -183,14 +174,12 @@ COLUMNS = (
 @broker_option
 @click.option("--wait", is_flag=True, help="Wait for compaction to finish and show the results.")
 @regex_option
-@dry_run_option
-@yes_option
-@format_option
-@target_options
-def run(
-    target: Target,
+@change_options
+@with_client
+async def run(
+    client: Client,
     names: tuple[str, ...],
-    numbers: str | None,
+    numbers: list[int] | None,
     brokers: str | None,
     wait: bool,
     regex: bool,
@@ -203,27 +192,21 @@ def run(
     Ignores min.cleanable.dirty.ratio, but respects min.compaction.lag.ms and each broker's I/O limit. Without
     TOPIC, covers all compacted topics.
     """
-
-    async def work() -> tuple[list[CompactionOutcome], dict[int, FlyqError]]:
-        async with target.connect() as client:
-            wanted = await select_topics(client, names, regex=regex, changing=True) if names else None
-            for name in wanted or ():
-                check_changeable(name)
-            if wanted is None and not dry_run:
-                confirm("Compact all compacted topics now?", yes=yes)
-            copies, silent = await _copies(client, wanted)
-            chosen = _chosen(copies, parse_numbers(numbers), parse_numbers(brokers, "--broker"))
-            done = await client.admin.run_compaction(
-                wanted,
-                partitions={one.info.partition for one in chosen},
-                brokers={one.broker_id for one in chosen},
-                wait=wait,
-                validate_only=dry_run,
-            )
-            return done, silent
-
+    wanted = await select_topics(client, names, regex=regex, changing=True) if names else None
+    for name in wanted or ():
+        check_changeable(name)
+    if wanted is None and not dry_run:
+        confirm("Compact all compacted topics now?", yes=yes)
+    copies, silent = await _copies(client, wanted)
+    chosen = _chosen(copies, numbers, parse_numbers(brokers, "--broker"))
+    outcomes = await client.admin.run_compaction(
+        wanted,
+        partitions={one.info.partition for one in chosen},
+        brokers={one.broker_id for one in chosen},
+        wait=wait,
+        validate_only=dry_run,
+    )
     results = Results()
-    outcomes, silent = run_async(work())
     for outcome in outcomes:
         _add(results, outcome, dry_run=dry_run)
     for broker, error in silent.items():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 import click
@@ -10,20 +10,19 @@ import click
 from flyq.cli.admin.previews import show_retention
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
+    change_options,
     confirm,
-    dry_run_option,
     format_option,
     parse_topic_configs,
     regex_option,
     target_options,
     topics_argument,
-    yes_option,
 )
 from flyq.cli.common.output import Column, emit
-from flyq.cli.common.results import Results
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.results import Results, error_from, error_of
+from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import select_topics
-from flyq.model.errors import FlyqError, UsageError, error_from_code
+from flyq.model.errors import FlyqError, UsageError
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS
 
 if TYPE_CHECKING:
@@ -56,21 +55,18 @@ def describe_configs(
     if bool(names) == cluster_wide:
         raise UsageError("specify topics or --cluster")
 
-    async def work() -> tuple[dict[str, dict[str, ConfigValue]], Results]:
+    async def work(client: Client) -> tuple[dict[str, dict[str, ConfigValue]], Results]:
         results = Results()
-        async with target.connect() as client:
-            if cluster_wide:
-                return {CLUSTER: await client.admin.describe_cluster_configs()}, results
-            wanted = await select_topics(client, names, regex=regex)
-            topics = await client.admin.describe_topics(wanted, raise_errors=False)
+        if cluster_wide:
+            return {CLUSTER: await client.admin.describe_cluster_configs()}, results
+        wanted = await select_topics(client, names, regex=regex)
+        topics = await client.admin.describe_topics(wanted, raise_errors=False)
         for name in wanted:
             topic = topics[name]
-            results.add(
-                name, "described", error_from_code(topic.error, topic.message, topic.details) if topic.error else None
-            )
+            results.add(name, "described", error_of(topic))
         return {name: topics[name].configs for name in wanted if not topics[name].error}, results
 
-    found, results = run_async(work())
+    found, results = target.run(work)
     rows = [row for name, values in found.items() for row in _rows(name, values, changed=changed)]
     which = (Column("TOPIC", "topic"),) if len(found) > 1 else ()
     columns = (Column("KEY", "key"), Column("VALUE", "value"), Column("ORIGIN", "origin"), Column("MEANING", "meaning"))
@@ -98,9 +94,7 @@ def meaning_of(key: str) -> str:
 @click.option("-c", "--config-value", "pairs", multiple=True, metavar="KEY=VALUE", help="Set a configuration value.")
 @click.option("--remove", "removed", multiple=True, metavar="KEY", help="Reset a configuration value to its default.")
 @regex_option
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def alter_configs(
     target: Target,
@@ -120,37 +114,27 @@ def alter_configs(
         raise UsageError("no changes specified; pass -c KEY=VALUE or --remove KEY")
     values = parse_topic_configs(pairs)
     show_retention(values)
+    typed_values = cast("TopicConfigs", values)
     timeout_ms = target.settings.timeout_ms
 
-    async def work() -> Results:
+    async def work(client: Client) -> Results:
         results = Results()
-        async with target.connect() as client:
-            errors: dict[str, FlyqError | None] = {}
-            if cluster_wide:
-                if not dry_run:
-                    confirm("Change these values for every topic that does not override them?", yes=yes)
-                errors[CLUSTER] = await _alter_cluster(client, values, removed, timeout_ms, dry_run=dry_run)
-            else:
-                spec: TopicChange = {"set": cast("TopicConfigs", values), "remove": list(removed)}
-                changes = dict.fromkeys(await select_topics(client, names, regex=regex, changing=True), spec)
-                outcomes = await client.admin.alter_topics(
-                    changes, timeout_ms=timeout_ms, validate_only=dry_run, raise_errors=False
-                )
-                errors |= {name: outcome.error for name, outcome in outcomes.items()}
+        errors: dict[str, FlyqError | None] = {}
+        if cluster_wide:
+            if not dry_run:
+                confirm("Change these values for every topic that does not override them?", yes=yes)
+            errors[CLUSTER] = await error_from(
+                client.admin.alter_cluster_configs(typed_values, removed, timeout_ms=timeout_ms, validate_only=dry_run)
+            )
+        else:
+            spec: TopicChange = {"set": typed_values, "remove": list(removed)}
+            changes = dict.fromkeys(await select_topics(client, names, regex=regex, changing=True), spec)
+            outcomes = await client.admin.alter_topics(
+                changes, timeout_ms=timeout_ms, validate_only=dry_run, raise_errors=False
+            )
+            errors |= {name: outcome.error for name, outcome in outcomes.items()}
         for name, error in errors.items():
             results.add(name, "would be changed" if dry_run else "changed", error)
         return results
 
-    return run_async(work()).finish(form)
-
-
-async def _alter_cluster(
-    client: Client, values: Mapping[str, str], removed: Sequence[str], timeout_ms: int, *, dry_run: bool
-) -> FlyqError | None:
-    try:
-        await client.admin.alter_cluster_configs(
-            cast("TopicConfigs", values), removed, timeout_ms=timeout_ms, validate_only=dry_run
-        )
-    except FlyqError as error:
-        return error
-    return None
+    return target.run(work).finish(form)

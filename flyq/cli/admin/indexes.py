@@ -12,19 +12,16 @@ from flyq.cli.admin.index_rows import GAP_COLUMNS, OFFSETS_AND_TIMES, in_order, 
 from flyq.cli.admin.partitions import partition_states
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY
 from flyq.cli.common.options import (
+    change_options,
     confirm,
-    dry_run_option,
     format_option,
     numbers_option,
-    parse_numbers,
     regex_option,
-    target_options,
     topics_argument,
-    yes_option,
+    with_client,
 )
 from flyq.cli.common.output import JSON, emit, emit_table, note, to_dict
 from flyq.cli.common.results import Results
-from flyq.cli.common.runtime import Target, run_async
 from flyq.model.errors import UnknownIndex
 
 if TYPE_CHECKING:
@@ -60,11 +57,11 @@ def indexes() -> None:
 @click.option("--stale", is_flag=True, help="Only indexes that are incomplete or out of date.")
 @regex_option
 @format_option
-@target_options
-def list_(
-    target: Target,
+@with_client
+async def list_(
+    client: Client,
     names: tuple[str, ...],
-    numbers: str | None,
+    numbers: list[int] | None,
     kinds: tuple[str, ...],
     stale: bool,
     regex: bool,
@@ -75,7 +72,7 @@ def list_(
     Covers every replica. Secondary indexes are in a separate table, where VALUES counts indexed values and
     UNREADABLE counts records that could not be parsed, such as invalid JSON or CBOR.
     """
-    found = run_async(_found(target, names, parse_numbers(numbers), kinds, regex=regex))
+    found = await _found(client, names, numbers, kinds, regex=regex)
     rows = [row for row in map(index_row, found) if not stale or row["gap_count"] or row["error"]]
     if form == JSON:
         emit(form, {"indexes": [{**row, "gaps": None} for row in rows]}, (), ())
@@ -89,12 +86,12 @@ def list_(
 @kinds_option
 @regex_option
 @format_option
-@target_options
-def describe(
-    target: Target, names: tuple[str, ...], numbers: str | None, kinds: tuple[str, ...], regex: bool, form: str
+@with_client
+async def describe(
+    client: Client, names: tuple[str, ...], numbers: list[int] | None, kinds: tuple[str, ...], regex: bool, form: str
 ) -> None:
     """Show indexes and explain unindexed offset ranges."""
-    rows = [index_row(index) for index in run_async(_found(target, names, parse_numbers(numbers), kinds, regex=regex))]
+    rows = [index_row(index) for index in await _found(client, names, numbers, kinds, regex=regex)]
     if form == JSON:
         emit(form, {"indexes": rows}, (), ())
         return
@@ -109,11 +106,10 @@ def describe(
 
 
 async def _found(
-    target: Target, names: Sequence[str], numbers: list[int] | None, kinds: Sequence[str], *, regex: bool
+    client: Client, names: Sequence[str], numbers: list[int] | None, kinds: Sequence[str], *, regex: bool
 ) -> list[BrokerIndex]:
-    async with target.connect() as client:
-        states = await partition_states(client, names, numbers, regex=regex)
-        return _chosen(await client.admin.describe_indexes(states), kinds)
+    states = await partition_states(client, names, numbers, regex=regex)
+    return _chosen(await client.admin.describe_indexes(states), kinds)
 
 
 def _chosen(found: Iterable[BrokerIndex], kinds: Sequence[str]) -> list[BrokerIndex]:
@@ -135,9 +131,9 @@ def _chosen(found: Iterable[BrokerIndex], kinds: Sequence[str]) -> list[BrokerIn
 @kinds_option
 @regex_option
 @format_option
-@target_options
-def verify(
-    target: Target, names: tuple[str, ...], numbers: str | None, kinds: tuple[str, ...], regex: bool, form: str
+@with_client
+async def verify(
+    client: Client, names: tuple[str, ...], numbers: list[int] | None, kinds: tuple[str, ...], regex: bool, form: str
 ) -> int:
     """Verify each replica's indexes against its log.
 
@@ -146,15 +142,10 @@ def verify(
     Invalid indexes are rebuilt in the background; flyq admin indexes list shows the progress. Until then, reads
     are correct but slower, lookups by time may miss records, and an invalid secondary index is not used.
     """
-
-    async def work() -> list[IndexCheck]:
-        async with target.connect() as client:
-            states = await partition_states(client, names, parse_numbers(numbers), regex=regex)
-            if kinds:
-                _chosen(await client.admin.describe_indexes(states), kinds)
-            return await client.admin.verify_indexes(states, kinds)
-
-    checks = run_async(work())
+    states = await partition_states(client, names, numbers, regex=regex)
+    if kinds:
+        _chosen(await client.admin.describe_indexes(states), kinds)
+    checks = await client.admin.verify_indexes(states, kinds)
     rows = [
         {"topic": check.topic, "partition": check.partition, "broker": check.broker_id, "kind": check.kind, **fault}
         for check in checks
@@ -185,14 +176,12 @@ def _faults(check: IndexCheck) -> list[dict[str, Any]]:
 @kinds_option
 @click.option("--wait", is_flag=True, help="Wait for the rebuild to finish.")
 @regex_option
-@dry_run_option
-@yes_option
-@format_option
-@target_options
-def rebuild(
-    target: Target,
+@change_options
+@with_client
+async def rebuild(
+    client: Client,
     names: tuple[str, ...],
-    numbers: str | None,
+    numbers: list[int] | None,
     kinds: tuple[str, ...],
     wait: bool,
     regex: bool,
@@ -209,22 +198,18 @@ def rebuild(
     admin indexes verify.
     """
 
-    async def work() -> list[IndexRebuild]:
-        async with target.connect() as client:
-            states = await partition_states(client, names, parse_numbers(numbers), regex=regex, changing=True)
-            found = _chosen(await client.admin.describe_indexes(states), kinds)
-            if dry_run:
-                return _would_rebuild(found)
-            replicas = sum(len(state.replicas) for state in states)
-            confirm(f"Rebuild the indexes of {replicas} replicas?", yes=yes)
-            rebuilt = await client.admin.rebuild_indexes(states, kinds)
-            if wait:
-                await _built(client, states)
-            return rebuilt
-
+    states = await partition_states(client, names, numbers, regex=regex, changing=True)
+    found = _chosen(await client.admin.describe_indexes(states), kinds)
+    if dry_run:
+        rebuilds = _would_rebuild(found)
+    else:
+        confirm(f"Rebuild the indexes of {sum(len(state.replicas) for state in states)} replicas?", yes=yes)
+        rebuilds = await client.admin.rebuild_indexes(states, kinds)
+        if wait:
+            await _built(client, states)
     results = Results()
     word = "would be rebuilt" if dry_run else "rebuilt" if wait else "being rebuilt"
-    for done in run_async(work()):
+    for done in rebuilds:
         results.add(
             f"{done.topic}-{done.partition}@{done.broker_id}",
             word,

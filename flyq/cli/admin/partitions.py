@@ -12,19 +12,28 @@ from flyq.cli.admin.previews import describe_time, preview_deletion
 from flyq.cli.admin.reassign import list_reassignments, reassign
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
+    change_options,
     confirm,
-    dry_run_option,
     format_option,
     numbers_option,
-    parse_numbers,
     regex_option,
     target_options,
     topics_argument,
-    yes_option,
+    with_client,
 )
-from flyq.cli.common.output import JSON, Column, emit, emit_table, note, number_list, to_dict
-from flyq.cli.common.results import Results
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.output import (
+    JSON,
+    PARTITION_KEY,
+    REPLICA_KEY,
+    Column,
+    emit,
+    emit_table,
+    note,
+    number_list,
+    to_dict,
+)
+from flyq.cli.common.results import Results, error_from
+from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions, select_topics
 from flyq.cli.consume.offset_spec import From, parse_offset_spec
 from flyq.host.clock import SystemClock
@@ -35,8 +44,6 @@ from flyq.model.times import parse_time_ms
 from flyq.model.units import format_size
 
 if TYPE_CHECKING:
-    from flyq.client.admin.admin import BrokerLog
-    from flyq.client.admin.indexes import BrokerIndex
     from flyq.client.api import Client
     from flyq.model.messages.cluster import BrokerDescription, PartitionDescription
 
@@ -60,9 +67,9 @@ partitions.add_command(list_reassignments)
 @click.option("--unavailable", is_flag=True, help="Only partitions without a leader.")
 @regex_option
 @format_option
-@target_options
-def list_(
-    target: Target,
+@with_client
+async def list_(
+    client: Client,
     names: tuple[str, ...],
     under_replicated: bool,
     under_min_isr: bool,
@@ -71,17 +78,10 @@ def list_(
     form: str,
 ) -> None:
     """List leaders, replicas and health problems."""
-    wanted = {
-        flag for flag, on in (
-            ("under_replicated", under_replicated), ("under_min_isr", under_min_isr), ("unavailable", unavailable),
-        ) if on
-    }  # fmt: skip
-
-    async def work() -> list[PartitionDescription]:
-        async with target.connect() as client:
-            return await partition_states(client, names, regex=regex)
-
-    rows = [row for row in map(_row, run_async(work())) if not wanted or any(row[flag] for flag in wanted)]
+    flags = {"under_replicated": under_replicated, "under_min_isr": under_min_isr, "unavailable": unavailable}
+    wanted = [flag for flag, on in flags.items() if on]
+    states = await partition_states(client, names, regex=regex)
+    rows = [row for row in map(_row, states) if not wanted or any(row[flag] for flag in wanted)]
     emit(form, {"partitions": rows}, rows, LIST_COLUMNS)
 
 
@@ -107,8 +107,7 @@ def show_problems(problems: Sequence[dict[str, str]]) -> str:
 
 
 LIST_COLUMNS = (
-    Column("TOPIC", "topic"),
-    Column("PARTITION", "partition", number=True),
+    *PARTITION_KEY,
     Column("LEADER", "leader", number=True),
     Column("EPOCH", "leader_epoch", number=True),
     Column("REPLICAS", "replicas", number_list),
@@ -153,12 +152,18 @@ async def partition_states(
 @click.option("--segments", is_flag=True, help="Print each segment.")
 @regex_option
 @format_option
-@target_options
-def describe(
-    target: Target, names: tuple[str, ...], numbers: str | None, segments: bool, regex: bool, form: str
+@with_client
+async def describe(
+    client: Client, names: tuple[str, ...], numbers: list[int] | None, segments: bool, regex: bool, form: str
 ) -> None:
     """Show each replica's lag, log and indexes."""
-    states, logs, found = run_async(_described(target, names, parse_numbers(numbers), segments=segments, regex=regex))
+    states = await partition_states(client, names, numbers, regex=regex)
+    topics = sorted({state.topic for state in states})
+    logs = await client.admin.describe_logs(topics, segments=segments, raise_errors=False) if topics else []
+    found = in_order(await client.admin.describe_indexes(states))
+    replicas = {(state.topic, state.partition): state.replicas for state in states}
+    logs.sort(key=lambda log: (log.log.topic, log.log.partition, log.broker_id))
+    logs = [log for log in logs if log.broker_id in replicas.get((log.log.topic, log.log.partition), ())]
     rows: list[dict[str, Any]] = [{"broker": each.broker_id, **to_dict(each.log)} for each in logs]
     indexes = [index_row(index) for index in found]
     if form == JSON:
@@ -176,20 +181,6 @@ def describe(
         if secondary := secondary_rows(indexes):
             print()
             emit_table(secondary, SECONDARY_COLUMNS)
-
-
-async def _described(
-    target: Target, names: Sequence[str], numbers: list[int] | None, *, segments: bool, regex: bool
-) -> tuple[list[PartitionDescription], list[BrokerLog], list[BrokerIndex]]:
-    async with target.connect() as client:
-        states = await partition_states(client, names, numbers, regex=regex)
-        topics = sorted({state.topic for state in states})
-        logs = await client.admin.describe_logs(topics, segments=segments, raise_errors=False) if topics else []
-        indexes = in_order(await client.admin.describe_indexes(states))
-    replicas = {(state.topic, state.partition): state.replicas for state in states}
-    logs.sort(key=lambda log: (log.log.topic, log.log.partition, log.broker_id))
-    logs = [log for log in logs if log.broker_id in replicas.get((log.log.topic, log.log.partition), ())]
-    return states, logs, indexes
 
 
 def _replica_rows(state: PartitionDescription) -> Iterable[dict[str, Any]]:
@@ -213,8 +204,7 @@ def _replica_rows(state: PartitionDescription) -> Iterable[dict[str, Any]]:
 
 
 REPLICA_COLUMNS = (
-    Column("TOPIC", "topic"),
-    Column("PARTITION", "partition", number=True),
+    *PARTITION_KEY,
     Column("EPOCH", "epoch", number=True),
     Column("BROKER", "broker", number=True),
     Column("ROLE", "role"),
@@ -224,9 +214,7 @@ REPLICA_COLUMNS = (
     Column("CAUGHT UP", "caught_up_ms", lambda ms: f"{ms / 1000:.1f} s ago" if ms else "now", number=True),
 )
 LOG_COLUMNS = (
-    Column("TOPIC", "topic"),
-    Column("PARTITION", "partition", number=True),
-    Column("BROKER", "broker", number=True),
+    *REPLICA_KEY,
     Column("START", "log_start_offset", number=True),
     Column("HIGH WATERMARK", "high_watermark", number=True),
     Column("END", "log_end_offset", number=True),
@@ -238,8 +226,7 @@ LOG_COLUMNS = (
     Column("HEALTH", "health"),
 )
 SEGMENT_COLUMNS = (
-    Column("TOPIC", "topic"),
-    Column("PARTITION", "partition", number=True),
+    *PARTITION_KEY,
     Column("FIRST", "base_offset", number=True),
     Column("NEXT", "next_offset", number=True),
     Column("SIZE", "size", format_size, number=True),
@@ -257,16 +244,15 @@ SEGMENT_COLUMNS = (
 @format_option
 @target_options
 def list_offsets(
-    target: Target, names: tuple[str, ...], numbers: str | None, at: str | None, regex: bool, form: str
+    target: Target, names: tuple[str, ...], numbers: list[int] | None, at: str | None, regex: bool, form: str
 ) -> None:
     """Show log start, high watermark and log end."""
     at_ms = None if at is None else parse_time_ms(at.removeprefix("@"), SystemClock().wall_ms())
     if not names:
         names, regex = (".*",), True
-    rows = run_async(_offsets(target, names, parse_numbers(numbers), at_ms, regex=regex))
+    rows = target.run(_offsets, names, numbers, at_ms, regex=regex)
     columns = [
-        Column("TOPIC", "topic"),
-        Column("PARTITION", "partition", number=True),
+        *PARTITION_KEY,
         Column("FIRST", "log_start_offset", number=True),
         Column("HIGH WATERMARK", "high_watermark", number=True),
         Column("LOG END", "log_end_offset", number=True),
@@ -277,13 +263,12 @@ def list_offsets(
 
 
 async def _offsets(
-    target: Target, names: Sequence[str], numbers: list[int] | None, at_ms: int | None, *, regex: bool
+    client: Client, names: Sequence[str], numbers: list[int] | None, at_ms: int | None, *, regex: bool
 ) -> list[dict[str, Any]]:
-    async with target.connect() as client:
-        tps = await find_partitions(client, names, numbers, regex=regex)
-        admin = client.admin
-        low, high, end = [await admin.list_offsets(dict.fromkeys(tps, at)) for at in ("earliest", "latest", "log_end")]
-        timed = {} if at_ms is None else await admin.list_offsets(dict.fromkeys(tps, at_ms))
+    tps = await find_partitions(client, names, numbers, regex=regex)
+    admin = client.admin
+    low, high, end = [await admin.list_offsets(dict.fromkeys(tps, at)) for at in ("earliest", "latest", "log_end")]
+    timed = {} if at_ms is None else await admin.list_offsets(dict.fromkeys(tps, at_ms))
     return [
         {
             "topic": tp.topic,
@@ -310,35 +295,31 @@ async def _offsets(
     help="Delete records before this point: an offset N, end, or @TIME.",
 )
 @numbers_option
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def delete_records(
-    target: Target, topic: str, before: str, numbers: str | None, dry_run: bool, yes: bool, form: str
+    target: Target, topic: str, before: str, numbers: list[int] | None, dry_run: bool, yes: bool, form: str
 ) -> int:
     """Delete records before an offset or time."""
     spec = parse_offset_spec(before, SystemClock().wall_ms())
     if spec.kind not in (From.OFFSET, From.END, From.TIME) or spec.until_ms is not None:
         raise UsageError("-o takes an offset N, end, or @TIME here")
-    chosen = parse_numbers(numbers)
     check_changeable(topic)
 
-    async def work() -> Results:
-        async with target.connect() as client:
-            tps = await find_partitions(client, [topic], chosen, regex=False)
-            before = await _before(client, tps, spec.kind, spec.value)
-            if spec.kind is From.TIME:
-                note(f"{topic}: the cutoff is {describe_time(spec.value)}")
-            await preview_deletion(client, topic, before)
-            if not dry_run:
-                confirm(f"Delete the oldest records of {len(tps)} partitions of {topic}?", yes=yes)
-            results = Results()
-            for tp, offset in before.items():
-                await _delete(client, tp, offset, results, target.settings.timeout_ms, dry_run=dry_run)
-            return results
+    async def work(client: Client) -> Results:
+        tps = await find_partitions(client, [topic], numbers, regex=False)
+        before = await _before(client, tps, spec.kind, spec.value)
+        if spec.kind is From.TIME:
+            note(f"{topic}: the cutoff is {describe_time(spec.value)}")
+        await preview_deletion(client, topic, before)
+        if not dry_run:
+            confirm(f"Delete the oldest records of {len(tps)} partitions of {topic}?", yes=yes)
+        results = Results()
+        for tp, offset in before.items():
+            await _delete(client, tp, offset, results, client.settings.request_timeout_ms, dry_run=dry_run)
+        return results
 
-    return run_async(work()).finish(form)
+    return target.run(work).finish(form)
 
 
 async def _before(client: Client, tps: Sequence[TopicPartition], kind: From, value: int) -> dict[TopicPartition, int]:
@@ -368,40 +349,32 @@ async def _delete(
 @topics_argument
 @numbers_option
 @regex_option
-@dry_run_option
-@yes_option
-@format_option
-@target_options
-def elect_leaders(
-    target: Target, names: tuple[str, ...], numbers: str | None, regex: bool, dry_run: bool, yes: bool, form: str
+@change_options
+@with_client
+async def elect_leaders(
+    client: Client, names: tuple[str, ...], numbers: list[int] | None, regex: bool, dry_run: bool, yes: bool, form: str
 ) -> int:
     """Run a preferred leader election.
 
     Moves leadership to each partition's first replica if it is live and in sync. Clients follow automatically.
     """
-    chosen = parse_numbers(numbers)
-
-    async def work() -> Results:
-        results = Results()
-        async with target.connect() as client:
-            states = await partition_states(client, names, chosen, regex=regex, changing=True)
-            away = [TopicPartition(s.topic, s.partition) for s in states if s.leader != s.replicas[0]]
-            if away and not dry_run:
-                confirm(f"Move the leadership of {len(away)} of {len(states)} partitions?", yes=yes)
-            outcomes = await client.admin.elect_leaders(
-                away, timeout_ms=target.settings.timeout_ms, validate_only=dry_run, raise_errors=False
-            )
-        for state in states:
-            outcome = outcomes.get(tp := TopicPartition(state.topic, state.partition))
-            if outcome is None or (outcome.error is None and not outcome.changed):
-                results.add(str(tp), "unchanged", leader=state.replicas[0])
-            else:
-                done = "would move" if dry_run else "moved"
-                leader = state.replicas[0] if outcome.error is None else state.leader
-                results.add(str(tp), done, outcome.error, leader=leader)
-        return results
-
-    return run_async(work()).finish(form)
+    results = Results()
+    states = await partition_states(client, names, numbers, regex=regex, changing=True)
+    away = [TopicPartition(s.topic, s.partition) for s in states if s.leader != s.replicas[0]]
+    if away and not dry_run:
+        confirm(f"Move the leadership of {len(away)} of {len(states)} partitions?", yes=yes)
+    outcomes = await client.admin.elect_leaders(
+        away, timeout_ms=client.settings.request_timeout_ms, validate_only=dry_run, raise_errors=False
+    )
+    for state in states:
+        outcome = outcomes.get(tp := TopicPartition(state.topic, state.partition))
+        if outcome is None or (outcome.error is None and not outcome.changed):
+            results.add(str(tp), "unchanged", leader=state.replicas[0])
+        else:
+            done = "would move" if dry_run else "moved"
+            leader = state.replicas[0] if outcome.error is None else state.leader
+            results.add(str(tp), done, outcome.error, leader=leader)
+    return results.finish(form)
 
 
 @partitions.command(epilog=EXIT_CODES)
@@ -410,14 +383,12 @@ def elect_leaders(
 @click.option("--broker", type=click.IntRange(0), required=True, help="Broker whose replica becomes the leader.")
 @click.option("--reason", required=True, metavar="TEXT", help="Reason to record for auditing.")
 @regex_option
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def recover(
     target: Target,
     names: tuple[str, ...],
-    numbers: str | None,
+    numbers: list[int] | None,
     broker: int,
     reason: str,
     regex: bool,
@@ -437,22 +408,20 @@ def recover(
         raise UsageError("specify the topics, or -r '.*' for all")
     if not reason.strip():
         raise UsageError("--reason must not be empty: it is recorded for auditing")
-    chosen = parse_numbers(numbers)
 
-    async def work() -> Results:
-        async with target.connect() as client:
-            states = await partition_states(client, names, chosen, regex=regex, changing=True)
-            accepted = next((b for b in (await client.admin.describe_cluster()).brokers if b.broker_id == broker), None)
-            if accepted is None:
-                raise UnknownBroker(f"there is no broker {broker}")
-            lost = [state for state in states if state.leader is None]
-            if not lost:
-                note("all selected partitions have a leader; nothing to recover")
-            elif not dry_run:
-                confirm(_question(lost, broker), yes=yes)
-            return await _recover_each(client, lost, accepted, reason, target.settings.timeout_ms, dry_run=dry_run)
+    async def work(client: Client) -> Results:
+        states = await partition_states(client, names, numbers, regex=regex, changing=True)
+        accepted = next((b for b in (await client.admin.describe_cluster()).brokers if b.broker_id == broker), None)
+        if accepted is None:
+            raise UnknownBroker(f"there is no broker {broker}")
+        lost = [state for state in states if state.leader is None]
+        if not lost:
+            note("all selected partitions have a leader; nothing to recover")
+        elif not dry_run:
+            confirm(_question(lost, broker), yes=yes)
+        return await _recover_each(client, lost, accepted, reason, client.settings.request_timeout_ms, dry_run=dry_run)
 
-    return run_async(work()).finish(form)
+    return target.run(work).finish(form)
 
 
 def _question(lost: Sequence[PartitionDescription], broker: int) -> str:
@@ -490,12 +459,10 @@ async def _recover_each(
 @topics_argument
 @numbers_option
 @regex_option
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def acknowledge_loss(
-    target: Target, names: tuple[str, ...], numbers: str | None, regex: bool, dry_run: bool, yes: bool, form: str
+    target: Target, names: tuple[str, ...], numbers: list[int] | None, regex: bool, dry_run: bool, yes: bool, form: str
 ) -> int:
     """Stop reporting a possible data loss.
 
@@ -504,27 +471,19 @@ def acknowledge_loss(
     """
     if not names:
         raise UsageError("specify the topics, or -r '.*' for all")
-    chosen = parse_numbers(numbers)
 
-    async def work() -> Results:
+    async def work(client: Client) -> Results:
         results = Results()
-        async with target.connect() as client:
-            states = await partition_states(client, names, chosen, regex=regex, changing=True)
-            marked = {f"{state.topic}-{state.partition}": state for state in states if state.data_loss_possible}
-            if not marked:
-                note("no selected partition reports a data loss; nothing to acknowledge")
-            elif not dry_run:
-                confirm(f"Stop reporting the possible data loss of {', '.join(marked)}?", yes=yes)
-            word = "would be acknowledged" if dry_run else "acknowledged"
-            for name, state in marked.items():
-                try:
-                    await client.admin.acknowledge_loss(
-                        state, timeout_ms=target.settings.timeout_ms, validate_only=dry_run
-                    )
-                except FlyqError as error:
-                    results.add(name, word, error, recovery_epoch=state.recovery_epoch)
-                else:
-                    results.add(name, word, recovery_epoch=state.recovery_epoch)
+        states = await partition_states(client, names, numbers, regex=regex, changing=True)
+        marked = {f"{state.topic}-{state.partition}": state for state in states if state.data_loss_possible}
+        if not marked:
+            note("no selected partition reports a data loss; nothing to acknowledge")
+        elif not dry_run:
+            confirm(f"Stop reporting the possible data loss of {', '.join(marked)}?", yes=yes)
+        word = "would be acknowledged" if dry_run else "acknowledged"
+        for name, state in marked.items():
+            call = client.admin.acknowledge_loss(state, timeout_ms=target.settings.timeout_ms, validate_only=dry_run)
+            results.add(name, word, await error_from(call), recovery_epoch=state.recovery_epoch)
         return results
 
-    return run_async(work()).finish(form)
+    return target.run(work).finish(form)

@@ -3,20 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, cast
 
 import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES
-from flyq.cli.common.options import confirm, dry_run_option, format_option, parse_configs, target_options, yes_option
+from flyq.cli.common.options import (
+    change_options,
+    confirm,
+    dry_run_option,
+    format_option,
+    parse_configs,
+    target_options,
+    with_client,
+)
 from flyq.cli.common.output import JSON, Column, emit, emit_json
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.runtime import Target
 from flyq.model.errors import UsageError
 from flyq.model.security import QUOTA_LIMITS
 from flyq.model.units import parse_size
 
 if TYPE_CHECKING:
+    from flyq.client.api import Client
     from flyq.client.options import QuotaLimits
+
 
 subject_argument = click.argument("subject", metavar="SUBJECT")
 
@@ -33,17 +43,12 @@ def quotas() -> None:
 
 @quotas.command("list", epilog=EXIT_CODES)
 @format_option
-@target_options
-def list_quotas(target: Target, form: str) -> int:
+@with_client
+async def list_quotas(client: Client, form: str) -> int:
     """List quotas."""
-
-    async def work() -> dict[str, dict[str, int]]:
-        async with target.connect() as client:
-            return await client.admin.describe_quotas()
-
     rows = [
         {"subject": subject, "limit": limit, "value": value, "meaning": QUOTA_LIMITS.get(limit, "")}
-        for subject, limits in run_async(work()).items()
+        for subject, limits in (await client.admin.describe_quotas()).items()
         for limit, value in limits.items()
     ]
     columns = (
@@ -86,9 +91,7 @@ def alter_quota(
 
 @quotas.command("delete", epilog=EXIT_CODES)
 @subject_argument
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def delete_quota(target: Target, subject: str, dry_run: bool, yes: bool, form: str) -> int:
     """Delete all limits of a subject."""
@@ -99,14 +102,11 @@ def delete_quota(target: Target, subject: str, dry_run: bool, yes: bool, form: s
 def _alter(
     target: Target, subject: str, limits: Mapping[str, int], removed: tuple[str, ...], form: str, *, dry_run: bool
 ) -> int:
-    async def work() -> dict[str, int]:
-        async with target.connect() as client:
-            return await client.admin.alter_quota(subject, cast("QuotaLimits", limits), removed, validate_only=dry_run)
-
-    document: dict[str, Any] = {"subject": subject, "limits": run_async(work())}
+    quota = cast("QuotaLimits", limits)
+    current = target.run(lambda client: client.admin.alter_quota(subject, quota, removed, validate_only=dry_run))
     if form == JSON:
-        emit_json(document)
+        emit_json({"subject": subject, "limits": current})
     else:
-        shown = ", ".join(f"{name}={value}" for name, value in document["limits"].items())
+        shown = ", ".join(f"{name}={value}" for name, value in current.items())
         print(f"{subject}: {'would have ' if dry_run else ''}{shown or 'no limits'}")
     return 0

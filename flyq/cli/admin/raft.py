@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES
-from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
-from flyq.cli.common.output import Column, emit
+from flyq.cli.common.options import change_options, confirm, format_option, with_client
+from flyq.cli.common.output import Column, emit, yes_no
 from flyq.cli.common.results import Results, error_document
-from flyq.cli.common.runtime import Target, run_async
 from flyq.model.errors import FlyqError, NotAvailable
 
 if TYPE_CHECKING:
+    from flyq.client.api import Client
     from flyq.model.messages.cluster import DescribeRaftResponse
 
 
@@ -24,19 +24,14 @@ def raft() -> None:
 
 @raft.command("status", epilog=EXIT_CODES)
 @format_option
-@target_options
-def status(target: Target, form: str) -> None:
+@with_client
+async def status(client: Client, form: str) -> None:
     """Show the state that each Raft node reports.
 
     A node that does not respond has an error in its row. DIFFERS FROM lists the nodes that had different metadata at
     the same index.
     """
-
-    async def work() -> dict[int, DescribeRaftResponse | FlyqError]:
-        async with target.connect() as client:
-            return await client.admin.describe_raft()
-
-    rows = node_rows(run_async(work()))
+    rows = node_rows(await client.admin.describe_raft())
     columns = (
         Column("NODE", "node", number=True),
         Column("ROLE", "role"),
@@ -47,7 +42,7 @@ def status(target: Target, form: str) -> None:
         Column("LAST", "last", number=True),
         Column("BEHIND", "behind", number=True),
         Column("SNAPSHOT", "base", number=True),
-        Column("VOTES", "votes", lambda on: "yes" if on else "no"),
+        Column("VOTES", "votes", yes_no),
         Column("DIFFERS FROM", "differs_from", lambda nodes: ",".join(map(str, nodes)) or "-"),
         Column("ERROR", "error", lambda error: str(error["message"])),
     )
@@ -101,31 +96,24 @@ def _never(node: int, found: dict[int, DescribeRaftResponse | FlyqError]) -> dic
 
 @raft.command("transfer", epilog=EXIT_CODES)
 @click.argument("node", type=click.IntRange(0), required=False)
-@dry_run_option
-@yes_option
-@format_option
-@target_options
-def transfer(target: Target, node: int | None, dry_run: bool, yes: bool, form: str) -> int:
+@change_options
+@with_client
+async def transfer(client: Client, node: int | None, dry_run: bool, yes: bool, form: str) -> int:
     """Transfer Raft leadership.
 
     The target is NODE, or by default the most up-to-date node. No data is lost; metadata changes wait for the
     election.
     """
-
-    async def work() -> Results:
-        results = Results()
-        async with target.connect() as client:
-            if not dry_run:
-                confirm("Transfer Raft leadership?", yes=yes)
-            timeout_ms = min(10_000, target.settings.timeout_ms)
-            done = await client.admin.transfer_raft(node, timeout_ms=timeout_ms, validate_only=dry_run)
-        error = None
-        if node is not None and done.leader != node:
-            error = NotAvailable(
-                f"broker {done.leader} became the Raft leader instead of {node}; see flyq admin raft status"
-            )
-        word = "unchanged" if done.before == done.leader else "would move" if dry_run else "moved"
-        results.add("raft", word, error, before=done.before, leader=done.leader)
-        return results
-
-    return run_async(work()).finish(form)
+    results = Results()
+    if not dry_run:
+        confirm("Transfer Raft leadership?", yes=yes)
+    timeout_ms = min(10_000, client.settings.request_timeout_ms)
+    done = await client.admin.transfer_raft(node, timeout_ms=timeout_ms, validate_only=dry_run)
+    error = None
+    if node is not None and done.leader != node:
+        error = NotAvailable(
+            f"broker {done.leader} became the Raft leader instead of {node}; see flyq admin raft status"
+        )
+    word = "unchanged" if done.before == done.leader else "would move" if dry_run else "moved"
+    results.add("raft", word, error, before=done.before, leader=done.leader)
+    return results.finish(form)

@@ -12,20 +12,21 @@ import msgspec
 
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
+    change_options,
     confirm,
-    dry_run_option,
     format_option,
     numbers_option,
     parse_numbers,
     regex_option,
     target_options,
     topics_argument,
-    yes_option,
+    usage_errors,
+    with_client,
 )
-from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, note, number_list
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.output import JSON, PARTITION_KEY, Column, emit, emit_json, emit_table, note, number_list
+from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions, select_topics
-from flyq.model.errors import ConfigError, FlyqError, MetadataConflict, UsageError
+from flyq.model.errors import FlyqError, MetadataConflict, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB
 from flyq.model.units import format_size, parse_size
@@ -37,8 +38,7 @@ if TYPE_CHECKING:
 
 _POLL_SECONDS = 0.5
 _COLUMNS = (
-    Column("TOPIC", "topic"),
-    Column("PARTITION", "partition", number=True),
+    *PARTITION_KEY,
     Column("FROM", "original", number_list),
     Column("TO", "target", number_list),
     Column("TO COPY", "remaining_bytes", format_size, number=True),
@@ -50,10 +50,8 @@ _COLUMNS = (
 def _parse_throttle(context: click.Context, option: click.Parameter, text: str | None) -> int | None:
     if text is None:
         return None
-    try:
+    with usage_errors("--throttle"):
         rate = parse_size(text.removesuffix("/s"))
-    except ConfigError as error:
-        raise UsageError(f"--throttle: {error.message}") from None
     if rate and rate < KIB:
         raise UsageError(f"--throttle {text} is below 1 KiB per second; give a rate such as 50MiB, or 0 for no limit")
     return rate
@@ -176,14 +174,12 @@ def _parse_brokers(text: str) -> list[int]:
 @click.option("--cancel", is_flag=True, help="Return running reassignments to their original replicas.")
 @move_options
 @regex_option
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def reassign(
     target: Target,
     names: tuple[str, ...],
-    numbers: str | None,
+    numbers: list[int] | None,
     replicas: str | None,
     drain: str | None,
     cancel: bool,
@@ -199,49 +195,43 @@ def reassign(
     Partitions stay available. An old replica is deleted only after the new ones are in sync. Without --replicas,
     --drain or --cancel, --throttle and --wait apply to the reassignments that are running.
     """
-    chosen, drained = parse_numbers(numbers), parse_numbers(drain, "--drain")
+    drained = parse_numbers(drain, "--drain")
     brokers = None if replicas is None else _parse_brokers(replicas)
     actions = sum(map(bool, (brokers, drained, cancel)))
     if actions > 1 or not (actions or wait or throttle is not None):
         raise UsageError("pass one of --replicas, --drain and --cancel, or only --throttle or --wait")
-    if (brokers or chosen) and not names:
+    if (brokers or numbers) and not names:
         raise UsageError("--replicas and -p need a topic")
 
-    async def work() -> dict[str, Any]:
-        async with target.connect() as client:
-            admin, topics = client.admin, await _topics(client, names, regex)
-            partitions = await find_partitions(client, topics, chosen, regex=False) if topics else []
-            if brokers:
-                plan = await admin.reassign_partitions(dict.fromkeys(partitions, brokers), validate_only=True)
-            elif drained:
-                plan = await admin.plan_reassignments(topics, drain=drained)
-            else:
-                plan = await admin.list_reassignments(topics)
-            plan = [one for one in plan if chosen is None or one.partition in chosen]
-            if cancel:
-                return await _cancel(admin, plan, dry_run, yes, form)
-            if not actions and throttle is None and not dry_run:
-                await wait_with_progress(admin, [one.topic_partition for one in plan])
-                return _document("ended", plan)
-            confirmed = yes or not actions
-            return await run_plan(admin, plan, throttle=throttle, dry_run=dry_run, yes=confirmed, wait=wait, form=form)
+    async def work(client: Client) -> dict[str, Any]:
+        admin, topics = client.admin, await _topics(client, names, regex)
+        partitions = await find_partitions(client, topics, numbers, regex=False) if topics else []
+        if brokers:
+            plan = await admin.reassign_partitions(dict.fromkeys(partitions, brokers), validate_only=True)
+        elif drained:
+            plan = await admin.plan_reassignments(topics, drain=drained)
+        else:
+            plan = await admin.list_reassignments(topics)
+        plan = [one for one in plan if numbers is None or one.partition in numbers]
+        if cancel:
+            return await _cancel(admin, plan, dry_run, yes, form)
+        if not actions and throttle is None and not dry_run:
+            await wait_with_progress(admin, [one.topic_partition for one in plan])
+            return _document("ended", plan)
+        confirmed = yes or not actions
+        return await run_plan(admin, plan, throttle=throttle, dry_run=dry_run, yes=confirmed, wait=wait, form=form)
 
-    _finish(run_async(work()), form)
+    _finish(target.run(work), form)
 
 
 @click.command("list-reassignments", epilog=EXIT_CODES)
 @topics_argument
 @regex_option
 @format_option
-@target_options
-def list_reassignments(target: Target, names: tuple[str, ...], regex: bool, form: str) -> None:
+@with_client
+async def list_reassignments(client: Client, names: tuple[str, ...], regex: bool, form: str) -> None:
     """List running reassignments and their progress."""
-
-    async def work() -> list[Reassignment]:
-        async with target.connect() as client:
-            return await client.admin.list_reassignments(await _topics(client, names, regex))
-
-    rows = _rows(run_async(work()))
+    rows = _rows(await client.admin.list_reassignments(await _topics(client, names, regex)))
     emit(form, {"reassignments": rows}, rows, _COLUMNS)
 
 
@@ -250,12 +240,10 @@ def list_reassignments(target: Target, names: tuple[str, ...], regex: bool, form
 @click.option("--cancel", is_flag=True, help="Return running reassignments to their original replicas.")
 @move_options
 @regex_option
-@dry_run_option
-@yes_option
-@format_option
-@target_options
-def rebalance(
-    target: Target,
+@change_options
+@with_client
+async def rebalance(
+    client: Client,
     names: tuple[str, ...],
     cancel: bool,
     throttle: int | None,
@@ -270,12 +258,10 @@ def rebalance(
     Balances the named topics, or all. Replicas on brokers that are down stay where they are.
     """
 
-    async def work() -> dict[str, Any]:
-        async with target.connect() as client:
-            admin, topics = client.admin, await _topics(client, names, regex)
-            if cancel:
-                return await _cancel(admin, await admin.list_reassignments(topics), dry_run, yes, form)
-            plan = await admin.plan_reassignments(topics)
-            return await run_plan(admin, plan, throttle=throttle, dry_run=dry_run, yes=yes, wait=wait, form=form)
-
-    _finish(run_async(work()), form)
+    admin, topics = client.admin, await _topics(client, names, regex)
+    if cancel:
+        document = await _cancel(admin, await admin.list_reassignments(topics), dry_run, yes, form)
+    else:
+        plan = await admin.plan_reassignments(topics)
+        document = await run_plan(admin, plan, throttle=throttle, dry_run=dry_run, yes=yes, wait=wait, form=form)
+    _finish(document, form)

@@ -9,17 +9,16 @@ import click
 
 from flyq.cli.admin.partitions import partition_states
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, exit_code_of_many
-from flyq.cli.common.options import format_option, numbers_option, parse_numbers, target_options
+from flyq.cli.common.options import format_option, numbers_option, with_client
 from flyq.cli.common.output import Column, emit, note, short_seconds
-from flyq.cli.common.results import error_document
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.results import error_document, error_of
 from flyq.host.clock import SystemClock
-from flyq.model.errors import BrokerUnreachable, FlyqError, NotLeader, UnknownBroker, error_from_code
+from flyq.model.errors import BrokerUnreachable, FlyqError, NotLeader, UnknownBroker
 from flyq.model.times import format_time_ms
 from flyq.model.units import format_size
 
 if TYPE_CHECKING:
-    from flyq.client.admin.admin import BrokerLog
+    from flyq.client.api import Client
     from flyq.model.messages.cluster import PartitionDescription
     from flyq.model.messages.core import LogInfo, SegmentInfo
 
@@ -35,20 +34,17 @@ def segments() -> None:
 @click.option("--broker", type=int, metavar="ID", help="Show this broker's replicas instead of the leaders.")
 @click.option("--all-replicas", is_flag=True, help="Show all replicas, not only the leaders.")
 @format_option
-@target_options
-def describe(target: Target, topic: str, numbers: str | None, broker: int | None, all_replicas: bool, form: str) -> int:
+@with_client
+async def describe(
+    client: Client, topic: str, numbers: list[int] | None, broker: int | None, all_replicas: bool, form: str
+) -> int:
     """Describe a topic's log segments.
 
     Shows offsets, size, record count, timestamps, compaction and index state, and open or mapped files on each
     partition's leader.
     """
-
-    async def work() -> tuple[list[PartitionDescription], list[BrokerLog]]:
-        async with target.connect() as client:
-            states = await partition_states(client, [topic], parse_numbers(numbers))
-            return states, await client.admin.describe_logs([topic], details=True, raise_errors=False)
-
-    states, logs = run_async(work())
+    states = await partition_states(client, [topic], numbers)
+    logs = await client.admin.describe_logs([topic], details=True, raise_errors=False)
     copies = {(found.log.partition, found.broker_id): found.log for found in logs}
     rows: list[dict[str, Any]] = []
     failed: list[tuple[dict[str, Any], FlyqError]] = []
@@ -102,7 +98,7 @@ def _copy(copies: Mapping[tuple[int, int], LogInfo], partition: int, holder: int
     log = copies.get((partition, holder))
     if log is None:
         return BrokerUnreachable(f"broker {holder} did not respond")
-    return error_from_code(log.error, log.message, log.details) if log.error else log
+    return error_of(log) or log
 
 
 def compacted(log: LogInfo, segment: SegmentInfo) -> int:

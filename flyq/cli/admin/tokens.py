@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
 from flyq.cli.admin.acls import OPERATIONS
 from flyq.cli.admin.users import one_change
 from flyq.cli.common.exit_codes import EXIT_CODES
-from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
+from flyq.cli.common.options import change_options, confirm, dry_run_option, format_option, target_options, with_client
 from flyq.cli.common.output import JSON, Column, emit, emit_json, note
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.runtime import Target
 from flyq.host.clock import SystemClock
 from flyq.model.errors import UsageError
 from flyq.model.security import Operation
 from flyq.model.times import format_time_ms
 from flyq.model.units import parse_duration_ms
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+
 
 NEVER = "never"
 _LEAST_MS = 1_000
@@ -44,26 +48,21 @@ def tokens() -> None:
 
 @tokens.command("list", epilog=EXIT_CODES)
 @format_option
-@target_options
-def list_tokens(target: Target, form: str) -> int:
+@with_client
+async def list_tokens(client: Client, form: str) -> int:
     """List tokens, without their secrets."""
-
-    async def work() -> list[dict[str, Any]]:
-        async with target.connect() as client:
-            found = await client.admin.describe_tokens()
-        return [
-            {
-                "token_id": token.token_id,
-                "user": token.user,
-                "scopes": [str(scope) for scope in token.scopes],
-                "expires_ms": token.expires_ms or None,
-                "created_ms": token.created_ms,
-                "note": token.note,
-            }
-            for token in found.values()
-        ]
-
-    rows = run_async(work())
+    found = await client.admin.describe_tokens()
+    rows = [
+        {
+            "token_id": token.token_id,
+            "user": token.user,
+            "scopes": [str(scope) for scope in token.scopes],
+            "expires_ms": token.expires_ms or None,
+            "created_ms": token.created_ms,
+            "note": token.note,
+        }
+        for token in found.values()
+    ]
     columns = (
         Column("TOKEN ID", "token_id"),
         Column("USER", "user"),
@@ -91,18 +90,12 @@ def create_token(
     The token is printed once and cannot be retrieved later.
     """
     expires_ms = _expires_ms(expires)
-
-    async def work() -> str:
-        async with target.connect() as client:
-            return await client.admin.create_token(
-                user,
-                expires_ms=expires_ms,
-                scopes=[Operation(scope) for scope in scopes],
-                note=text or "",
-                validate_only=dry_run,
-            )
-
-    token = run_async(work())
+    operations = [Operation(scope) for scope in scopes]
+    token = target.run(
+        lambda client: client.admin.create_token(
+            user, expires_ms=expires_ms, scopes=operations, note=text or "", validate_only=dry_run
+        )
+    )
     if form == JSON:
         emit_json({"token": None if dry_run else token, "user": user, "expires_ms": expires_ms or None})
     elif dry_run:
@@ -146,9 +139,7 @@ def alter_token(
 
 @tokens.command("delete", epilog=EXIT_CODES)
 @click.argument("token_id", metavar="TOKEN_ID")
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def delete_token(target: Target, token_id: str, dry_run: bool, yes: bool, form: str) -> int:
     """Revoke a token."""

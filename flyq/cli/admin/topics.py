@@ -11,20 +11,20 @@ from flyq.cli.admin.previews import offset_ranges, preview_topic_deletions, show
 from flyq.cli.admin.reassign import move_options, run_plan
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
+    change_options,
     confirm,
-    dry_run_option,
     format_option,
     matching,
     parse_topic_configs,
     regex_option,
     target_options,
-    yes_option,
+    with_client,
 )
 from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, number_list
-from flyq.cli.common.results import Results
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.results import Results, error_from, error_of
+from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import select_topics
-from flyq.model.errors import FlyqError, InternalTopic, TopicExists, UnknownTopic, UsageError, error_from_code
+from flyq.model.errors import FlyqError, InternalTopic, TopicExists, UnknownTopic, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.names import is_internal
 
@@ -49,10 +49,10 @@ def topics() -> None:
 @click.argument("names", nargs=-1, metavar="[TOPIC]...")
 @regex_option
 @format_option
-@target_options
-def list_(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int:
+@with_client
+async def list_(client: Client, names: tuple[str, ...], regex: bool, form: str) -> int:
     """List topics with partition and replica counts."""
-    found = {topic.name: topic for topic in run_async(_all_topics(target))}
+    found = {topic.name: topic for topic in await client.admin.list_topics()}
     wanted = matching(names, found, regex=regex) if names else list(found)
     results = Results()
     for name in wanted:
@@ -66,11 +66,6 @@ def list_(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int
     )
     emit(form, {"topics": rows, "errors": results.failed()}, rows, columns)
     return results.finish_quietly()
-
-
-async def _all_topics(target: Target) -> list[TopicInfo]:
-    async with target.connect() as client:
-        return await client.admin.list_topics()
 
 
 def _topic_row(topic: TopicInfo) -> dict[str, Any]:
@@ -88,13 +83,15 @@ def _topic_row(topic: TopicInfo) -> dict[str, Any]:
 @names_argument
 @regex_option
 @format_option
-@target_options
-def describe(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int:
+@with_client
+async def describe(client: Client, names: tuple[str, ...], regex: bool, form: str) -> int:
     """Show the configuration and partitions of topics."""
     results = Results()
     documents = []
-    for topic in run_async(_describe(target, names, regex=regex)):
-        error = error_from_code(topic.error, topic.message, topic.details) if topic.error else None
+    wanted = await select_topics(client, names, regex=regex)
+    found = await client.admin.describe_topics(wanted, raise_errors=False)
+    for topic in (found[name] for name in wanted if name in found):
+        error = error_of(topic)
         results.add(topic.name, "described", error)
         if error is None:
             documents.append(_description(topic))
@@ -104,13 +101,6 @@ def describe(target: Target, names: tuple[str, ...], regex: bool, form: str) -> 
         for document in documents:
             _print_description(document)
     return results.finish_quietly()
-
-
-async def _describe(target: Target, names: Sequence[str], *, regex: bool) -> list[TopicDescription]:
-    async with target.connect() as client:
-        wanted = await select_topics(client, names, regex=regex)
-        found = await client.admin.describe_topics(wanted, raise_errors=False)
-        return [found[name] for name in wanted if name in found]
 
 
 def _description(topic: TopicDescription) -> dict[str, Any]:
@@ -163,9 +153,7 @@ def _print_description(document: dict[str, Any]) -> None:
 )
 @config_option
 @click.option("--if-not-exists", is_flag=True, help="Ignore topics that already exist.")
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def create(
     target: Target,
@@ -185,17 +173,16 @@ def create(
         "configs": cast("TopicConfigs", parse_topic_configs(configs)),
     }
 
-    async def work() -> dict[str, TopicOutcome]:
-        async with target.connect() as client:
-            return await client.admin.create_topics(
-                dict.fromkeys(names, spec),
-                timeout_ms=target.settings.timeout_ms,
-                validate_only=dry_run,
-                raise_errors=False,
-            )
+    async def work(client: Client) -> dict[str, TopicOutcome]:
+        return await client.admin.create_topics(
+            dict.fromkeys(names, spec),
+            timeout_ms=client.settings.request_timeout_ms,
+            validate_only=dry_run,
+            raise_errors=False,
+        )
 
     results = Results()
-    for outcome in run_async(work()).values():
+    for outcome in target.run(work).values():
         there = if_not_exists and isinstance(outcome.error, TopicExists)
         done = "exists" if there else "would be created" if dry_run else "created"
         results.add(outcome.name, done, None if there else outcome.error)
@@ -210,9 +197,7 @@ def create(
 @click.option("--replication-factor", type=click.IntRange(1), help="Add or remove replicas of every partition.")
 @move_options
 @regex_option
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def alter(
     target: Target,
@@ -233,7 +218,7 @@ def alter(
         if configs or removed or partitions is not None:
             raise UsageError("--replication-factor cannot be combined with -c, --remove or -p; run them separately")
         options = {"throttle": throttle, "dry_run": dry_run, "yes": yes, "wait": wait, "form": form}
-        return run_async(_set_replication_factor(target, names, regex, replication_factor, options)).finish(form)
+        return target.run(_set_replication_factor, names, regex, replication_factor, options).finish(form)
     if throttle is not None or wait:
         raise UsageError("--throttle and --wait need --replication-factor")
     values = parse_topic_configs(configs)
@@ -248,28 +233,26 @@ def alter(
     if partitions is not None and not dry_run:
         confirm("Adding partitions changes key routing. Add partitions?", yes=yes)
 
-    async def work() -> dict[str, TopicOutcome]:
-        async with target.connect() as client:
-            return await client.admin.alter_topics(
-                dict.fromkeys(await select_topics(client, names, regex=regex, changing=True), spec),
-                timeout_ms=target.settings.timeout_ms,
-                validate_only=dry_run,
-                raise_errors=False,
-            )
+    async def work(client: Client) -> dict[str, TopicOutcome]:
+        return await client.admin.alter_topics(
+            dict.fromkeys(await select_topics(client, names, regex=regex, changing=True), spec),
+            timeout_ms=client.settings.request_timeout_ms,
+            validate_only=dry_run,
+            raise_errors=False,
+        )
 
     results = Results()
-    for outcome in run_async(work()).values():
+    for outcome in target.run(work).values():
         results.add(outcome.name, "would be changed" if dry_run else "changed", outcome.error)
     return results.finish(form)
 
 
 async def _set_replication_factor(
-    target: Target, names: Sequence[str], regex: bool, factor: int, options: dict[str, Any]
+    client: Client, names: Sequence[str], regex: bool, factor: int, options: dict[str, Any]
 ) -> Results:
-    async with target.connect() as client:
-        wanted = await select_topics(client, names, regex=regex, changing=True)
-        plan = await client.admin.plan_reassignments(wanted, replication_factor=factor)
-        await run_plan(client.admin, plan, **options)
+    wanted = await select_topics(client, names, regex=regex, changing=True)
+    plan = await client.admin.plan_reassignments(wanted, replication_factor=factor)
+    await run_plan(client.admin, plan, **options)
     done = "would be changed" if options["dry_run"] else "changed" if options["wait"] else "started"
     results, planned = Results(), {one.topic for one in plan}
     for name in wanted:
@@ -281,35 +264,28 @@ async def _set_replication_factor(
 @names_argument
 @regex_option
 @click.option("--if-exists", is_flag=True, help="Ignore topics that do not exist.")
-@dry_run_option
-@yes_option
-@format_option
-@target_options
-def delete(
-    target: Target, names: tuple[str, ...], regex: bool, if_exists: bool, dry_run: bool, yes: bool, form: str
+@change_options
+@with_client
+async def delete(
+    client: Client, names: tuple[str, ...], regex: bool, if_exists: bool, dry_run: bool, yes: bool, form: str
 ) -> int:
     """Delete topics with all their records."""
-
-    async def work() -> Results:
-        results = Results()
-        async with target.connect() as client:
-            wanted = await select_topics(client, names, regex=regex, changing=True, none_is_fine=if_exists)
-            errors: dict[str, FlyqError | None] = dict(await _why_not(client, wanted)) if wanted else {}
-            there = [name for name in wanted if errors[name] is None]
-            await preview_topic_deletions(client, there)
-            if there and not dry_run:
-                confirm(f"Delete {', '.join(there)} with all records?", yes=yes)
-                outcomes = await client.admin.delete_topics(
-                    there, timeout_ms=target.settings.timeout_ms, raise_errors=False
-                )
-                errors |= {name: outcome.error for name, outcome in outcomes.items()}
-        for name in wanted:
-            absent = if_exists and isinstance(errors[name], UnknownTopic)
-            done = "not there" if absent else "would be deleted" if dry_run else "deleted"
-            results.add(name, done, None if absent else errors[name])
-        return results
-
-    return run_async(work()).finish(form)
+    results = Results()
+    wanted = await select_topics(client, names, regex=regex, changing=True, none_is_fine=if_exists)
+    errors: dict[str, FlyqError | None] = dict(await _why_not(client, wanted)) if wanted else {}
+    there = [name for name in wanted if errors[name] is None]
+    await preview_topic_deletions(client, there)
+    if there and not dry_run:
+        confirm(f"Delete {', '.join(there)} with all records?", yes=yes)
+        outcomes = await client.admin.delete_topics(
+            there, timeout_ms=client.settings.request_timeout_ms, raise_errors=False
+        )
+        errors |= {name: outcome.error for name, outcome in outcomes.items()}
+    for name in wanted:
+        absent = if_exists and isinstance(errors[name], UnknownTopic)
+        done = "not there" if absent else "would be deleted" if dry_run else "deleted"
+        results.add(name, done, None if absent else errors[name])
+    return results.finish(form)
 
 
 async def _why_not(client: Client, names: Sequence[str]) -> dict[str, FlyqError | None]:
@@ -321,7 +297,7 @@ async def _why_not(client: Client, names: Sequence[str]) -> dict[str, FlyqError 
         if topic is None:
             errors[name] = UnknownTopic(f"there is no topic {name!r}")
         elif topic.error:
-            errors[name] = error_from_code(topic.error, topic.message, topic.details)
+            errors[name] = error_of(topic)
         elif topic.internal:
             errors[name] = InternalTopic(f"topic {name} is internal and cannot be changed")
     return errors
@@ -330,37 +306,28 @@ async def _why_not(client: Client, names: Sequence[str]) -> dict[str, FlyqError 
 @topics.command(epilog=EXIT_CODES)
 @names_argument
 @regex_option
-@dry_run_option
-@yes_option
-@format_option
-@target_options
-def purge(target: Target, names: tuple[str, ...], regex: bool, dry_run: bool, yes: bool, form: str) -> int:
+@change_options
+@with_client
+async def purge(client: Client, names: tuple[str, ...], regex: bool, dry_run: bool, yes: bool, form: str) -> int:
     """Delete all current records but keep the topics."""
-
-    async def work() -> Results:
-        results = Results()
-        async with target.connect() as client:
-            wanted = await select_topics(client, names, regex=regex, changing=True)
-            errors = await _why_not(client, wanted)
-            ranges: dict[str, dict[TopicPartition, range]] = {}
-            for name in wanted:
-                if errors[name] is None:
-                    try:
-                        ranges[name] = await offset_ranges(client, name)
-                        show_deletion(name, ranges[name])
-                    except FlyqError as failure:
-                        errors[name] = failure
-            if ranges and not dry_run:
-                confirm(f"Delete all records of {', '.join(ranges)}?", yes=yes)
-                for name, partitions in ranges.items():
-                    ends = {tp: offsets.stop for tp, offsets in partitions.items()}
-                    try:
-                        await client.admin.delete_records(ends, timeout_ms=target.settings.timeout_ms)
-                    except FlyqError as failure:
-                        errors[name] = failure
-        for name in wanted:
-            deleted = 0 if errors[name] else sum(map(len, ranges[name].values()))
-            results.add(name, "would be purged" if dry_run else "purged", errors[name], records=deleted)
-        return results
-
-    return run_async(work()).finish(form)
+    results = Results()
+    wanted = await select_topics(client, names, regex=regex, changing=True)
+    errors = await _why_not(client, wanted)
+    ranges: dict[str, dict[TopicPartition, range]] = {}
+    for name in wanted:
+        if errors[name] is None:
+            try:
+                ranges[name] = await offset_ranges(client, name)
+                show_deletion(name, ranges[name])
+            except FlyqError as failure:
+                errors[name] = failure
+    if ranges and not dry_run:
+        confirm(f"Delete all records of {', '.join(ranges)}?", yes=yes)
+        for name, partitions in ranges.items():
+            ends = {tp: offsets.stop for tp, offsets in partitions.items()}
+            call = client.admin.delete_records(ends, timeout_ms=client.settings.request_timeout_ms)
+            errors[name] = await error_from(call)
+    for name in wanted:
+        deleted = 0 if errors[name] else sum(map(len, ranges[name].values()))
+        results.add(name, "would be purged" if dry_run else "purged", errors[name], records=deleted)
+    return results.finish(form)

@@ -8,18 +8,18 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from flyq.app.config import load_config
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.input import open_input
-from flyq.cli.common.options import confirm, dry_run_option, format_option, target_options, yes_option
-from flyq.cli.common.output import Column, emit
-from flyq.cli.common.results import Results
+from flyq.cli.common.options import change_options, confirm, dry_run_option, format_option, target_options, with_client
+from flyq.cli.common.output import Column, emit, yes_no
+from flyq.cli.common.results import Results, error_from
 from flyq.cli.common.runtime import Target, run_async
-from flyq.model.errors import FlyqError, UsageError
+from flyq.model.errors import UsageError
 from flyq.model.limits import KIB
 from flyq.model.text import Utf8Transcoder, decode_text
 from flyq.model.times import format_time_ms
@@ -52,19 +52,14 @@ def users() -> None:
 
 @users.command("list", epilog=EXIT_CODES)
 @format_option
-@target_options
-def list_users(target: Target, form: str) -> int:
+@with_client
+async def list_users(client: Client, form: str) -> int:
     """List users."""
-
-    async def work() -> list[dict[str, Any]]:
-        async with target.connect() as client:
-            found = await client.admin.describe_users()
-        return [
-            {"user": name, "password": user.password, "tokens": user.tokens, "created_ms": user.created_ms}
-            for name, user in found.items()
-        ]
-
-    rows = run_async(work())
+    found = await client.admin.describe_users()
+    rows = [
+        {"user": name, "password": user.password, "tokens": user.tokens, "created_ms": user.created_ms}
+        for name, user in found.items()
+    ]
     columns = (
         Column("USER", "user"),
         Column("PASSWORD", "password", yes_no),
@@ -73,10 +68,6 @@ def list_users(target: Target, form: str) -> int:
     )
     emit(form, {"users": rows}, rows, columns)
     return 0
-
-
-def yes_no(value: object) -> str:
-    return "yes" if value else "no"
 
 
 @users.command("create", epilog=EXIT_CODES)
@@ -150,9 +141,7 @@ def reset_password(name: str, broker_config: str, password_file: str | None, dry
 
 @users.command("delete", epilog=EXIT_CODES)
 @click.argument("name", metavar="USER")
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def delete_user(target: Target, name: str, dry_run: bool, yes: bool, form: str) -> int:
     """Delete a user with its tokens, ACLs and quota."""
@@ -172,20 +161,9 @@ def one_change(
     target: Target, name: str, done: str, change: Callable[[Client], Awaitable[None]], *, dry_run: bool
 ) -> Results:
     """Apply one change and return its result. Failure to connect is raised instead of recorded."""
-    done = f"would be {done}" if dry_run else done
-
-    async def work() -> Results:
-        results = Results()
-        async with target.connect() as client:
-            try:
-                await change(client)
-            except FlyqError as error:
-                results.add(name, done, error)
-            else:
-                results.add(name, done)
-        return results
-
-    return run_async(work())
+    results = Results()
+    results.add(name, f"would be {done}" if dry_run else done, target.run(lambda client: error_from(change(client))))
+    return results
 
 
 def new_password(path: str | None) -> str:

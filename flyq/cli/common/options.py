@@ -6,8 +6,8 @@ import contextlib
 import functools
 import re
 import sys
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, cast
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -15,6 +15,9 @@ from flyq.cli.common.exit_codes import FAILED
 from flyq.cli.common.output import FORMATS, TABLE, note
 from flyq.host.name_pattern import NamePattern
 from flyq.model.errors import ConfigError, UsageError
+
+if TYPE_CHECKING:
+    from flyq.cli.common.runtime import Target
 
 config_file_option = click.option(
     "--config",
@@ -31,13 +34,33 @@ dry_run_option = click.option("--dry-run", is_flag=True, help="Validate and prev
 yes_option = click.option("-y", "--yes", is_flag=True, help="Skip the confirmation prompt.")
 regex_option = click.option("-r", "--regex", is_flag=True, help="Treat names as regular expressions (full match).")
 topics_argument = click.argument("names", nargs=-1, metavar="[TOPIC]...")
-numbers_option = click.option("-p", "--partitions", "numbers", metavar="P,...", help="Only these partitions.")
+numbers_option = click.option(
+    "-p",
+    "--partitions",
+    "numbers",
+    metavar="P,...",
+    callback=lambda _, __, text: parse_numbers(text),
+    help="Only these partitions.",
+)
+acks_option = click.option(
+    "--acks",
+    type=click.Choice(("0", "1", "all")),
+    default="all",
+    show_default=True,
+    help="Acknowledgements to wait for.",
+)
+
 progress_option = click.option("--no-progress", is_flag=True, help="Hide the progress display.")
 
 key_option = click.option("--key", help="Only records with this key.")
 headers_option = click.option(
     "--header", "headers", multiple=True, metavar="NAME[=VALUE]", help="Only records with this header."
 )
+
+
+def change_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add --dry-run, --yes and --format."""
+    return dry_run_option(yes_option(format_option(function)))
 
 
 def target_options(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -62,6 +85,28 @@ def target_options(function: Callable[..., Any]) -> Callable[..., Any]:
     return cast(Callable[..., Any], command)
 
 
+def with_client(function: Callable[..., Awaitable[Any]]) -> Callable[..., Any]:
+    """Add the options of `target_options`, and run an async command with a connected client as its first argument.
+
+    A command that validates its arguments or prompts before it connects uses `target_options` and `Target.run`.
+    """
+
+    @functools.wraps(function)
+    def command(target: Target, **options: Any) -> Any:
+        return target.run(function, **options)
+
+    return target_options(command)
+
+
+@contextlib.contextmanager
+def usage_errors(option: str) -> Iterator[None]:
+    """Turn a `ConfigError` into a `UsageError` that names the option."""
+    try:
+        yield
+    except ConfigError as error:
+        raise UsageError(f"{option}: {error.message}") from None
+
+
 def parse_configs(pairs: Iterable[str]) -> dict[str, str]:
     """Parse `-c key=value` options. Raises `UsageError`."""
     found: dict[str, str] = {}
@@ -83,11 +128,9 @@ def parse_topic_configs(pairs: Iterable[str]) -> dict[str, str]:
 
     configs = parse_configs(pairs)
     for key, text in configs.items():
-        try:
-            if key.endswith((".ms", ".bytes")):
+        if key.endswith((".ms", ".bytes")):
+            with usage_errors(key):
                 check_unambiguous(text, months_plausible=is_retention_period(key))
-        except ConfigError as error:
-            raise UsageError(f"{key}: {error.message}") from None
         with contextlib.suppress(ConfigError):  # the broker reports invalid values, for each topic
             configs[key] = rewrite_value(key, text)
     return configs

@@ -35,6 +35,11 @@ class Column(NamedTuple):
     number: bool = False
 
 
+PARTITION_KEY = (Column("TOPIC", "topic"), Column("PARTITION", "partition", number=True))
+REPLICA_KEY = (*PARTITION_KEY, Column("BROKER", "broker", number=True))
+"""The columns that identify a partition and a replica."""
+
+
 def emit(form: str, document: Mapping[str, Any], rows: Sequence[Mapping[str, Any]], columns: Sequence[Column]) -> None:
     """Print `document` as JSON, or `rows` as a table."""
     if form == JSON:
@@ -96,6 +101,10 @@ def _plain(value: Any) -> Any:
 def number_list(value: Sequence[int]) -> str:
     """Format numbers as `1,2,3`."""
     return ",".join(map(str, value)) or "-"
+
+
+def yes_no(value: object) -> str:
+    return "yes" if value else "no"
 
 
 def note(text: str) -> None:

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Awaitable, Mapping
+from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.exit_codes import exit_code_of_many
 from flyq.cli.common.output import JSON, emit_json, note
-from flyq.model.errors import FlyqError
+from flyq.model.errors import FlyqError, error_from_code
+
+if TYPE_CHECKING:
+    from flyq.model.messages.compaction import CompactionInfo
+    from flyq.model.messages.core import LogInfo, TopicDescription
+    from flyq.model.messages.offset import GroupInfo
 
 _AS_TEXT = {
     "cut": "records deleted",
@@ -23,6 +28,20 @@ def error_document(error: FlyqError | None) -> dict[str, Any] | None:
     if error is None:
         return None
     return {"code": error.code, "name": type(error).__name__, "message": error.message}
+
+
+def error_of(item: TopicDescription | LogInfo | GroupInfo | CompactionInfo) -> FlyqError | None:
+    """Return the error that a response item carries, if any."""
+    return error_from_code(item.error, item.message, item.details) if item.error else None
+
+
+async def error_from(call: Awaitable[object]) -> FlyqError | None:
+    """Await `call`, and return its error instead of raising it."""
+    try:
+        await call
+    except FlyqError as error:
+        return error
+    return None
 
 
 class Results:

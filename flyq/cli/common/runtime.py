@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 
 from flyq.app.config import ClientSection, load_settings
 from flyq.cli.common.output import note
+from flyq.host.clock import SystemClock
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -18,6 +20,7 @@ if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.client.events import StateEvent
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 _TOLD = frozenset(
@@ -44,6 +47,10 @@ def run_async(main: Coroutine[Any, Any, T]) -> T:
     """Run a command to its end. Ctrl-C cancels it, waits for its clean-up, and raises KeyboardInterrupt."""
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         return runner.run(main)
+
+
+def utc_now() -> datetime:
+    return datetime.fromtimestamp(SystemClock().wall_ms() / 1000, UTC)
 
 
 def quiet_client() -> None:
@@ -86,6 +93,15 @@ class Target(NamedTuple):
             on_state=_tell,
         ) as client:
             yield client
+
+    def run(self, function: Callable[Concatenate[Client, P], Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Connect, await `function(client, *args, **kwargs)` on a new event loop, and disconnect."""
+
+        async def main() -> T:
+            async with self.connect() as client:
+                return await function(client, *args, **kwargs)
+
+        return run_async(main())
 
 
 def _tell(event: StateEvent) -> None:

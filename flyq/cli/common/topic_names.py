@@ -1,17 +1,13 @@
-"""Resolve topic and partition arguments."""
+"""Resolve topic and partition arguments, and create missing topics."""
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from flyq.cli.common.options import (
-    matching,
-)
-from flyq.model.errors import (
-    UnknownPartition,
-    UnknownTopic,
-)
+from flyq.cli.common.options import matching
+from flyq.model.errors import TopicExists, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.model.names import is_internal
 
@@ -51,3 +47,8 @@ async def find_partitions(
             raise UnknownPartition(f"{name} has partitions 0 to {len(there) - 1}, not {missing[0]}")
         found += [TopicPartition(name, number) for number in (there if numbers is None else numbers)]
     return found
+
+
+async def ensure_topic(client: Client, topic: str, partitions: int) -> None:
+    with contextlib.suppress(TopicExists):
+        await client.admin.create_topics({topic: {"num_partitions": partitions}})

@@ -21,7 +21,7 @@ from flyq.cli.common.options import (
 )
 from flyq.cli.common.output import note
 from flyq.cli.common.progress import Progress
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.consume.bounds import find_bounds
 from flyq.cli.consume.group import GroupEnd, check_spec, group_consumer, until_sigterm
@@ -31,14 +31,7 @@ from flyq.cli.consume.where import NEWEST, ORDERS, Where, parse_where, write_fou
 from flyq.cli.produce.record_lines import parse_header
 from flyq.client.records import ConsumerRecord
 from flyq.host.clock import SystemClock
-from flyq.model.errors import (
-    CorruptBatch,
-    CorruptLog,
-    OffsetOutOfRange,
-    UnknownTopicId,
-    UnsupportedCodec,
-    UsageError,
-)
+from flyq.model.errors import CorruptBatch, CorruptLog, OffsetOutOfRange, UnknownTopicId, UnsupportedCodec, UsageError
 from flyq.model.ids import TopicPartition
 
 if TYPE_CHECKING:
@@ -175,19 +168,18 @@ def consume(
         not no_commit,
         found_by,
     )
-    run_async(_consume(target, job, progress=not no_progress and not sys.stdout.isatty()))
+    target.run(_consume, job, progress=not no_progress and (not sys.stdout.isatty()))
 
 
-async def _consume(target: Target, job: Job, *, progress: bool) -> None:
-    async with target.connect() as client:
-        tps = await find_partitions(client, job.topics, job.partitions, regex=job.regex)
-        with Progress("consumed", enabled=progress) as counter:
-            if job.where is not None:
-                await write_found(client, job.where, tps, job.wants, job.offsets, job.limit, counter)
-            elif job.group is None:
-                await _read(client, job, tps, counter)
-            else:
-                await _read_in_group(client, job, job.group, tps, counter)
+async def _consume(client: Client, job: Job, *, progress: bool) -> None:
+    tps = await find_partitions(client, job.topics, job.partitions, regex=job.regex)
+    with Progress("consumed", enabled=progress) as counter:
+        if job.where is not None:
+            await write_found(client, job.where, tps, job.wants, job.offsets, job.limit, counter)
+        elif job.group is None:
+            await _read(client, job, tps, counter)
+        else:
+            await _read_in_group(client, job, job.group, tps, counter)
 
 
 async def _read(client: Client, job: Job, tps: Sequence[TopicPartition], counter: Progress) -> None:

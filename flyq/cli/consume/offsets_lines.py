@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.group_names import id_text
@@ -38,6 +38,11 @@ class OffsetsLines:
             for offset in found:
                 if offset is not None:
                     self._names.setdefault(offset.topic_id, "")  # deleted topic: do not look it up again
+
+    async def print_records(self, client: Client, records: Sequence[ConsumerRecord]) -> None:
+        await self.learn(client, records)
+        sys.stdout.buffer.write(b"".join(map(self.write, records)))
+        sys.stdout.buffer.flush()
 
     def write(self, record: ConsumerRecord) -> bytes:
         if record.topic != OFFSETS_TOPIC or self._form not in ("value", "json"):

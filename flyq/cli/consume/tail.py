@@ -12,7 +12,7 @@ from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.input import argument_bytes
 from flyq.cli.common.options import headers_option, key_option, parse_numbers, regex_option, target_options
 from flyq.cli.common.progress import Progress
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.consume.command import FORMAT_HELP, Job, copy_records
 from flyq.cli.consume.offset_spec import parse_offset_spec
@@ -69,16 +69,16 @@ def tail(
         skip_corrupt=False,
         offsets=output_lines(record_format),
     )
-    run_async(_tail(target, job, lines, follow=follow))
+    target.run(_tail, job, lines, follow=follow)
 
 
-async def _tail(target: Target, job: Job, lines: int, *, follow: bool) -> None:
-    async with target.connect() as client, client.consumer(auto_offset_reset="none") as consumer:
+async def _tail(client: Client, job: Job, lines: int, *, follow: bool) -> None:
+    async with client.consumer(auto_offset_reset="none") as consumer:
         tps = await find_partitions(client, job.topics, job.partitions, regex=job.regex)
         await consumer.assign(tps)
         positions = await consumer.end_offsets(tps)
         newest = await _newest(consumer, job, lines, tps)
-        await _write(client, job, newest[::-1])
+        await job.offsets.print_records(client, newest[::-1])
         if follow:
             await _follow(client, consumer, job, positions, newest)
 
@@ -93,12 +93,6 @@ async def _newest(consumer: Consumer, job: Job, lines: int, tps: Sequence[TopicP
             if len(found) == lines:
                 break
     return found
-
-
-async def _write(client: Client, job: Job, records: Sequence[ConsumerRecord]) -> None:
-    await job.offsets.learn(client, records)
-    sys.stdout.buffer.write(b"".join(map(job.offsets.write, records)))
-    sys.stdout.buffer.flush()
 
 
 async def _follow(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING, NamedTuple
 
 from flyq.cli.common.input import argument_bytes
@@ -89,8 +88,6 @@ async def write_found(
 async def _write(
     client: Client, lines: OffsetsLines, records: Sequence[ConsumerRecord], left: int | None, counter: Progress
 ) -> int | None:
-    await lines.learn(client, records)
-    sys.stdout.buffer.write(b"".join(map(lines.write, records)))
-    sys.stdout.buffer.flush()
+    await lines.print_records(client, records)
     counter.add(len(records), sum(len(record.value or b"") for record in records))
     return None if left is None else left - len(records)

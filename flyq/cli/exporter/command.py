@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES
-from flyq.cli.common.options import target_options
+from flyq.cli.common.options import target_options, usage_errors
 from flyq.cli.common.output import note
 from flyq.cli.common.runtime import Target, run_async
 from flyq.cli.serving import SIGNALS
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
-from flyq.model.errors import ConfigError, FlyqError, UsageError
+from flyq.model.errors import FlyqError, UsageError
 from flyq.model.units import parse_duration_ms
 from flyq.net.listen import listen_addresses
 
@@ -58,10 +58,8 @@ def exporter(
     """
     from flyq.cli.exporter.snapshot import ClusterPoller, chosen
 
-    try:
+    with usage_errors("--interval"):
         pause = max(_SHORTEST_MS, parse_duration_ms(interval)) / 1000
-    except ConfigError as error:
-        raise UsageError(f"--interval: {error.message}") from None
     poller = ClusterPoller(chosen(topics, exclude_topics, groups, exclude_groups))
     run_async(_until_stopped(Exporter(target, poller, _address(listen), pause)))
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import AsyncIterator, Iterator, Sequence
 from functools import partial
 from io import RawIOBase
@@ -14,21 +13,14 @@ import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, PARTLY_FAILED, UNREACHABLE, exit_code_of
 from flyq.cli.common.input import argument_bytes, chunks, open_input
-from flyq.cli.common.options import progress_option, target_options
+from flyq.cli.common.options import acks_option, progress_option, target_options
 from flyq.cli.common.output import FORMATS, Column, emit, note
 from flyq.cli.common.progress import Progress
 from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.topic_names import ensure_topic
 from flyq.cli.produce.json_splitter import JsonSplitter
 from flyq.cli.produce.record_lines import LineParser, LineSplitter, input_warning, line_parser, parse_header
-from flyq.model.errors import (
-    DeserializeError,
-    FlyqError,
-    MetadataError,
-    TopicExists,
-    UnknownPartition,
-    UnknownTopic,
-    UsageError,
-)
+from flyq.model.errors import DeserializeError, FlyqError, MetadataError, UnknownPartition, UnknownTopic, UsageError
 from flyq.model.text import Utf8Transcoder
 from flyq.records.compression import CODEC_NAMES
 from flyq.records.message import Headers, Message
@@ -134,13 +126,7 @@ def explained(error: FlyqError) -> str:
     metavar="NAME",
     help="Use this partitioner instead of the topic's, for example kafka-murmur2.",
 )
-@click.option(
-    "--acks",
-    type=click.Choice(("0", "1", "all")),
-    default="all",
-    show_default=True,
-    help="Acknowledgements to wait for.",
-)
+@acks_option
 @click.option(
     "-n", "--count", type=click.IntRange(1), help="Stop after COUNT records; MESSAGEs are repeated until then."
 )
@@ -232,11 +218,6 @@ async def _check_partition(client: Client, topic: str, partition: int) -> None:
     count = len((await client.admin.describe_topics([topic]))[topic].partitions)
     if partition >= count:
         raise UnknownPartition(f"{topic} has partitions 0 to {count - 1}, not {partition}")
-
-
-async def ensure_topic(client: Client, topic: str, partitions: int) -> None:
-    with contextlib.suppress(TopicExists):
-        await client.admin.create_topics({topic: {"num_partitions": partitions}})
 
 
 async def _send_all(producer: Producer, job: Job, outcome: Outcome) -> None:

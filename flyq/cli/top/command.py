@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES
-from flyq.cli.common.options import format_option, regex_option, target_options
+from flyq.cli.common.options import format_option, regex_option, target_options, usage_errors
 from flyq.cli.common.output import JSON, emit_json
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.runtime import Target
 from flyq.cli.top.sample import Sample, SampleRequest, take_sample
 from flyq.cli.top.screen import print_once, room, screen
 from flyq.cli.top.view import SORTS, THROUGHPUT, cut, view
 from flyq.host.clock import SystemClock
-from flyq.model.errors import ConfigError, FlyqError, RequestTimedOut, UsageError
+from flyq.model.errors import FlyqError, RequestTimedOut
 from flyq.model.units import parse_duration_ms
 
 if TYPE_CHECKING:
@@ -57,19 +57,17 @@ def top(
     Topics are sorted by write rate or by problems, and groups by lag. Unhealthy partitions are always shown;
     specify TOPICs to see all their partitions.
     """
-    try:
+    with usage_errors("--interval"):
         pause = max(_SHORTEST_MS, parse_duration_ms(interval)) / 1000
-    except ConfigError as error:
-        raise UsageError(f"--interval: {error.message}") from None
     watch = _Watch(SampleRequest(names, regex), sort, rows)
     if once or form == JSON or not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":
-        document = run_async(_once(target, watch, pause))
+        document = target.run(_once, watch, pause)
         if form == JSON:
             emit_json(document)
         else:
             print_once(document)
     else:
-        run_async(_live(target, watch, pause))
+        target.run(_live, watch, pause)
 
 
 class _Watch:
@@ -127,28 +125,26 @@ async def _add_lag_seconds(client: Client, now: Sample, rows: Sequence[dict[str,
             row["lag_seconds"] = max(known, default=0.0) if len(known) == len(seconds) else None
 
 
-async def _once(target: Target, watch: _Watch, pause: float) -> dict[str, Any]:
-    async with target.connect() as client:
-        await watch.poll(client, None)
-        await asyncio.sleep(pause)
-        return await watch.poll(client, None)
+async def _once(client: Client, watch: _Watch, pause: float) -> dict[str, Any]:
+    await watch.poll(client, None)
+    await asyncio.sleep(pause)
+    return await watch.poll(client, None)
 
 
-async def _live(target: Target, watch: _Watch, pause: float) -> None:
+async def _live(client: Client, watch: _Watch, pause: float) -> None:
     from rich.console import Console
     from rich.live import Live
 
     console = Console(highlight=False)
     loop = asyncio.get_running_loop()
-    async with target.connect() as client:
-        document = await watch.poll(client, console.height)
-        with Live(screen(document), console=console, screen=True, auto_refresh=False) as live:
-            soon = loop.time() + min(pause, 0.5)  # throughput needs a second sample
-            while True:
-                await asyncio.sleep(max(0.0, soon - loop.time()))
-                soon = loop.time() + pause
-                try:
-                    document, trouble = await watch.poll(client, console.height), ""
-                except FlyqError as error:
-                    trouble = error.message
-                live.update(screen(document, trouble), refresh=True)
+    document = await watch.poll(client, console.height)
+    with Live(screen(document), console=console, screen=True, auto_refresh=False) as live:
+        soon = loop.time() + min(pause, 0.5)  # throughput needs a second sample
+        while True:
+            await asyncio.sleep(max(0.0, soon - loop.time()))
+            soon = loop.time() + pause
+            try:
+                document, trouble = await watch.poll(client, console.height), ""
+            except FlyqError as error:
+                trouble = error.message
+            live.update(screen(document, trouble), refresh=True)

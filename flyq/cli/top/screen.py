@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from flyq.cli.common.output import Column, emit_table, make_table, number_list, short_seconds, shown
+from flyq.cli.common.output import PARTITION_KEY, Column, emit_table, make_table, number_list, short_seconds, shown
 from flyq.model.times import format_time_ms
 
 if TYPE_CHECKING:
@@ -55,8 +55,7 @@ TOPICS = (
     Column("LAG TIME", "replica_lag_seconds", short_seconds, number=True),
 )
 PARTITIONS = (
-    Column("TOPIC", "topic"),
-    Column("PARTITION", "partition", number=True),
+    *PARTITION_KEY,
     Column("LEADER", "leader", number=True),
     Column("IN SYNC", "isr", number_list),
     Column("REPLICAS", "replicas", number_list),

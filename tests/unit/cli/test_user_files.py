@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from flyq.app.config import load_settings, parse_toml
-from flyq.cli.admin.groups import command as groups_command
 from flyq.cli.admin.groups.offset_files import FileOffset, csv_text, parse_offsets
 from flyq.cli.admin.users import new_password
 from flyq.cli.common.results import Results
+from flyq.cli.common.runtime import Target
 from flyq.cli.produce.record_lines import line_parser, parse_json
 from flyq.cli.root import run
 from flyq.model.errors import ConfigError, UsageError
@@ -58,10 +58,7 @@ def test_a_kafka_export_has_no_header(data: bytes) -> None:
 def test_importing_a_file_without_offsets_warns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async def import_nothing(*args: object, **kwargs: object) -> Results:
-        return Results()
-
-    monkeypatch.setattr(groups_command, "_import", import_nothing)
+    monkeypatch.setattr(Target, "run", lambda *args, **kwargs: Results())
     (tmp_path / "offsets.csv").write_text(csv_text([]))
     assert run(["admin", "groups", "import-offsets", str(tmp_path / "offsets.csv")]) == 0
     assert "has no offsets" in capsys.readouterr().err

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flyq.cli.admin.groups.offset_files import FileOffset, csv_text, json_document, parse_offsets, read_file
+from flyq.cli.admin.groups.offset_moves import apply_plans, current_of, finish, plan_file, plan_goal, topics_of
 from flyq.cli.admin.groups.offset_plan import ResetTarget, To
-from flyq.cli.admin.groups.view import info_error
+from flyq.cli.admin.groups.view import assigned_text, group_document, group_standings, info_error, topic_names
 from flyq.cli.admin.previews import describe_time
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.group_names import (
@@ -23,21 +24,21 @@ from flyq.cli.common.group_names import (
     unknown_member,
 )
 from flyq.cli.common.options import (
+    change_options,
     confirm,
-    dry_run_option,
     format_option,
     numbers_option,
-    parse_numbers,
     regex_option,
     target_options,
-    yes_option,
+    usage_errors,
+    with_client,
 )
-from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, note, short_seconds
+from flyq.cli.common.output import JSON, PARTITION_KEY, Column, emit, emit_json, emit_table, note, short_seconds
 from flyq.cli.common.results import Results
-from flyq.cli.common.runtime import Target, run_async
+from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions
 from flyq.host.clock import SystemClock
-from flyq.model.errors import ConfigError, UnknownGroup, UsageError
+from flyq.model.errors import UnknownGroup, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.times import parse_time_ms
 from flyq.model.units import parse_duration_ms
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
 groups_argument = click.argument("names", nargs=-1, required=True, metavar="GROUP...")
 
 _LARGEST = 2**62
+_NO_MATCH = "no group matches the expression; see flyq admin groups list"
 
 
 @click.group(epilog=EXIT_CODES)
@@ -67,18 +69,13 @@ def groups() -> None:
 @click.argument("names", nargs=-1, metavar="[GROUP]...")
 @regex_option
 @format_option
-@target_options
-def list_(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int:
+@with_client
+async def list_(client: Client, names: tuple[str, ...], regex: bool, form: str) -> int:
     """List consumer groups.
 
     A group with committed offsets but no members is `empty`.
     """
-
-    async def work() -> list[GroupListing]:
-        async with target.connect() as client:
-            return await client.admin.list_groups()
-
-    found = {listing.group: listing for listing in run_async(work())}
+    found = {listing.group: listing for listing in await client.admin.list_groups()}
     wanted = select_groups(names, found, regex=regex) if names else list(found)
     results = Results()
     for group in wanted:
@@ -115,13 +112,21 @@ def listing_row(listing: GroupListing) -> dict[str, Any]:
 @click.option("--offsets", is_flag=True, help="Only the offsets.")
 @regex_option
 @format_option
-@target_options
-def describe(target: Target, names: tuple[str, ...], members: bool, offsets: bool, regex: bool, form: str) -> int:
+@with_client
+async def describe(client: Client, names: tuple[str, ...], members: bool, offsets: bool, regex: bool, form: str) -> int:
     """Show members, assignments, offsets and lag.
 
     LAG TIME is the age of the next record to consume.
     """
-    documents, results = run_async(_describe(target, names, lag=offsets or not members, regex=regex))
+    results = Results()
+    infos = await describe_selected(client, names, regex=regex)
+    topics = await topic_names(client)
+    there = [info for info in infos if not info.error]
+    found = await group_standings(client, there, topics) if offsets or not members else {}
+    now_ms = SystemClock().wall_ms()
+    for info in infos:
+        results.add(id_text(info.group), "described", info_error(info))
+    documents = [group_document(info, topics, found, now_ms) for info in there]
     if form == JSON:
         emit_json({"groups": documents, "errors": results.failed()})
         return results.finish_quietly()
@@ -137,23 +142,6 @@ def describe(target: Target, names: tuple[str, ...], members: bool, offsets: boo
     return results.finish_quietly()
 
 
-async def _describe(
-    target: Target, names: Sequence[str], *, lag: bool, regex: bool
-) -> tuple[list[dict[str, Any]], Results]:
-    from flyq.cli.admin.groups.view import group_document, group_standings, topic_names
-
-    results = Results()
-    async with target.connect() as client:
-        infos = await describe_selected(client, names, regex=regex)
-        topics = await topic_names(client)
-        there = [info for info in infos if not info.error]
-        found = await group_standings(client, there, topics) if lag else {}
-    now_ms = SystemClock().wall_ms()
-    for info in infos:
-        results.add(id_text(info.group), "described", info_error(info))
-    return [group_document(info, topics, found, now_ms) for info in there], results
-
-
 async def describe_selected(client: Client, names: Sequence[str], *, regex: bool) -> list[GroupInfo]:
     """Describe the selected groups; a missing one carries an error. Raises `UnknownGroup` if no pattern matches."""
 
@@ -162,7 +150,7 @@ async def describe_selected(client: Client, names: Sequence[str], *, regex: bool
         listed = {listing.group: listing.partitions for listing in await client.admin.list_groups()}
         expected = {group: listed[group] for group in select_groups(names, listed, regex=True)}
         if not expected:
-            raise UnknownGroup("no group matches the expression; see flyq admin groups list")
+            raise UnknownGroup(_NO_MATCH)
     else:
         expected = select_groups(names, (), regex=False)
     return list((await client.admin._groups.describe(expected)).values())
@@ -172,12 +160,6 @@ def _of_groups(documents: Iterable[Mapping[str, Any]], what: str) -> Iterable[di
     for document in documents:
         for row in document[what]:
             yield {"group": document["group"], **row}
-
-
-def assigned_cell(assigned: Sequence[Mapping[str, Any]]) -> str:
-    from flyq.cli.admin.groups.view import assigned_text
-
-    return assigned_text(assigned)
 
 
 GROUP_COLUMNS = (
@@ -197,12 +179,11 @@ MEMBER_COLUMNS = (
     Column("INSTANCE", "instance"),
     Column("EPOCH", "epoch", number=True),
     Column("STATE", "away", lambda away: "away" if away else "here"),
-    Column("ASSIGNED", "assigned", assigned_cell),
+    Column("ASSIGNED", "assigned", assigned_text),
 )
 OFFSET_COLUMNS = (
     Column("GROUP", "group"),
-    Column("TOPIC", "topic"),
-    Column("PARTITION", "partition", number=True),
+    *PARTITION_KEY,
     Column("COMMITTED", "committed", number=True),
     Column("END", "end", number=True),
     Column("LAG", "lag_records", number=True),
@@ -220,41 +201,34 @@ OFFSET_COLUMNS = (
 @groups_argument
 @regex_option
 @click.option("--if-exists", is_flag=True, help="Ignore groups that do not exist.")
-@dry_run_option
-@yes_option
-@format_option
-@target_options
-def delete(
-    target: Target, names: tuple[str, ...], regex: bool, if_exists: bool, dry_run: bool, yes: bool, form: str
+@change_options
+@with_client
+async def delete(
+    client: Client, names: tuple[str, ...], regex: bool, if_exists: bool, dry_run: bool, yes: bool, form: str
 ) -> int:
     """Delete groups and their committed offsets.
 
     The groups must have no members; see remove-members.
     """
-
-    async def work() -> Results:
-        results = Results()
-        async with target.connect() as client:
-            known = [listing.group for listing in await client.admin.list_groups()] if regex else []
-            wanted = select_groups(names, known, regex=regex)
-            if regex and not wanted and not if_exists:
-                raise UnknownGroup("no group matches the expression; see flyq admin groups list")
-            if wanted and not dry_run:
-                confirm(f"Delete {_named(wanted)} with all committed offsets?", yes=yes)
-            done = await client.admin.delete_groups(
-                wanted, timeout_ms=target.settings.timeout_ms, dry_run=dry_run, raise_errors=False
-            )
-        for group in wanted:
-            error = done.get(group)
-            missing = isinstance(error, UnknownGroup)
-            if missing and if_exists:
-                results.add(id_text(group), "not there")
-            else:
-                word = "would be deleted" if dry_run else "deleted"
-                results.add(id_text(group), word, unknown_group(group) if missing else error)
-        return results
-
-    return run_async(work()).finish(form)
+    results = Results()
+    known = [listing.group for listing in await client.admin.list_groups()] if regex else []
+    wanted = select_groups(names, known, regex=regex)
+    if regex and not wanted and not if_exists:
+        raise UnknownGroup(_NO_MATCH)
+    if wanted and not dry_run:
+        confirm(f"Delete {_named(wanted)} with all committed offsets?", yes=yes)
+    done = await client.admin.delete_groups(
+        wanted, timeout_ms=client.settings.request_timeout_ms, dry_run=dry_run, raise_errors=False
+    )
+    for group in wanted:
+        error = done.get(group)
+        missing = isinstance(error, UnknownGroup)
+        if missing and if_exists:
+            results.add(id_text(group), "not there")
+        else:
+            word = "would be deleted" if dry_run else "deleted"
+            results.add(id_text(group), word, unknown_group(group) if missing else error)
+    return results.finish(form)
 
 
 def _named(groups: Sequence[bytes]) -> str:
@@ -269,9 +243,7 @@ def _named(groups: Sequence[bytes]) -> str:
 @click.argument("name", metavar="GROUP")
 @click.argument("members", nargs=-1, metavar="[MEMBER]...")
 @click.option("--all", "everyone", is_flag=True, help="All members.")
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def remove_members(
     target: Target,
@@ -291,23 +263,22 @@ def remove_members(
     if everyone == bool(wanted):
         raise UsageError("specify member IDs or --all")
 
-    async def work() -> Results:
+    async def work(client: Client) -> Results:
         results = Results()
-        async with target.connect() as client:
-            [info] = await describe_selected(client, [name], regex=False)
-            if (error := info_error(info)) is not None:
-                raise error
-            there = [member.member for member in info.members]
-            going = there if everyone else [member for member in wanted if member in there]
-            if going and not dry_run:
-                confirm(f"Remove {len(going)} of {len(there)} members of group {id_text(group)}?", yes=yes)
-                await client.admin.remove_group_members(group, going, timeout_ms=target.settings.timeout_ms)
+        [info] = await describe_selected(client, [name], regex=False)
+        if (error := info_error(info)) is not None:
+            raise error
+        there = [member.member for member in info.members]
+        going = there if everyone else [member for member in wanted if member in there]
+        if going and not dry_run:
+            confirm(f"Remove {len(going)} of {len(there)} members of group {id_text(group)}?", yes=yes)
+            await client.admin.remove_group_members(group, going, timeout_ms=client.settings.request_timeout_ms)
         for member in there if everyone else wanted:
             missing = unknown_member(group, member) if member not in there else None
             results.add(member_text(member), "would be removed" if dry_run else "on its way out", missing)
         return results
 
-    return run_async(work()).finish(form)
+    return target.run(work).finish(form)
 
 
 @groups.command("reset-offsets", epilog=EXIT_CODES)
@@ -329,15 +300,13 @@ def remove_members(
 @click.option("--to-datetime", metavar="TIME", help="Reset to the first record at or after TIME.")
 @click.option("--from-file", metavar="FILE", help="Read offsets from FILE (see export-offsets); - is standard input.")
 @regex_option
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def reset_offsets(
     target: Target,
     name: str,
     topics: tuple[str, ...],
-    numbers: str | None,
+    numbers: list[int] | None,
     to_earliest: bool,
     to_latest: bool,
     to_offset: int | None,
@@ -358,8 +327,6 @@ def reset_offsets(
 
     Use --dry-run to validate and preview the reset. With -r, GROUP and TOPIC are regular expressions.
     """
-    from flyq.cli.admin.groups.offset_moves import finish
-
     goals = [
         ResetTarget(To.EARLIEST) if to_earliest else None,
         ResetTarget(To.LATEST) if to_latest else None,
@@ -380,21 +347,17 @@ def reset_offsets(
     if chosen[0].kind is To.TIME:
         note(f"the target time is {describe_time(chosen[0].value)}")
     offsets = parse_offsets(read_file(from_file)) if from_file is not None else None
-    work = _work(
-        target, name, topics, parse_numbers(numbers), chosen[0], offsets, regex=regex, dry_run=dry_run, yes=yes
-    )
-    return finish(run_async(work), form)
+    results = target.run(_reset, name, topics, numbers, chosen[0], offsets, regex=regex, dry_run=dry_run, yes=yes)
+    return finish(results, form)
 
 
 def _ago(duration: str) -> int:
-    try:
+    with usage_errors("--by-duration"):
         return max(0, SystemClock().wall_ms() - abs(parse_duration_ms(duration, months_plausible=True)))
-    except ConfigError as error:
-        raise UsageError(f"--by-duration: {error.message}") from None
 
 
-async def _work(
-    target: Target,
+async def _reset(
+    client: Client,
     name: str,
     topics: Sequence[str],
     numbers: list[int] | None,
@@ -405,22 +368,19 @@ async def _work(
     dry_run: bool,
     yes: bool,
 ) -> Results:
-    from flyq.cli.admin.groups.offset_moves import apply_plans, plan_file, plan_goal, topics_of
-
-    async with target.connect() as client:
-        known = [listing.group for listing in await client.admin.list_groups()] if regex else []
-        groups = select_groups([name], known, regex=regex)
-        if not groups:
-            raise UnknownGroup("no group matches the expression; see flyq admin groups list")
-        there = await topics_of(client)
-        chosen = await find_partitions(client, topics, numbers, regex=regex, changing=True) if topics else None
-        if offsets is not None:
-            keep = None if chosen is None else frozenset(chosen)
-            wanted = {group: _of_file(offsets, group, keep, numbers) for group in groups}
-            plans = await plan_file(client, wanted, there)
-        else:
-            plans = await plan_goal(client, groups, chosen, numbers, goal, there)
-        return await apply_plans(client, plans, there, timeout_ms=target.settings.timeout_ms, dry_run=dry_run, yes=yes)
+    known = [listing.group for listing in await client.admin.list_groups()] if regex else []
+    groups = select_groups([name], known, regex=regex)
+    if not groups:
+        raise UnknownGroup(_NO_MATCH)
+    there = await topics_of(client)
+    chosen = await find_partitions(client, topics, numbers, regex=regex, changing=True) if topics else None
+    if offsets is not None:
+        keep = None if chosen is None else frozenset(chosen)
+        wanted = {group: _of_file(offsets, group, keep, numbers) for group in groups}
+        plans = await plan_file(client, wanted, there)
+    else:
+        plans = await plan_goal(client, groups, chosen, numbers, goal, there)
+    return await apply_plans(client, plans, there, dry_run=dry_run, yes=yes)
 
 
 def _of_file(
@@ -445,13 +405,22 @@ def _of_file(
 @click.option(
     "--format", "form", type=click.Choice(("csv", JSON)), default="csv", show_default=True, help="Output format."
 )
-@target_options
-def export_offsets(target: Target, names: tuple[str, ...], regex: bool, form: str) -> int:
+@with_client
+async def export_offsets(client: Client, names: tuple[str, ...], regex: bool, form: str) -> int:
     """Export committed offsets as CSV or JSON.
 
     Writes to standard output. Load the result into any cluster with import-offsets or reset-offsets --from-file.
     """
-    offsets, results = run_async(_export(target, names, regex=regex))
+    results = Results()
+    offsets: list[FileOffset] = []
+    infos = await describe_selected(client, names, regex=regex)
+    topics = await topics_of(client)
+    for info in infos:
+        results.add(id_text(info.group), "exported", info_error(info))
+        offsets += [
+            FileOffset(info.group, tp.topic, tp.partition, now.offset, now.metadata)
+            for tp, now in sorted(current_of(info, topics).items())
+        ]
     if form == JSON:
         emit_json(json_document(offsets))
     else:
@@ -459,30 +428,11 @@ def export_offsets(target: Target, names: tuple[str, ...], regex: bool, form: st
     return results.finish_quietly()
 
 
-async def _export(target: Target, names: tuple[str, ...], *, regex: bool) -> tuple[list[FileOffset], Results]:
-    from flyq.cli.admin.groups.offset_moves import current_of, topics_of
-
-    results = Results()
-    offsets: list[FileOffset] = []
-    async with target.connect() as client:
-        infos = await describe_selected(client, names, regex=regex)
-        topics = await topics_of(client)
-    for info in infos:
-        results.add(id_text(info.group), "exported", info_error(info))
-        offsets += [
-            FileOffset(info.group, tp.topic, tp.partition, now.offset, now.metadata)
-            for tp, now in sorted(current_of(info, topics).items())
-        ]
-    return offsets, results
-
-
 @groups.command("import-offsets", epilog=EXIT_CODES)
 @click.argument("file")
 @click.argument("names", nargs=-1, metavar="[GROUP]...")
 @regex_option
-@dry_run_option
-@yes_option
-@format_option
+@change_options
 @target_options
 def import_offsets(
     target: Target, file: str, names: tuple[str, ...], regex: bool, dry_run: bool, yes: bool, form: str
@@ -492,8 +442,6 @@ def import_offsets(
     Imports all groups in FILE (- for standard input), or only GROUPs. Missing groups are created; existing groups
     must have no members. Out-of-range offsets are clamped to the start or end of the log.
     """
-    from flyq.cli.admin.groups.offset_moves import finish
-
     wanted: dict[bytes, list[FileOffset]] = {}
     for at in parse_offsets(read_file(file)):
         if at.group is None:
@@ -507,13 +455,10 @@ def import_offsets(
         wanted = {group: wanted[group] for group in asked}
     if not wanted:  # not an error, because a cluster without groups exports such a file
         note("flyq: warning: the file has no offsets, so nothing is imported")
-    return finish(run_async(_import(target, wanted, dry_run=dry_run, yes=yes)), form)
+    return finish(target.run(_import, wanted, dry_run=dry_run, yes=yes), form)
 
 
-async def _import(target: Target, wanted: dict[bytes, list[FileOffset]], *, dry_run: bool, yes: bool) -> Results:
-    from flyq.cli.admin.groups.offset_moves import apply_plans, plan_file, topics_of
-
-    async with target.connect() as client:
-        topics = await topics_of(client)
-        plans = await plan_file(client, wanted, topics)
-        return await apply_plans(client, plans, topics, timeout_ms=target.settings.timeout_ms, dry_run=dry_run, yes=yes)
+async def _import(client: Client, wanted: dict[bytes, list[FileOffset]], *, dry_run: bool, yes: bool) -> Results:
+    topics = await topics_of(client)
+    plans = await plan_file(client, wanted, topics)
+    return await apply_plans(client, plans, topics, dry_run=dry_run, yes=yes)

@@ -10,9 +10,9 @@ from flyq.cli.admin.groups.offset_plan import Bounds, CurrentOffset, Move, Reset
 from flyq.cli.admin.groups.view import info_error
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.options import confirm
-from flyq.cli.common.output import JSON, Column, emit_json, emit_table, note
-from flyq.cli.common.results import Results
-from flyq.model.errors import FlyqError, GroupHasMembers, UnknownGroup, UnknownPartition
+from flyq.cli.common.output import JSON, PARTITION_KEY, Column, emit_json, emit_table, note
+from flyq.cli.common.results import Results, error_from
+from flyq.model.errors import FlyqError, GroupHasMembers, UnknownGroup, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import ResetPartition
 
@@ -138,8 +138,6 @@ def _hindrance(info: GroupInfo, *, new: bool) -> FlyqError | None:
 
 
 def _missing(offsets: Sequence[FileOffset], topics: Topics) -> FlyqError | None:
-    from flyq.model.errors import UnknownTopic
-
     for at in offsets:
         if at.topic not in topics.partitions:
             return UnknownTopic(f"there is no topic {at.topic!r}")
@@ -154,7 +152,7 @@ def _missing(offsets: Sequence[FileOffset], topics: Topics) -> FlyqError | None:
 
 
 async def apply_plans(
-    client: Client, plans: Sequence[GroupPlan], topics: Topics, *, timeout_ms: int, dry_run: bool, yes: bool
+    client: Client, plans: Sequence[GroupPlan], topics: Topics, *, dry_run: bool, yes: bool
 ) -> Results:
     """Confirm and apply the plans. A group's reset fails if its offsets have changed since planning."""
     going = [one for one in plans if one.error is None]
@@ -166,7 +164,7 @@ async def apply_plans(
         _show(going)
         moves = sum(len(one.moves) for one in going)
         confirm(f"Set {moves} committed offsets of {len(going)} groups?", yes=False)
-    calls, results = client.admin._groups, Results()
+    results, timeout_ms = Results(), client.settings.request_timeout_ms
     for one in plans:
         error = one.error
         if error is None:
@@ -180,10 +178,8 @@ async def apply_plans(
                 )
                 for move in one.moves
             ]
-            try:
-                await calls.reset_offsets(one.group, resets, timeout_ms=timeout_ms, dry_run=dry_run)
-            except FlyqError as refused:
-                error = refused
+            request = client.admin._groups.reset_offsets(one.group, resets, timeout_ms=timeout_ms, dry_run=dry_run)
+            error = await error_from(request)
         _tell(results, one, error, dry_run=dry_run)
     return results
 
@@ -231,8 +227,7 @@ def _show(plans: Sequence[GroupPlan]) -> None:
 
 MOVE_COLUMNS = (
     Column("GROUP", "group"),
-    Column("TOPIC", "topic"),
-    Column("PARTITION", "partition", number=True),
+    *PARTITION_KEY,
     Column("BEFORE", "before", number=True),
     Column("AFTER", "after", number=True),
     Column("ASKED", "asked", number=True),

@@ -6,14 +6,10 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from flyq.cli.common.group_names import (
-    id_text,
-    member_text,
-    unknown_group,
-)
-from flyq.cli.common.results import error_document
+from flyq.cli.common.group_names import id_text, member_text, unknown_group
+from flyq.cli.common.results import error_document, error_of
 from flyq.client.consumer.lag import OffsetLag
-from flyq.model.errors import FlyqError, UnknownGroup, error_from_code
+from flyq.model.errors import FlyqError, UnknownGroup
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import GroupInfo, MemberInfo
 
@@ -187,4 +183,4 @@ def ranges(numbers: Sequence[int]) -> str:
 def info_error(info: GroupInfo) -> FlyqError | None:
     if info.error == UnknownGroup.code:
         return unknown_group(info.group)
-    return error_from_code(info.error, info.message, info.details) if info.error else None
+    return error_of(info)
