@@ -22,7 +22,7 @@ from flyq.broker.cluster.first_user import admit_first_user
 from flyq.broker.cluster.rollback_check import rollback_check
 from flyq.broker.directory_lock import lock_with_room
 from flyq.broker.groups.manager import Groups
-from flyq.broker.monitoring.describe_broker import DescribeBrokerHandler
+from flyq.broker.monitoring.describe_broker import BrokerDescriber
 from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import observe
@@ -275,7 +275,7 @@ class BrokerCore:
             settings.certificates,
             by_topic=settings.metrics_by_topic,
         )
-        about = DescribeBrokerHandler(logs, self.cluster_id, settings, self.registry, self.facts, self.metrics.text)
+        about = BrokerDescriber(logs, self.cluster_id, settings, self.registry, self.facts, self.metrics.text)
         self._history = History(
             settings.broker_id, self.metrics, self._events, lag, self._clock.wall_ms, partitions.directory.led_starts
         )
@@ -283,7 +283,7 @@ class BrokerCore:
         self._rewinder = OffsetRewinder(cluster, logs.partitions)
         auditor = Auditor(cluster.image, self._security.audit, lambda text, who: self._events.add(ADMIN, text, who=who))
         self._services = BrokerServices(
-            cluster, logs, self._security.quotas, auditor, groups.driver, about, self._history
+            cluster, logs, self._security.quotas, auditor, groups.driver, about.describe, self._history.describe
         )
         self._pipeline = Pipeline(self._services, cluster, logs.answer_allowance, self.logins)
         waits = ServingWait(settings.broker_id, partitions, cluster.image)

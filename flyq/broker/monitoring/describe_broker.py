@@ -28,7 +28,7 @@ class _Process(NamedTuple):
     filesystem: str
 
 
-class DescribeBrokerHandler:
+class BrokerDescriber:
     """Handles describe_broker. It is asynchronous because the system calls run in a worker."""
 
     def __init__(
@@ -49,7 +49,7 @@ class DescribeBrokerHandler:
         self._metrics = metrics
         self._started_ms = context.wall_ms()
 
-    async def __call__(self, request: ServiceRequest[DescribeBrokerRequest]) -> Reply[DescribeBrokerResponse]:
+    async def describe(self, request: ServiceRequest[DescribeBrokerRequest]) -> Reply[DescribeBrokerResponse]:
         context, settings = self._context, self._settings
         wanted = request.message.metrics
         metrics = (await self._metrics())[:MAX_METRICS] if wanted else b""

@@ -61,7 +61,7 @@ class History:
         for task in self._tasks:
             task.cancel()
 
-    async def __call__(self, request: ServiceRequest[DescribeHistoryRequest]) -> Reply[DescribeHistoryResponse]:
+    async def describe(self, request: ServiceRequest[DescribeHistoryRequest]) -> Reply[DescribeHistoryResponse]:
         message = request.message
         answer = DescribeHistoryResponse(self._broker_id, SAMPLE_MS, TREND_MS)
         if message.samples:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from flyq.broker.services.context import ClusterContext
@@ -16,27 +17,25 @@ from flyq.security.authn.scram import ChannelBinding, ScramServer
 from flyq.version import __version__
 
 
-class ApiVersionsHandler:
-    """Handles api_versions with a precomputed response."""
-
-    def __init__(self, context: ClusterContext) -> None:
-        self._reply = Reply(
-            ApiVersionsResponse(
-                apis=api_ranges(),
-                broker_version=__version__,
-                cluster_id=context.cluster_id,
-                broker_id=context.broker_id,
-                max_metadata=MAX_METADATA,
-                max_payload=MAX_PAYLOAD,
-            )
+def api_versions(context: ClusterContext) -> Callable[[Request[ApiVersionsRequest]], Reply[ApiVersionsResponse]]:
+    """Return the handler of api_versions, whose response is computed once."""
+    reply = Reply(
+        ApiVersionsResponse(
+            apis=api_ranges(),
+            broker_version=__version__,
+            cluster_id=context.cluster_id,
+            broker_id=context.broker_id,
+            max_metadata=MAX_METADATA,
+            max_payload=MAX_PAYLOAD,
         )
+    )
 
-    def __call__(self, request: Request[ApiVersionsRequest]) -> Reply[ApiVersionsResponse]:
-        """Record the client id, for logs and metrics, and whether the client wants its requests forwarded."""
-        message = request.message
-        request.peer.client_id = message.client_id
-        request.peer.forward = message.forward
-        return self._reply
+    def handle(request: Request[ApiVersionsRequest]) -> Reply[ApiVersionsResponse]:
+        request.peer.client_id = request.message.client_id  # for logs and metrics
+        request.peer.forward = request.message.forward
+        return reply
+
+    return handle
 
 
 class _Login(NamedTuple):
@@ -44,44 +43,42 @@ class _Login(NamedTuple):
     server: ScramServer
 
 
-class AuthenticateHandler:
-    """Handles SCRAM synchronously, as only the client hashes the password. A failure closes the connection."""
+def authenticate(logins: Logins, request: Request[AuthenticateRequest]) -> Reply[AuthenticateResponse]:
+    """Handle one SCRAM step, synchronously because only the client hashes the password.
 
-    def __init__(self, logins: Logins) -> None:
-        self._logins = logins
+    Raises `AuthenticationFailed`, `BrokerBusy`. A failure closes the connection.
+    """
+    message, peer = request.message, request.peer
+    login: _Login | None = peer.login
+    peer.login = None
+    if login is None:
+        return _begin(logins, peer, message)
+    logins.check_pause(peer.remote, login.server.user)  # or concurrent logins would evade the rate limit
+    try:
+        if message.mechanism != login.mechanism:
+            raise AuthenticationFailed(f"the mechanism changed from {login.mechanism} to {message.mechanism}")
+        response = login.server.final(message.data)
+        session = logins.by_password(peer.remote, login.server.user, login.server.shown)
+        if peer.session is not None and peer.session.principal != session.principal:
+            raise AuthenticationFailed(f"already authenticated as {peer.session.principal}; open a new connection")
+    except AuthenticationFailed:
+        logins.failed(peer.remote, login.server.user)
+        raise
+    peer.enter(session)
+    return Reply(AuthenticateResponse(response, session.principal, logins.session_ms))
 
-    def __call__(self, request: Request[AuthenticateRequest]) -> Reply[AuthenticateResponse]:
-        """Raises `AuthenticationFailed`, `BrokerBusy`."""
-        message, peer = request.message, request.peer
-        login: _Login | None = peer.login
-        peer.login = None
-        if login is None:
-            return self._begin(peer, message)
-        self._logins.check_pause(peer.remote, login.server.user)  # or concurrent logins would evade the rate limit
-        try:
-            if message.mechanism != login.mechanism:
-                raise AuthenticationFailed(f"the mechanism changed from {login.mechanism} to {message.mechanism}")
-            answer = login.server.final(message.data)
-            session = self._logins.by_password(peer.remote, login.server.user, login.server.shown)
-            if peer.session is not None and peer.session.principal != session.principal:
-                raise AuthenticationFailed(f"already authenticated as {peer.session.principal}; open a new connection")
-        except AuthenticationFailed:
-            self._logins.failed(peer.remote, login.server.user)
-            raise
-        peer.enter(session)
-        return Reply(AuthenticateResponse(answer, session.principal, self._logins.session_ms))
 
-    def _begin(self, peer: Peer, message: AuthenticateRequest) -> Reply[AuthenticateResponse]:
-        binding = None if peer.binding is None else ChannelBinding(*peer.binding)
-        bound = message.data.startswith(b"p=")
-        if message.mechanism not in (SCRAM, SCRAM_PLUS) or bound is not (message.mechanism == SCRAM_PLUS):
-            offered = SCRAM if binding is None else f"{SCRAM_PLUS}, {SCRAM}"
-            raise AuthenticationFailed(
-                f"mechanism {message.mechanism[:50]!r} is unsupported or does not match the channel binding flag; "
-                f"offered: {offered}"
-            )
-        server = self._logins.server(binding)
-        answer = server.first(message.data)
-        self._logins.check_pause(peer.remote, server.user)
-        peer.login = _Login(message.mechanism, server)
-        return Reply(AuthenticateResponse(answer))
+def _begin(logins: Logins, peer: Peer, message: AuthenticateRequest) -> Reply[AuthenticateResponse]:
+    binding = None if peer.binding is None else ChannelBinding(*peer.binding)
+    bound = message.data.startswith(b"p=")
+    if message.mechanism not in (SCRAM, SCRAM_PLUS) or bound is not (message.mechanism == SCRAM_PLUS):
+        offered = SCRAM if binding is None else f"{SCRAM_PLUS}, {SCRAM}"
+        raise AuthenticationFailed(
+            f"mechanism {message.mechanism[:50]!r} is unsupported or does not match the channel binding flag; "
+            f"offered: {offered}"
+        )
+    server = logins.server(binding)
+    response = server.first(message.data)
+    logins.check_pause(peer.remote, server.user)
+    peer.login = _Login(message.mechanism, server)
+    return Reply(AuthenticateResponse(response))

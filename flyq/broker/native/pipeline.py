@@ -6,12 +6,13 @@ These requests are marked as `metered`, because the listener has already charged
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from msgspec.structs import replace
 
 from flyq.broker.native.forwarding.forwarder import Forwarding
 from flyq.broker.native.forwarding.split import OF_BROKERS, SHAPES
-from flyq.broker.native.handshake import ApiVersionsHandler, AuthenticateHandler
+from flyq.broker.native.handshake import api_versions, authenticate
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.dispatcher import BrokerServices
 from flyq.model.errors import InvalidRequest, UnknownBroker
@@ -33,9 +34,9 @@ class Pipeline:
     ) -> None:
         self._me = cluster.broker_id
         self._services = services
-        self._handshake: dict[int, Handler] = {apis.API_VERSIONS.key: ApiVersionsHandler(cluster)}
+        self._handshake: dict[int, Handler] = {apis.API_VERSIONS.key: api_versions(cluster)}
         if logins is not None:
-            self._handshake[apis.AUTHENTICATE.key] = AuthenticateHandler(logins)
+            self._handshake[apis.AUTHENTICATE.key] = partial(authenticate, logins)
         self.forwarding: Forwarding | None = None
         """None on a standalone broker."""
         if cluster.peer_calls is not None:

@@ -94,7 +94,7 @@ class FetchHandler:
             # Yield, so that these responses reach their connections before more data is read.
             self._pump = asyncio.get_running_loop().call_soon(self._let_read)
 
-    def __call__(
+    def fetch(
         self, request: ServiceRequest[FetchRequest]
     ) -> Reply[FetchResponse] | asyncio.Future[Reply[FetchResponse]]:
         """Start a fetch. Partition errors are in the reply."""

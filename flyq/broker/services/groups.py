@@ -118,15 +118,20 @@ def _address(context: ClusterContext, broker_id: int | None, request: ServiceReq
     return {}
 
 
-class FindCoordinatorHandler:
-    """Finds a group's coordinator. Asynchronous because the first group creates `__consumer_offsets`."""
+class GroupHandlers:
+    """Handles the group requests of native clients."""
 
-    def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
+    def __init__(self, context: ClusterContext, directory: GroupDirectory, authorizer: RequestAuthorizer) -> None:
         self._context = context
         self._directory = directory
+        self._authorizer = authorizer
+        self._proposer = Proposer(context)
 
-    async def __call__(self, request: ServiceRequest[FindCoordinatorRequest]) -> Reply[FindCoordinatorResponse]:
-        """Return the coordinator and its address. Raises `NotAvailable`."""
+    async def find_coordinator(self, request: ServiceRequest[FindCoordinatorRequest]) -> Reply[FindCoordinatorResponse]:
+        """Return a group's coordinator and its address. Raises `NotAvailable`.
+
+        Asynchronous because the first group creates `__consumer_offsets`.
+        """
         message = request.message
         partition = (await self._directory.groups()).partition_of(message.group)
         found = FindCoordinatorResponse(leader_epoch=partition.leader_epoch, partition=partition.number)
@@ -138,15 +143,7 @@ class FindCoordinatorHandler:
         found.host, found.port = str(address.get("host", "")), int(address.get("port", 0))
         return Reply(found)
 
-
-class GroupHeartbeatHandler:
-    """Handles member heartbeats. Asynchronous because a membership change may need a Raft command."""
-
-    def __init__(self, directory: GroupDirectory, authorizer: RequestAuthorizer) -> None:
-        self._directory = directory
-        self._authorizer = authorizer
-
-    async def __call__(self, request: ServiceRequest[GroupHeartbeatRequest]) -> Reply[GroupHeartbeatResponse]:
+    async def heartbeat(self, request: ServiceRequest[GroupHeartbeatRequest]) -> Reply[GroupHeartbeatResponse]:
         """Pass a heartbeat to the coordinator. Its errors are in the response, but `NotAuthorized` is raised.
 
         A heartbeat that omits its topics is authorized against the stored subscription. Otherwise a member that has
@@ -162,15 +159,11 @@ class GroupHeartbeatHandler:
         peer = request.peer
         return Reply(await self._directory.driver.heartbeat(message, peer.client_id, peer.remote))
 
+    async def remove_members(self, request: ServiceRequest[RemoveMembersRequest]) -> Reply[RemoveMembersResponse]:
+        """Fence the named members, or all if none are named. Raises `NotCoordinator`.
 
-class RemoveMembersHandler:
-    """Fences members without waiting: they find out at their next heartbeat, and are gone within one session."""
-
-    def __init__(self, directory: GroupDirectory) -> None:
-        self._directory = directory
-
-    async def __call__(self, request: ServiceRequest[RemoveMembersRequest]) -> Reply[RemoveMembersResponse]:
-        """Fence the named members, or all if none are named. Raises `NotCoordinator`."""
+        It does not wait: members find out at their next heartbeat, and are gone within one session.
+        """
         message = request.message
         partition = (await self._directory.groups()).partition_of(message.group)
         self._directory.check_here(partition, request)
@@ -178,17 +171,8 @@ class RemoveMembersHandler:
         members = message.members or list(group.members if group is not None else ())
         return Reply(RemoveMembersResponse(removed=self._directory.driver.fence(message.group, members)))
 
-
-class OffsetCommitHandler:
-    """Commits offsets. Concurrent commits share one Raft command."""
-
-    def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
-        self._context = context
-        self._directory = directory
-        self._proposer = Proposer(context)
-
-    def __call__(self, request: ServiceRequest[OffsetCommitRequest]) -> Awaitable[Reply[OffsetCommitResponse]]:
-        """Commit the offsets, with one result per partition.
+    def commit(self, request: ServiceRequest[OffsetCommitRequest]) -> Awaitable[Reply[OffsetCommitResponse]]:
+        """Commit the offsets, with one result per partition. Concurrent commits share one Raft command.
 
         Errors of the whole request are raised: `OutcomeUnknown` (retry with the same epoch and seq), `BrokerBusy`,
         `InvalidRequest` and `NotAvailable`.
@@ -230,31 +214,26 @@ def _answer(message: OffsetCommitRequest, done: Done) -> Reply[OffsetCommitRespo
     return Reply(OffsetCommitResponse(results))
 
 
-class OffsetFetchHandler:
-    """Reads committed offsets after a Raft barrier, which makes the read linearizable (O2)."""
+async def fetch_offsets(
+    context: ClusterContext, request: ServiceRequest[OffsetFetchRequest]
+) -> Reply[OffsetFetchResponse]:
+    """Read committed offsets after a Raft barrier, which makes the read linearizable (O2).
 
-    def __init__(self, context: ClusterContext) -> None:
-        self._context = context
-
-    async def __call__(self, request: ServiceRequest[OffsetFetchRequest]) -> Reply[OffsetFetchResponse]:
-        """Return the offsets in request order. Raises `NotAvailable`."""
-        message = request.message
-        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
-        await self._context.within(deadline).barrier()
-        image = self._context.image()
-        group = image.groups.group(message.group) if image.groups is not None else None
-        offsets = group.offsets if group is not None else NO_OFFSETS
-        keys: list[PartitionKey]
-        if message.partitions is None:
-            keys = sorted(offsets)
-        else:
-            keys = [(p.topic_id, p.partition) for p in message.partitions]
-        results = [committed(key, offsets.get(key)) for key in keys]
-        for key, result in zip(keys, results, strict=True):
-            if result.offset > 0 and (state := image.partition(PartitionId(*key))) is not None:
-                known = 0 <= result.leader_epoch <= state.leader_epoch
-                result.position_epoch = result.leader_epoch if known else state.leader_epoch
-        return Reply(OffsetFetchResponse(results))
+    Return the offsets in request order. Raises `NotAvailable`.
+    """
+    message = request.message
+    deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+    await context.within(deadline).barrier()
+    image = context.image()
+    group = image.groups.group(message.group) if image.groups is not None else None
+    offsets = group.offsets if group is not None else NO_OFFSETS
+    keys = sorted(offsets) if message.partitions is None else [(p.topic_id, p.partition) for p in message.partitions]
+    results = [committed(key, offsets.get(key)) for key in keys]
+    for key, result in zip(keys, results, strict=True):
+        if result.offset > 0 and (state := image.partition(PartitionId(*key))) is not None:
+            known = 0 <= result.leader_epoch <= state.leader_epoch
+            result.position_epoch = result.leader_epoch if known else state.leader_epoch
+    return Reply(OffsetFetchResponse(results))
 
 
 def committed(key: PartitionKey, entry: OffsetEntry | None) -> CommittedPartition:

@@ -32,11 +32,13 @@ KNOWN_PATTERN_SECONDS = 0.3
 """How long a heartbeat waits for an unchanged pattern. It is short, so that slow patterns cannot expire a session."""
 
 
-class ClassicGroupHandlers:
-    """Passes requests to the classic coordinator."""
+class KafkaGroupHandlers:
+    """Passes the membership requests of Kafka clients to the coordinator."""
 
-    def __init__(self, directory: GroupDirectory) -> None:
+    def __init__(self, context: ClusterContext, directory: GroupDirectory, authorizer: RequestAuthorizer) -> None:
+        self._context = context
         self._directory = directory
+        self._authorizer = authorizer
 
     async def join(self, request: ServiceRequest[JoinGroupRequest]) -> Reply[JoinGroupResponse]:
         """Wait for the next generation, which can take the rebalance timeout."""
@@ -48,7 +50,7 @@ class ClassicGroupHandlers:
         """Wait for the leader's assignment."""
         return Reply(await self._directory.driver.sync(request.message))
 
-    def heartbeat(self, request: ServiceRequest[ClassicHeartbeatRequest]) -> Reply[Result]:
+    def classic_heartbeat(self, request: ServiceRequest[ClassicHeartbeatRequest]) -> Reply[Result]:
         """Extend the member's session."""
         self._directory.driver.classic_heartbeat(request.message)
         return Reply(Result())
@@ -71,17 +73,13 @@ class ClassicGroupHandlers:
             return Result(**error_fields(FencedInstance()))
         return await self._directory.driver.heartbeat(KafkaHeartbeat(group_id, member.member_id, LEAVE, 0), "", "")
 
+    async def consumer_heartbeat(
+        self, request: ServiceRequest[ConsumerHeartbeatRequest]
+    ) -> Reply[GroupHeartbeatResponse]:
+        """Resolve a KIP-848 member's subscription to topics, and pass the heartbeat to the coordinator.
 
-class ConsumerHeartbeatHandler:
-    """Resolves a KIP-848 member's subscription to topics, and passes the heartbeat to the coordinator."""
-
-    def __init__(self, context: ClusterContext, directory: GroupDirectory, authorizer: RequestAuthorizer) -> None:
-        self._context = context
-        self._directory = directory
-        self._authorizer = authorizer
-
-    async def __call__(self, request: ServiceRequest[ConsumerHeartbeatRequest]) -> Reply[GroupHeartbeatResponse]:
-        """The coordinator's errors are in the response. Raises `NotAuthorized` and `InvalidPattern`."""
+        The coordinator's errors are in the response. Raises `NotAuthorized` and `InvalidPattern`.
+        """
         message = request.message
         self._directory.check_here((await self._directory.kafka_groups()).partition_of(message.group), request)
         driver = self._directory.driver

@@ -26,49 +26,42 @@ _AT_ONCE = 16
 """Concurrent lookups per request. Each timestamp lookup may wait for the disk and hold a batch in memory."""
 
 
-class ListOffsetsHandler:
-    """Handles offset queries, asynchronously because a timestamp lookup reads from disk."""
+async def list_offsets(context: LogContext, request: ServiceRequest[ListOffsetsRequest]) -> Reply[ListOffsetsResponse]:
+    """Return one result per query, in request order. An error affects only its own partition."""
+    message = request.message
+    gate = asyncio.Semaphore(_AT_ONCE)
 
-    def __init__(self, context: LogContext) -> None:
-        self._context = context
-        self._partitions = context.partitions
-        self._metrics = context.metrics
+    async def one(query: OffsetQuery) -> OffsetResult:
+        async with gate:
+            return await _find(context, query)
 
-    async def __call__(self, request: ServiceRequest[ListOffsetsRequest]) -> Reply[ListOffsetsResponse]:
-        """Return one result per query, in request order. An error affects only its own partition."""
-        message = request.message
-        gate = asyncio.Semaphore(_AT_ONCE)
+    if len(message.partitions) == 1:
+        return Reply(ListOffsetsResponse([await _find(context, message.partitions[0])]))
+    return Reply(ListOffsetsResponse(await asyncio.gather(*map(one, message.partitions))))
 
-        async def one(query: OffsetQuery) -> OffsetResult:
-            async with gate:
-                return await self._find(query)
 
-        if len(message.partitions) == 1:
-            return Reply(ListOffsetsResponse([await self._find(message.partitions[0])]))
-        return Reply(ListOffsetsResponse(await asyncio.gather(*map(one, message.partitions))))
-
-    async def _find(self, query: OffsetQuery) -> OffsetResult:
-        try:
-            partition: ServedPartition = self._partitions.get(PartitionId(query.topic_id, query.partition))
-            check_epoch(partition, query.leader_epoch)
-            if query.at == AT_EPOCH_END:
-                (epoch, offset), timestamp = _epoch_end(partition, query.record_epoch), -1
-            else:
-                offset, timestamp = await _look_up(partition, query.at)
-                written = offset < partition.log_end_offset
-                epoch = partition.log.leader_epochs.epoch_at(offset) if written else partition.leader_epoch
-        except FlyqError as error:
-            self._metrics.item_error("list_offsets", error.code)
-            fields = refusal(self._context, PartitionId(query.topic_id, query.partition), error)
-            return OffsetResult(topic_id=query.topic_id, partition=query.partition, **fields)
-        return OffsetResult(
-            topic_id=query.topic_id,
-            partition=query.partition,
-            offset=offset,
-            timestamp=timestamp,
-            leader_epoch=partition.leader_epoch,
-            record_epoch=epoch,
-        )
+async def _find(context: LogContext, query: OffsetQuery) -> OffsetResult:
+    try:
+        partition: ServedPartition = context.partitions.get(PartitionId(query.topic_id, query.partition))
+        check_epoch(partition, query.leader_epoch)
+        if query.at == AT_EPOCH_END:
+            (epoch, offset), timestamp = _epoch_end(partition, query.record_epoch), -1
+        else:
+            offset, timestamp = await _look_up(partition, query.at)
+            written = offset < partition.log_end_offset
+            epoch = partition.log.leader_epochs.epoch_at(offset) if written else partition.leader_epoch
+    except FlyqError as error:
+        context.metrics.item_error("list_offsets", error.code)
+        fields = refusal(context, PartitionId(query.topic_id, query.partition), error)
+        return OffsetResult(topic_id=query.topic_id, partition=query.partition, **fields)
+    return OffsetResult(
+        topic_id=query.topic_id,
+        partition=query.partition,
+        offset=offset,
+        timestamp=timestamp,
+        leader_epoch=partition.leader_epoch,
+        record_epoch=epoch,
+    )
 
 
 async def _look_up(partition: ServedPartition, at: int) -> tuple[int, int]:

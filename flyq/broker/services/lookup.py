@@ -19,63 +19,58 @@ _PRESSED = 64 * KIB
 """Response memory counts as exhausted when the size limit for a response is at or below this."""
 
 
-class LookupHandler:
-    """Handles lookups, asynchronously because they read from disk."""
+async def lookup(
+    context: LogContext, converter: Converter, request: ServiceRequest[LookupRequest]
+) -> Reply[LookupResponse]:
+    """Search the request's only partition. Errors are returned in that partition's result."""
+    message = request.message
+    wanted = message.partitions[0]
+    try:
+        found = await _find(context, converter, message, wanted)
+    except FlyqError as error:
+        context.metrics.item_error("lookup", error.code)
+        if isinstance(error, CorruptLog | CorruptBatch):
+            context.metrics.corrupt_batches.value += 1
+        fields = refusal(context, PartitionId(wanted.topic_id, wanted.partition), error)
+        return Reply(LookupResponse([LookupResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)]))
+    result = LookupResult(
+        topic_id=wanted.topic_id,
+        partition=wanted.partition,
+        size=sum(map(len, found.batches)),
+        offsets=found.offsets,
+        next=found.next,
+        high_watermark=found.high_watermark,
+        log_start_offset=found.log_start_offset,
+        indexed_to=found.indexed_to,
+        scanned=found.scanned,
+    )
+    return Reply(LookupResponse([result]), found.batches)
 
-    def __init__(self, context: LogContext, converter: Converter) -> None:
-        self._converter = converter
-        self._context = context
-        self._metrics = context.metrics
 
-    async def __call__(self, request: ServiceRequest[LookupRequest]) -> Reply[LookupResponse]:
-        """Search the request's only partition. Errors are returned in that partition's result."""
-        message = request.message
-        wanted = message.partitions[0]
-        try:
-            found = await self._find(message, wanted)
-        except FlyqError as error:
-            self._metrics.item_error("lookup", error.code)
-            if isinstance(error, CorruptLog | CorruptBatch):
-                self._metrics.corrupt_batches.value += 1
-            fields = refusal(self._context, PartitionId(wanted.topic_id, wanted.partition), error)
-            return Reply(LookupResponse([LookupResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)]))
-        result = LookupResult(
-            topic_id=wanted.topic_id,
-            partition=wanted.partition,
-            size=sum(map(len, found.batches)),
-            offsets=found.offsets,
-            next=found.next,
-            high_watermark=found.high_watermark,
-            log_start_offset=found.log_start_offset,
-            indexed_to=found.indexed_to,
-            scanned=found.scanned,
-        )
-        return Reply(LookupResponse([result]), found.batches)
-
-    async def _find(self, message: LookupRequest, wanted: LookupPartition) -> Found:
-        partition_id = PartitionId(wanted.topic_id, wanted.partition)
-        partition: ServedPartition = self._context.partitions.get(partition_id)
-        check_epoch(partition, wanted.leader_epoch)
-        field = indexed_field(partition, message.field)
-        partition.latest_offset()  # raises if this leader's high watermark may be stale (C2, L9)
-        allowance = self._context.answer_allowance()
-        if allowance <= _PRESSED:
-            raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
-        secondary = need_secondary(self._context)
-        query = Query(
-            field,
-            message.value,
-            message.prefix,
-            message.newest_first,
-            wanted.start,
-            message.limit,
-            min(message.max_bytes, allowance),
-            MAX_LOOKUP_SCAN_BYTES,
-        )
-        found = await secondary.look_up(partition_id, query)
-        found = await self._converter.lookup(partition_id, found, query, message.formats)
-        self._metrics.topic(partition.topic).sent_bytes.value += sum(map(len, found.batches))
-        return found
+async def _find(context: LogContext, converter: Converter, message: LookupRequest, wanted: LookupPartition) -> Found:
+    partition_id = PartitionId(wanted.topic_id, wanted.partition)
+    partition: ServedPartition = context.partitions.get(partition_id)
+    check_epoch(partition, wanted.leader_epoch)
+    field = indexed_field(partition, message.field)
+    partition.latest_offset()  # raises if this leader's high watermark may be stale (C2, L9)
+    allowance = context.answer_allowance()
+    if allowance <= _PRESSED:
+        raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
+    secondary = need_secondary(context)
+    query = Query(
+        field,
+        message.value,
+        message.prefix,
+        message.newest_first,
+        wanted.start,
+        message.limit,
+        min(message.max_bytes, allowance),
+        MAX_LOOKUP_SCAN_BYTES,
+    )
+    found = await secondary.look_up(partition_id, query)
+    found = await converter.lookup(partition_id, found, query, message.formats)
+    context.metrics.topic(partition.topic).sent_bytes.value += sum(map(len, found.batches))
+    return found
 
 
 def need_secondary(context: LogContext) -> SecondaryIndexes:

@@ -38,39 +38,36 @@ PAGE_DESCRIPTIONS = 200
 """Topics per page of descriptions. Lower than `PAGE_TOPICS`, because each has about twenty configuration values."""
 
 
-class MetadataHandler:
-    """Describes brokers and partition leaders from this broker's current image."""
+def describe_metadata(context: ClusterContext, request: ServiceRequest[MetadataRequest]) -> Reply[MetadataResponse]:
+    """Describe brokers and partition leaders from this broker's current image.
 
-    def __init__(self, context: ClusterContext) -> None:
-        self._context = context
-
-    def __call__(self, request: ServiceRequest[MetadataRequest]) -> Reply[MetadataResponse]:
-        """Return one page of topics. An unknown topic gets its own error and does not fail the others."""
-        message = request.message
-        context = self._context
-        image = context.image()
-        found, next_page = select_topics(image, message.topics, message.after)
-        topics = [self._info(topic) if isinstance(topic, TopicState) else _missing(*topic) for topic in found]
-        return Reply(
-            MetadataResponse(
-                cluster_id=context.cluster_id,
-                index=image.index,
-                controller=context.consensus.leader(),
-                brokers=brokers(context, image, request.peer),
-                topics=topics,
-                next_page=next_page,
-            )
+    Return one page of topics. An unknown topic gets its own error and does not fail the others.
+    """
+    message = request.message
+    image = context.image()
+    found, next_page = select_topics(image, message.topics, message.after)
+    topics = [_info(context, topic) if isinstance(topic, TopicState) else _missing(*topic) for topic in found]
+    return Reply(
+        MetadataResponse(
+            cluster_id=context.cluster_id,
+            index=image.index,
+            controller=context.consensus.leader(),
+            brokers=brokers(context, image, request.peer),
+            topics=topics,
+            next_page=next_page,
         )
+    )
 
-    def _info(self, topic: TopicState) -> TopicInfo:
-        config = parse_topic_config({**self._context.topic_defaults, **self._context.image().effective_configs(topic)})
-        return TopicInfo(
-            name=topic.name,
-            topic_id=topic.topic_id,
-            partitions=partition_infos(topic, self._context.image()),
-            partitioner=config.partitioner,
-            max_message_bytes=config.max_message_bytes,
-        )
+
+def _info(context: ClusterContext, topic: TopicState) -> TopicInfo:
+    config = parse_topic_config({**context.topic_defaults, **context.image().effective_configs(topic)})
+    return TopicInfo(
+        name=topic.name,
+        topic_id=topic.topic_id,
+        partitions=partition_infos(topic, context.image()),
+        partitioner=config.partitioner,
+        max_message_bytes=config.max_message_bytes,
+    )
 
 
 def brokers(context: ClusterContext, image: MetadataImage, peer: Peer) -> list[BrokerInfo]:
@@ -156,32 +153,30 @@ def _missing(name: str, error: FlyqError) -> TopicInfo:
     return TopicInfo(name=name, **error_fields(error))
 
 
-class DescribeTopicsHandler:
-    """Describes topics and their configurations from this broker's current image."""
+def describe_topics(
+    context: ClusterContext, request: ServiceRequest[DescribeTopicsRequest]
+) -> Reply[DescribeTopicsResponse]:
+    """Describe topics and their configurations from this broker's current image.
 
-    def __init__(self, context: ClusterContext) -> None:
-        self._context = context
+    Return a description or an error for each topic, paged like a metadata response.
+    """
+    message = request.message
+    found, next_page = select_topics(context.image(), message.topics, message.after, PAGE_DESCRIPTIONS)
+    topics = [
+        _describe(context, topic)
+        if isinstance(topic, TopicState)
+        else TopicDescription(name=topic[0], **error_fields(topic[1]))
+        for topic in found
+    ]
+    return Reply(DescribeTopicsResponse(topics, next_page))
 
-    def __call__(self, request: ServiceRequest[DescribeTopicsRequest]) -> Reply[DescribeTopicsResponse]:
-        """Return a description or an error for each topic, paged like a metadata response."""
-        message = request.message
-        found, next_page = select_topics(self._context.image(), message.topics, message.after, PAGE_DESCRIPTIONS)
-        topics = [
-            self._describe(topic)
-            if isinstance(topic, TopicState)
-            else TopicDescription(name=topic[0], **error_fields(topic[1]))
-            for topic in found
-        ]
-        return Reply(DescribeTopicsResponse(topics, next_page))
 
-    def _describe(self, topic: TopicState) -> TopicDescription:
-        effective = describe_config(
-            broker=self._context.topic_defaults, cluster=self._context.image().configs, topic=topic.configs
-        )
-        return TopicDescription(
-            name=topic.name,
-            topic_id=topic.topic_id,
-            internal=is_internal(topic.name),
-            configs={key: ConfigValue(value, origin) for key, (value, origin) in effective.items()},
-            partitions=partition_infos(topic, self._context.image()),
-        )
+def _describe(context: ClusterContext, topic: TopicState) -> TopicDescription:
+    effective = describe_config(broker=context.topic_defaults, cluster=context.image().configs, topic=topic.configs)
+    return TopicDescription(
+        name=topic.name,
+        topic_id=topic.topic_id,
+        internal=is_internal(topic.name),
+        configs={key: ConfigValue(value, origin) for key, (value, origin) in effective.items()},
+        partitions=partition_infos(topic, context.image()),
+    )

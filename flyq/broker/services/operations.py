@@ -4,29 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import Any, Generic, NamedTuple, TypeVar
+from functools import partial
+from typing import Any, Generic, NamedTuple, TypeVar, TypeVarTuple
 
 from flyq.broker.services import audit, groups, quotas
 from flyq.broker.services.admin import cluster, compaction, export, indexes, logs, partitions, restore, topics
 from flyq.broker.services.admin import groups as group_admin
 from flyq.broker.services.admin.broker_configs import BrokerConfigHandlers
-from flyq.broker.services.admin.brokers import AlterBrokerHandler
+from flyq.broker.services.admin.brokers import alter_broker
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.admin.reassignments import ReassignmentHandlers
 from flyq.broker.services.admin.replicas import ReplicaHandlers
-from flyq.broker.services.admin.resource_configs import DescribeResourceConfigsHandler
+from flyq.broker.services.admin.resource_configs import describe_resource_configs
 from flyq.broker.services.admin.security import SecurityHandlers
 from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.fetch import FetchHandler
-from flyq.broker.services.kafka_groups import ClassicGroupHandlers, ConsumerHeartbeatHandler
+from flyq.broker.services.kafka_groups import KafkaGroupHandlers
 from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.kafka_offsets import KafkaOffsetHandlers
-from flyq.broker.services.list_offsets import ListOffsetsHandler
-from flyq.broker.services.lookup import LookupHandler
-from flyq.broker.services.metadata import DescribeTopicsHandler, MetadataHandler
+from flyq.broker.services.list_offsets import list_offsets
+from flyq.broker.services.lookup import lookup
+from flyq.broker.services.metadata import describe_metadata, describe_topics
 from flyq.broker.services.produce import ProduceHandler
-from flyq.broker.services.producer_ids import InitProducerIdHandler
+from flyq.broker.services.producer_ids import ProducerIds, init_producer_id
+from flyq.broker.services.proposer import Proposer
+from flyq.groups.state import GroupStateCache
 from flyq.model.messages import backup as bk
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
@@ -44,12 +47,13 @@ from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
 from flyq.model.messages import security as s
-from flyq.model.request import ServiceHandler
+from flyq.model.request import ServiceHandler, ServiceRequest, ServiceResult
 from flyq.model.security import Operation
 from flyq.security.authz import permissions as acl
 
 Q = TypeVar("Q", bound=m.Message)
 R = TypeVar("R", bound=m.Message)
+Ts = TypeVarTuple("Ts")
 
 
 class Routing(Enum):
@@ -93,113 +97,118 @@ class ServiceOperation(NamedTuple, Generic[Q, R]):
     routing: Routing = Routing.LOCAL
 
 
+def _bind(handler: Callable[[*Ts, ServiceRequest[Q]], ServiceResult[R]], *dependencies: *Ts) -> ServiceHandler[Q, R]:
+    """Like `partial`, but the result keeps its request type, so that mypy can check it against the operation."""
+    return partial(handler, *dependencies)  # type: ignore[call-arg]  # mypy cannot bind variadic parameters
+
+
 _DECLARED = (
     # Records
     ServiceOperation(
-        "produce", m.ProduceRequest, m.ProduceResponse, lambda d: ProduceHandler(d.logs, KafkaLevel(d.cluster)),
+        "produce", m.ProduceRequest, m.ProduceResponse, lambda d: ProduceHandler(d.logs, KafkaLevel(d.cluster)).produce,
         acl.per_partition(Operation.WRITE, m.ProduceResult), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(
-        "fetch", m.FetchRequest, m.FetchResponse, lambda d: d.fetch,
+        "fetch", m.FetchRequest, m.FetchResponse, lambda d: d.fetch.fetch,
         acl.per_partition(Operation.READ, m.FetchResult), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(
-        "list_offsets", m.ListOffsetsRequest, m.ListOffsetsResponse, lambda d: ListOffsetsHandler(d.logs),
+        "list_offsets", m.ListOffsetsRequest, m.ListOffsetsResponse, lambda d: _bind(list_offsets, d.logs),
         acl.per_partition(Operation.DESCRIBE, m.OffsetResult), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(
-        "lookup", lk.LookupRequest, lk.LookupResponse, lambda d: LookupHandler(d.logs, d.fetch.converter),
+        "lookup", lk.LookupRequest, lk.LookupResponse, lambda d: _bind(lookup, d.logs, d.fetch.converter),
         acl.per_partition(Operation.READ, lk.LookupResult), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(
         "init_producer_id", p.InitProducerIdRequest, p.InitProducerIdResponse,
-        lambda d: InitProducerIdHandler(d.cluster),
+        lambda d: _bind(init_producer_id, d.cluster, ProducerIds(d.cluster)),
         acl.WRITE_ANY_TOPIC, quotas.PRODUCER_IDS, audit.DENIALS_ONLY,
     ),
     # Topics
     ServiceOperation(
-        "metadata", m.MetadataRequest, m.MetadataResponse, lambda d: MetadataHandler(d.cluster),
+        "metadata", m.MetadataRequest, m.MetadataResponse, lambda d: _bind(describe_metadata, d.cluster),
         acl.topic_listing(m.TopicInfo), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "describe_topics", m.DescribeTopicsRequest, m.DescribeTopicsResponse,
-        lambda d: DescribeTopicsHandler(d.cluster),
+        lambda d: _bind(describe_topics, d.cluster),
         acl.topic_listing(m.TopicDescription), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "create_topics", m.CreateTopicsRequest, m.TopicsResponse,
-        lambda d: topics.CreateTopicsHandler(d.cluster, d.logs.partitions),
+        lambda d: topics.TopicHandlers(d.cluster, d.logs.partitions).create,
         acl.CREATE_TOPICS, quotas.NEW_TOPICS, audit.TOPICS,
     ),
     ServiceOperation(
         "delete_topics", m.DeleteTopicsRequest, m.TopicsResponse,
-        lambda d: topics.DeleteTopicsHandler(d.cluster, d.logs.partitions),
+        lambda d: topics.TopicHandlers(d.cluster, d.logs.partitions).delete,
         acl.DELETE_TOPICS, quotas.RATES, audit.TOPICS,
     ),
     ServiceOperation(
         "alter_topics", m.AlterTopicsRequest, m.TopicsResponse,
-        lambda d: topics.AlterTopicsHandler(d.cluster, d.logs.partitions),
+        lambda d: topics.TopicHandlers(d.cluster, d.logs.partitions).alter,
         acl.ALTER_TOPICS, quotas.ADDED_PARTITIONS, audit.TOPICS,
     ),
     # Logs
     ServiceOperation(
-        "describe_logs", m.DescribeLogsRequest, m.DescribeLogsResponse, lambda d: logs.DescribeLogsHandler(d.logs),
+        "describe_logs", m.DescribeLogsRequest, m.DescribeLogsResponse, lambda d: _bind(logs.describe_logs, d.logs),
         acl.PARTITION_LISTING._replace(operators="health"), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(
         "delete_records", lm.DeleteRecordsRequest, lm.DeleteRecordsResponse,
-        lambda d: logs.DeleteRecordsHandler(d.logs),
+        lambda d: _bind(logs.delete_records, d.logs),
         acl.per_partition(Operation.DELETE, lm.DeleteRecordsResult), quotas.RATES, audit.PARTITIONS, Routing.LEADER,
     ),
     ServiceOperation(
         "describe_compaction", k.DescribeCompactionRequest, k.DescribeCompactionResponse,
-        lambda d: compaction.DescribeCompactionHandler(d.logs),
+        lambda d: _bind(compaction.describe_compaction, d.logs),
         acl.PARTITION_LISTING, quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
     ),
     ServiceOperation(
         "run_compaction", k.RunCompactionRequest, k.RunCompactionResponse,
-        lambda d: compaction.RunCompactionHandler(d.logs),
+        lambda d: _bind(compaction.run_compaction, d.logs),
         acl.per_partition(Operation.ALTER, k.CompactionAccepted), quotas.RATES, audit.PARTITIONS,
     ),
     ServiceOperation(
         "describe_indexes", i.DescribeIndexesRequest, i.DescribeIndexesResponse,
-        lambda d: indexes.DescribeIndexesHandler(d.logs),
+        lambda d: _bind(indexes.describe_indexes, d.logs),
         acl.on_all_partitions(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
     ),
     ServiceOperation(
         "verify_indexes", i.VerifyIndexesRequest, i.VerifyIndexesResponse,
-        lambda d: indexes.VerifyIndexesHandler(d.logs),
+        lambda d: _bind(indexes.verify_indexes, d.logs),
         acl.DESCRIBE_TOPIC, quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "rebuild_indexes", i.RebuildIndexesRequest, i.RebuildIndexesResponse,
-        lambda d: indexes.RebuildIndexesHandler(d.logs),
+        lambda d: _bind(indexes.rebuild_indexes, d.logs),
         acl.per_partition(Operation.ALTER, i.RebuildResult), quotas.RATES, audit.PARTITIONS,
     ),
     # Cluster
     ServiceOperation(
         "describe_cluster", c.DescribeClusterRequest, c.DescribeClusterResponse,
-        lambda d: cluster.DescribeClusterHandler(d.cluster),
+        lambda d: _bind(cluster.describe_cluster, d.cluster, cluster.CountCache()),
         acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "describe_partitions", c.DescribePartitionsRequest, c.DescribePartitionsResponse,
-        lambda d: partitions.DescribePartitionsHandler(d.logs),
+        lambda d: _bind(partitions.describe_partitions, d.logs),
         acl.PARTITION_LISTING, quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
     ),
     ServiceOperation(
         "elect_leaders", c.ElectLeadersRequest, c.ElectLeadersResponse,
-        lambda d: partitions.ElectLeadersHandler(d.new_controller()),
+        lambda d: _bind(partitions.elect_leaders, d.new_controller()),
         acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.PARTITIONS,
     ),
     ServiceOperation(
         "recover_partition", c.RecoverPartitionRequest, c.RecoverPartitionResponse,
-        lambda d: partitions.RecoverPartitionHandler(d.new_controller()),
+        lambda d: _bind(partitions.recover_partition, d.new_controller()),
         acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.RECOVERY,
     ),
     ServiceOperation(
         "acknowledge_loss", c.AcknowledgeLossRequest, c.AcknowledgeLossResponse,
-        lambda d: partitions.AcknowledgeLossHandler(d.new_controller()),
+        lambda d: _bind(partitions.acknowledge_loss, d.new_controller()),
         acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.LOSS,
     ),
     ServiceOperation(
@@ -214,27 +223,27 @@ _DECLARED = (
     ),
     ServiceOperation(
         "describe_configs", c.DescribeConfigsRequest, c.DescribeConfigsResponse,
-        lambda d: cluster.DescribeConfigsHandler(d.cluster),
+        lambda d: _bind(cluster.describe_configs, d.cluster),
         acl.on_cluster(Operation.DESCRIBE_CONFIGS), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "alter_configs", c.AlterConfigsRequest, c.AlterConfigsResponse,
-        lambda d: cluster.AlterConfigsHandler(d.new_controller()),
+        lambda d: _bind(cluster.alter_configs, d.new_controller()),
         acl.on_cluster(Operation.ALTER_CONFIGS), quotas.RATES, audit.CONFIGS,
     ),
     ServiceOperation(
         "describe_raft", c.DescribeRaftRequest, c.DescribeRaftResponse,
-        lambda d: cluster.DescribeRaftHandler(d.cluster),
+        lambda d: _bind(cluster.describe_raft, d.cluster),
         acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
     ),
     ServiceOperation(
         "alter_broker", c.AlterBrokerRequest, c.AlterBrokerResponse,
-        lambda d: AlterBrokerHandler(d.cluster),
+        lambda d: _bind(alter_broker, d.cluster, Proposer(d.cluster)),
         acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.BROKER,
     ),
     ServiceOperation(
         "transfer_raft", c.TransferRaftRequest, c.TransferRaftResponse,
-        lambda d: cluster.TransferRaftHandler(d.cluster),
+        lambda d: _bind(cluster.transfer_raft, d.cluster),
         acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.NAME_ONLY,
     ),
     ServiceOperation(
@@ -248,97 +257,103 @@ _DECLARED = (
     # Backups
     ServiceOperation(
         "export_metadata", bk.ExportMetadataRequest, bk.ExportMetadataResponse,
-        lambda d: export.ExportMetadataHandler(d.cluster),
+        lambda d: _bind(export.export_metadata, d.cluster, Proposer(d.cluster)),
         acl.SUPERUSER, quotas.RATES, audit.NAME_ONLY,
     ),
     ServiceOperation(
         "export_records", bk.ExportRecordsRequest, bk.ExportRecordsResponse,
-        lambda d: export.ExportRecordsHandler(d.logs),
+        lambda d: _bind(export.export_records, d.logs),
         acl.EXPORT_RECORDS, quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "restore_topic", bk.RestoreTopicRequest, bk.RestoreTopicResponse,
-        lambda d: restore.RestoreTopicHandler(d.cluster, d.logs),
+        lambda d: restore.RestoreHandlers(d.cluster, d.logs).topic,
         acl.SUPERUSER, quotas.RATES, audit.RESTORE,
     ),
     ServiceOperation(
         "restore_records", bk.RestoreRecordsRequest, bk.RestoreRecordsResponse,
-        lambda d: restore.RestoreRecordsHandler(d.logs),
+        lambda d: restore.RestoreHandlers(d.cluster, d.logs).records,
         acl.SUPERUSER, quotas.RATES, audit.DENIALS_ONLY,
     ),
     # Consumer groups
     ServiceOperation(
         "find_coordinator", o.FindCoordinatorRequest, o.FindCoordinatorResponse,
-        lambda d: groups.FindCoordinatorHandler(d.cluster, d.groups),
+        lambda d: groups.GroupHandlers(d.cluster, d.groups, d.authorizer).find_coordinator,
         acl.on_group(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "group_heartbeat", g.GroupHeartbeatRequest, g.GroupHeartbeatResponse,
-        lambda d: groups.GroupHeartbeatHandler(d.groups, d.authorizer),
+        lambda d: groups.GroupHandlers(d.cluster, d.groups, d.authorizer).heartbeat,
         acl.GROUP_MEMBER, quotas.MEMBERSHIP, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "offset_commit", o.OffsetCommitRequest, o.OffsetCommitResponse,
-        lambda d: groups.OffsetCommitHandler(d.cluster, d.groups),
+        lambda d: groups.GroupHandlers(d.cluster, d.groups, d.authorizer).commit,
         acl.COMMIT_OFFSETS, quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
-        "offset_fetch", o.OffsetFetchRequest, o.OffsetFetchResponse, lambda d: groups.OffsetFetchHandler(d.cluster),
+        "offset_fetch", o.OffsetFetchRequest, o.OffsetFetchResponse, lambda d: _bind(groups.fetch_offsets, d.cluster),
         acl.on_group(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "remove_members", o.RemoveMembersRequest, o.RemoveMembersResponse,
-        lambda d: groups.RemoveMembersHandler(d.groups),
+        lambda d: groups.GroupHandlers(d.cluster, d.groups, d.authorizer).remove_members,
         acl.on_group(Operation.ALTER), quotas.RATES, audit.GROUP,
     ),
     ServiceOperation(
         "list_groups", o.ListGroupsRequest, o.ListGroupsResponse,
-        lambda d: group_admin.ListGroupsHandler(d.cluster, d.authorizer.can_describe),
+        lambda d: _bind(group_admin.list_groups, d.cluster, d.authorizer.can_describe, GroupStateCache()),
         acl.FILTERED_BY_HANDLER, quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "describe_groups", o.DescribeGroupsRequest, o.DescribeGroupsResponse,
-        lambda d: group_admin.DescribeGroupsHandler(d.cluster),
+        lambda d: _bind(group_admin.describe_groups, d.cluster),
         acl.per_group(Operation.DESCRIBE, o.GroupInfo), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "delete_groups", o.DeleteGroupsRequest, o.GroupResults,
-        lambda d: group_admin.DeleteGroupsHandler(d.cluster, d.groups),
+        lambda d: group_admin.GroupAdminHandlers(d.cluster, d.groups).delete,
         acl.per_group(Operation.DELETE, o.GroupResult), quotas.RATES, audit.GROUPS,
     ),
     ServiceOperation(
         "reset_offsets", o.ResetOffsetsRequest, o.GroupResult,
-        lambda d: group_admin.ResetOffsetsHandler(d.cluster, d.groups),
+        lambda d: group_admin.GroupAdminHandlers(d.cluster, d.groups).reset_offsets,
         acl.RESET_OFFSETS, quotas.RATES, audit.GROUP,
     ),
     ServiceOperation(
-        "alter_group", o.AlterGroupRequest, o.GroupResult, lambda d: group_admin.AlterGroupHandler(d.cluster, d.groups),
+        "alter_group", o.AlterGroupRequest, o.GroupResult,
+        lambda d: group_admin.GroupAdminHandlers(d.cluster, d.groups).alter,
         acl.on_group(Operation.ALTER), quotas.RATES, audit.GROUP,
     ),
     # Groups of Kafka clients
     ServiceOperation(
-        "join_group", kg.JoinGroupRequest, kg.JoinGroupResponse, lambda d: ClassicGroupHandlers(d.groups).join,
+        "join_group", kg.JoinGroupRequest, kg.JoinGroupResponse,
+        lambda d: KafkaGroupHandlers(d.cluster, d.groups, d.authorizer).join,
         acl.on_group(Operation.READ), quotas.MEMBERSHIP, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
-        "sync_group", kg.SyncGroupRequest, kg.SyncGroupResponse, lambda d: ClassicGroupHandlers(d.groups).sync,
+        "sync_group", kg.SyncGroupRequest, kg.SyncGroupResponse,
+        lambda d: KafkaGroupHandlers(d.cluster, d.groups, d.authorizer).sync,
         acl.on_group(Operation.READ), quotas.MEMBERSHIP, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
-        "classic_heartbeat", kg.ClassicHeartbeatRequest, m.Result, lambda d: ClassicGroupHandlers(d.groups).heartbeat,
+        "classic_heartbeat", kg.ClassicHeartbeatRequest, m.Result,
+        lambda d: KafkaGroupHandlers(d.cluster, d.groups, d.authorizer).classic_heartbeat,
         acl.on_group(Operation.READ), quotas.MEMBERSHIP, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
-        "leave_group", kg.LeaveGroupRequest, kg.LeaveGroupResponse, lambda d: ClassicGroupHandlers(d.groups).leave,
+        "leave_group", kg.LeaveGroupRequest, kg.LeaveGroupResponse,
+        lambda d: KafkaGroupHandlers(d.cluster, d.groups, d.authorizer).leave,
         acl.on_group(Operation.READ), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
-        "evict_members", kg.EvictMembersRequest, kg.LeaveGroupResponse, lambda d: ClassicGroupHandlers(d.groups).leave,
+        "evict_members", kg.EvictMembersRequest, kg.LeaveGroupResponse,
+        lambda d: KafkaGroupHandlers(d.cluster, d.groups, d.authorizer).leave,
         acl.on_group(Operation.READ), quotas.RATES, audit.GROUP,
     ),
     ServiceOperation(
         "consumer_heartbeat", kg.ConsumerHeartbeatRequest, g.GroupHeartbeatResponse,
-        lambda d: ConsumerHeartbeatHandler(d.cluster, d.groups, d.authorizer),
+        lambda d: KafkaGroupHandlers(d.cluster, d.groups, d.authorizer).consumer_heartbeat,
         acl.on_group(Operation.READ), quotas.MEMBERSHIP, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
@@ -368,7 +383,7 @@ _DECLARED = (
     ),
     ServiceOperation(
         "describe_quorum", kc.DescribeQuorumRequest, kc.DescribeQuorumResponse,
-        lambda d: cluster.DescribeQuorumHandler(d.cluster),
+        lambda d: _bind(cluster.describe_quorum, d.cluster),
         acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
@@ -383,17 +398,17 @@ _DECLARED = (
     ),
     ServiceOperation(
         "describe_resource_configs", ka.DescribeResourceConfigsRequest, ka.DescribeResourceConfigsResponse,
-        lambda d: DescribeResourceConfigsHandler(d.cluster),
+        lambda d: _bind(describe_resource_configs, d.cluster, Proposer(d.cluster)),
         acl.DESCRIBE_RESOURCE_CONFIGS, quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "alter_group_configs", ka.AlterGroupConfigsRequest, o.GroupResult,
-        lambda d: group_admin.AlterGroupHandler(d.cluster, d.groups),
+        lambda d: group_admin.GroupAdminHandlers(d.cluster, d.groups).alter,
         acl.on_group(Operation.ALTER_CONFIGS), quotas.RATES, audit.GROUP,
     ),
     ServiceOperation(
         "kafka_elect_leaders", ka.KafkaElectLeadersRequest, c.ElectLeadersResponse,
-        lambda d: partitions.ElectLeadersHandler(d.new_controller()),
+        lambda d: _bind(partitions.elect_leaders, d.new_controller()),
         acl.on_cluster(Operation.ALTER), quotas.RATES, audit.PARTITIONS,
     ),
     ServiceOperation(

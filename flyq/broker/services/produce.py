@@ -64,7 +64,7 @@ class ProduceHandler:
         self._rewriter = BatchRewriter(context)
         self._turns: dict[PartitionId, asyncio.Future[None]] = {}
 
-    def __call__(
+    def produce(
         self, request: ServiceRequest[ProduceRequest]
     ) -> Reply[ProduceResponse] | asyncio.Future[Reply[ProduceResponse] | None] | None:
         """Append the batches. Partition errors are in the reply; wrong sizes raise `InvalidRequest`."""

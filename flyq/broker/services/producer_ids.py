@@ -104,29 +104,24 @@ def _looked_at(task: asyncio.Task[None]) -> None:
         task.exception()
 
 
-class InitProducerIdHandler:
-    """Issues producer ids and epochs. Asynchronous because it may need a metadata command."""
+async def init_producer_id(
+    context: ClusterContext, ids: ProducerIds, request: ServiceRequest[InitProducerIdRequest]
+) -> Reply[InitProducerIdResponse]:
+    """Return a new id, or the next epoch of the given id unless it belongs to another principal.
 
-    def __init__(self, context: ClusterContext) -> None:
-        self._context = context
-        self._ids = ProducerIds(context)
-
-    async def __call__(self, request: ServiceRequest[InitProducerIdRequest]) -> Reply[InitProducerIdResponse]:
-        """Return a new id, or the next epoch of the given id unless it belongs to another principal.
-
-        Raises `InvalidRequest` if only one of the id and the epoch is given, or if the id was never allocated.
-        """
-        message = request.message
-        if (message.producer_id == NO_ID) != (message.producer_epoch == NO_ID):
-            raise InvalidRequest(
-                f"producer_id {message.producer_id} and producer_epoch {message.producer_epoch}: give both, or neither"
-            )
-        await self._ids.let_have_owners()
-        principal, number = request.peer.principal, None
-        if message.producer_id != NO_ID:
-            number = number_of(message.producer_id, principal, self._context.image())
-        if number is None:
-            number, epoch = await self._ids.take(), 0
-        else:
-            number, epoch = await self._ids.bump(number, message.producer_epoch)
-        return Reply(InitProducerIdResponse(id_for(number, principal, self._context.image()), epoch))
+    Raises `InvalidRequest` if only one of the id and the epoch is given, or if the id was never allocated.
+    """
+    message = request.message
+    if (message.producer_id == NO_ID) != (message.producer_epoch == NO_ID):
+        raise InvalidRequest(
+            f"producer_id {message.producer_id} and producer_epoch {message.producer_epoch}: give both, or neither"
+        )
+    await ids.let_have_owners()
+    principal, number = request.peer.principal, None
+    if message.producer_id != NO_ID:
+        number = number_of(message.producer_id, principal, context.image())
+    if number is None:
+        number, epoch = await ids.take(), 0
+    else:
+        number, epoch = await ids.bump(number, message.producer_epoch)
+    return Reply(InitProducerIdResponse(id_for(number, principal, context.image()), epoch))

@@ -7,7 +7,7 @@ import asyncio
 import msgspec
 import pytest
 
-from flyq.broker.native.handshake import AuthenticateHandler
+from flyq.broker.native.handshake import authenticate
 from flyq.gateway.login import LoginPage
 from flyq.model.errors import AuthenticationFailed, BrokerBusy
 from flyq.model.messages.authenticate import SCRAM, AuthenticateRequest, AuthenticateResponse
@@ -29,11 +29,10 @@ class Rig:
         anna = User("anna", make_credential("pencil", b"salt" * 4, 4096), changed_index=7)
         self.view = SecurityView(True, b"c" * 32, {"anna": anna}, index=9)
         self.logins = Logins(lambda: self.view, lambda: 1_700_000_000_000, lambda: 100.0)
-        self.handler = AuthenticateHandler(self.logins)
 
     def say(self, peer: Peer, data: bytes) -> bytes:
         message = AuthenticateRequest(SCRAM, data)
-        reply: Reply = self.handler(Request(apis.AUTHENTICATE, 1, 1, message, memoryview(b""), peer))
+        reply: Reply = authenticate(self.logins, Request(apis.AUTHENTICATE, 1, 1, message, memoryview(b""), peer))
         assert isinstance(reply.message, AuthenticateResponse)
         return reply.message.data
 

@@ -14,37 +14,34 @@ from flyq.model.messages.cluster import AlterBrokerRequest, AlterBrokerResponse
 from flyq.model.request import Reply, ServiceRequest
 
 
-class AlterBrokerHandler:
-    """Checks the request against the voter set, which the metadata does not contain."""
+async def alter_broker(
+    context: ClusterContext, proposer: Proposer, request: ServiceRequest[AlterBrokerRequest]
+) -> Reply[AlterBrokerResponse]:
+    """Change a broker after checking the request against the voter set, which the metadata does not contain."""
+    message = request.message
+    deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+    command = _command(context, message)
+    await proposer.refresh(deadline)
+    level = SetFeatureLevel(max(REASSIGNMENT_LEVEL, context.image().feature_level))
+    result = proposer.try_out(command, after=level)
+    if not message.validate_only:
+        await proposer.raise_level(REASSIGNMENT_LEVEL, deadline)
+        result = await proposer.propose(command, message.timeout_ms)
+    return Reply(AlterBrokerResponse(result["changed"]))
 
-    def __init__(self, context: ClusterContext) -> None:
-        self._context = context
-        self._proposer = Proposer(context)
 
-    async def __call__(self, request: ServiceRequest[AlterBrokerRequest]) -> Reply[AlterBrokerResponse]:
-        message = request.message
-        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
-        command = self._command(message)
-        await self._proposer.refresh(deadline)
-        level = SetFeatureLevel(max(REASSIGNMENT_LEVEL, self._context.image().feature_level))
-        result = self._proposer.try_out(command, after=level)
-        if not message.validate_only:
-            await self._proposer.raise_level(REASSIGNMENT_LEVEL, deadline)
-            result = await self._proposer.propose(command, message.timeout_ms)
-        return Reply(AlterBrokerResponse(result["changed"]))
-
-    def _command(self, message: AlterBrokerRequest) -> Command:
-        broker_id = message.broker_id
-        voters = raft_of(self._context).voters
-        if message.action == "resume":
-            return DrainBroker(broker_id, draining=False)
-        if broker_id in voters:
-            raise InvalidRequest(
-                f"broker {broker_id} is a voter and cannot be added or removed; to move it to another machine, use "
-                "`flyq admin brokers replace`"
-            )
-        if len(voters) == 1:
-            raise InvalidRequest("a single broker cannot have observers; use `flyq admin cluster grow` first")
-        if message.action == "add":
-            return AddBroker(broker_id)
-        return DrainBroker(broker_id, draining=True) if message.action == "drain" else RemoveBroker(broker_id)
+def _command(context: ClusterContext, message: AlterBrokerRequest) -> Command:
+    broker_id = message.broker_id
+    voters = raft_of(context).voters
+    if message.action == "resume":
+        return DrainBroker(broker_id, draining=False)
+    if broker_id in voters:
+        raise InvalidRequest(
+            f"broker {broker_id} is a voter and cannot be added or removed; to move it to another machine, use "
+            "`flyq admin brokers replace`"
+        )
+    if len(voters) == 1:
+        raise InvalidRequest("a single broker cannot have observers; use `flyq admin cluster grow` first")
+    if message.action == "add":
+        return AddBroker(broker_id)
+    return DrainBroker(broker_id, draining=True) if message.action == "drain" else RemoveBroker(broker_id)

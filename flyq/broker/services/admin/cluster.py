@@ -43,39 +43,40 @@ class _Counts(NamedTuple):
     reassigning: int
 
 
-class DescribeClusterHandler:
-    """Describes the cluster from this broker's image. Partition counts are cached until the image changes."""
+class CountCache:
+    """Keeps the partition counts until the image changes."""
 
-    def __init__(self, context: ClusterContext) -> None:
-        self._context = context
-        self._counted: tuple[MetadataImage, _Counts] | None = None
+    _counted: tuple[MetadataImage, _Counts] | None = None
 
-    def __call__(self, request: ServiceRequest[DescribeClusterRequest]) -> Reply[DescribeClusterResponse]:
-        context = self._context
-        image = context.image()
-        counts = self._counts(image)
-        addresses = brokers(context, image, request.peer)
-        voters = raft_of(context).voters
-        return Reply(
-            DescribeClusterResponse(
-                cluster_id=context.cluster_id,
-                index=image.index,
-                controller=context.consensus.leader(),
-                brokers=[_describe(at, image, counts, voters) for at in sorted(addresses, key=_id)],
-                feature_level=image.feature_level,
-                topics=len(image.topics_by_id),
-                partitions=image.partition_count,
-                leaderless=counts.leaderless,
-                under_min_isr=counts.under_min_isr,
-                under_replicated=counts.under_replicated,
-                reassigning=counts.reassigning,
-            )
-        )
-
-    def _counts(self, image: MetadataImage) -> _Counts:
+    def get(self, image: MetadataImage) -> _Counts:
         if self._counted is None or self._counted[0] is not image:
             self._counted = image, _count(image)
         return self._counted[1]
+
+
+def describe_cluster(
+    context: ClusterContext, cache: CountCache, request: ServiceRequest[DescribeClusterRequest]
+) -> Reply[DescribeClusterResponse]:
+    """Describe the cluster from this broker's image."""
+    image = context.image()
+    counts = cache.get(image)
+    addresses = brokers(context, image, request.peer)
+    voters = raft_of(context).voters
+    return Reply(
+        DescribeClusterResponse(
+            cluster_id=context.cluster_id,
+            index=image.index,
+            controller=context.consensus.leader(),
+            brokers=[_describe(at, image, counts, voters) for at in sorted(addresses, key=_id)],
+            feature_level=image.feature_level,
+            topics=len(image.topics_by_id),
+            partitions=image.partition_count,
+            leaderless=counts.leaderless,
+            under_min_isr=counts.under_min_isr,
+            under_replicated=counts.under_replicated,
+            reassigning=counts.reassigning,
+        )
+    )
 
 
 def _id(broker: BrokerInfo) -> int:
@@ -128,68 +129,49 @@ def raft_of(context: ClusterContext) -> RaftView:
     return context.raft if context.raft is not None else SingleRaft(context.consensus)
 
 
-class DescribeRaftHandler:
-    """Describes this broker's own Raft state."""
-
-    def __init__(self, context: ClusterContext) -> None:
-        self._raft = raft_of(context)
-
-    def __call__(self, request: ServiceRequest[DescribeRaftRequest]) -> Reply[DescribeRaftResponse]:
-        """Raises `NotReady`."""
-        return Reply(self._raft.describe())
+def describe_raft(context: ClusterContext, request: ServiceRequest[DescribeRaftRequest]) -> Reply[DescribeRaftResponse]:
+    """Describe this broker's own Raft state. Raises `NotReady`."""
+    return Reply(raft_of(context).describe())
 
 
-class DescribeQuorumHandler:
-    """Describes the quorum as the Raft leader sees it."""
-
-    def __init__(self, context: ClusterContext) -> None:
-        self._context = context
-
-    async def __call__(self, request: ServiceRequest[DescribeQuorumRequest]) -> Reply[DescribeQuorumResponse]:
-        """Raises as `RaftView.quorum`."""
-        quorum = await raft_of(self._context).quorum()
-        quorum.time_ms = self._context.wall_ms()
-        return Reply(quorum)
+async def describe_quorum(
+    context: ClusterContext, request: ServiceRequest[DescribeQuorumRequest]
+) -> Reply[DescribeQuorumResponse]:
+    """Describe the quorum as the Raft leader sees it. Raises as `RaftView.quorum`."""
+    quorum = await raft_of(context).quorum()
+    quorum.time_ms = context.wall_ms()
+    return Reply(quorum)
 
 
-class TransferRaftHandler:
-    """Transfers Raft leadership, and waits for the election."""
-
-    def __init__(self, context: ClusterContext) -> None:
-        self._context = context
-        self._raft = raft_of(context)
-
-    async def __call__(self, request: ServiceRequest[TransferRaftRequest]) -> Reply[TransferRaftResponse]:
-        """Raises as `RaftView.transfer`."""
-        message = request.message
-        before = self._context.broker_id
-        heir = self._raft.heir(message.target)
-        if not message.validate_only:
-            heir = await self._raft.transfer(message.target, message.timeout_ms / 1000)
-        return Reply(TransferRaftResponse(before, heir))
+async def transfer_raft(
+    context: ClusterContext, request: ServiceRequest[TransferRaftRequest]
+) -> Reply[TransferRaftResponse]:
+    """Transfer Raft leadership, and wait for the election. Raises as `RaftView.transfer`."""
+    message, raft = request.message, raft_of(context)
+    before = context.broker_id
+    heir = raft.heir(message.target)
+    if not message.validate_only:
+        heir = await raft.transfer(message.target, message.timeout_ms / 1000)
+    return Reply(TransferRaftResponse(before, heir))
 
 
-class DescribeConfigsHandler:
-    """Describes the topic defaults, from the image and this broker's configuration file."""
-
-    def __init__(self, context: ClusterContext) -> None:
-        self._context = context
-
-    def __call__(self, request: ServiceRequest[DescribeConfigsRequest]) -> Reply[DescribeConfigsResponse]:
-        effective = describe_config(broker=self._context.topic_defaults, cluster=self._context.image().configs)
-        return Reply(
-            DescribeConfigsResponse({key: ConfigValue(value, origin) for key, (value, origin) in effective.items()})
-        )
+def describe_configs(
+    context: ClusterContext, request: ServiceRequest[DescribeConfigsRequest]
+) -> Reply[DescribeConfigsResponse]:
+    """Describe the topic defaults, from the image and this broker's configuration file."""
+    effective = describe_config(broker=context.topic_defaults, cluster=context.image().configs)
+    return Reply(
+        DescribeConfigsResponse({key: ConfigValue(value, origin) for key, (value, origin) in effective.items()})
+    )
 
 
-class AlterConfigsHandler:
-    """Changes the cluster-wide topic defaults, and responds once the change is in effect on this broker."""
+async def alter_configs(
+    controller: ClusterController, request: ServiceRequest[AlterConfigsRequest]
+) -> Reply[AlterConfigsResponse]:
+    """Change the cluster-wide topic defaults, and respond once the change is in effect on this broker.
 
-    def __init__(self, controller: ClusterController) -> None:
-        self._controller = controller
-
-    async def __call__(self, request: ServiceRequest[AlterConfigsRequest]) -> Reply[AlterConfigsResponse]:
-        """Raises as `ClusterController.alter_configs`."""
-        message = request.message
-        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
-        return Reply(AlterConfigsResponse(await self._controller.alter_configs(message, deadline)))
+    Raises as `ClusterController.alter_configs`.
+    """
+    message = request.message
+    deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+    return Reply(AlterConfigsResponse(await controller.alter_configs(message, deadline)))

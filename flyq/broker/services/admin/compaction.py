@@ -37,59 +37,58 @@ RUNNING, QUEUED, FAILED = "running", "queued", "failed"
 _TEXT = 1_000
 
 
-class DescribeCompactionHandler:
-    """Describes the compaction state of logs, which are inspected in a worker."""
+async def describe_compaction(
+    context: LogContext, request: ServiceRequest[DescribeCompactionRequest]
+) -> Reply[DescribeCompactionResponse]:
+    """Describe the compaction state of logs, which are inspected in a worker.
 
-    def __init__(self, context: LogContext) -> None:
-        self._context = context
+    Return the named partitions in request order, or else one page ordered by topic name and partition.
 
-    async def __call__(self, request: ServiceRequest[DescribeCompactionRequest]) -> Reply[DescribeCompactionResponse]:
-        """Return the named partitions in request order, or else one page ordered by topic name and partition.
+    Raises if a named topic is invalid or unknown.
+    """
+    message = request.message
+    image = context.image()
+    page: Position | None = None
+    if message.partitions is not None:
+        wanted = [PartitionId(ref.topic_id, ref.partition) for ref in message.partitions]
+    else:
+        entries = _select(image, message, context.broker_id)
+        if message.compacted_only:
+            entries = [entry for entry in entries if _is_compacted(context, entry[2])]
+        after = _position(message.after)
+        start = bisect_right(entries, after, key=lambda entry: entry[:2]) if after is not None else 0
+        some = entries[start : start + PAGE_PARTITIONS]
+        wanted = [partition_id for *_, partition_id in some]
+        if start + len(some) < len(entries):
+            page = [some[-1][0], some[-1][1]]
+    infos = await _describe(context, image, wanted)
+    limit = context.compactor.settings.bytes_per_second if context.compactor is not None else 0
+    return Reply(DescribeCompactionResponse(infos, page, limit))
 
-        Raises if a named topic is invalid or unknown.
-        """
-        message = request.message
-        context, image = self._context, self._context.image()
-        page: Position | None = None
-        if message.partitions is not None:
-            wanted = [PartitionId(ref.topic_id, ref.partition) for ref in message.partitions]
+
+async def _describe(context: LogContext, image: MetadataImage, wanted: Sequence[PartitionId]) -> list[CompactionInfo]:
+    found = [_find(context, partition_id) for partition_id in wanted]
+    compactor = context.compactor
+    logs = [one for one in found if isinstance(one, Partition)]
+    looks = dict(zip(map(id, logs), await compactor.outlooks(logs), strict=True)) if compactor is not None else {}
+    infos = []
+    for partition_id, one in zip(wanted, found, strict=True):
+        seen = looks.get(id(one)) if isinstance(one, Partition) else one
+        info = CompactionInfo(
+            topic_id=partition_id.topic_id,
+            partition=partition_id.partition,
+            topic=name_of_id(image, partition_id.topic_id) or "",
+        )
+        if isinstance(one, Partition) and isinstance(seen, CompactionBacklog) and compactor is not None:
+            _fill(info, one, seen, compactor)
+        elif isinstance(seen, InternalTopic):
+            info.state, info.reason = NOT_COMPACTED, seen.message
         else:
-            entries = _select(image, message, context.broker_id)
-            if message.compacted_only:
-                entries = [entry for entry in entries if _is_compacted(context, entry[2])]
-            after = _position(message.after)
-            start = bisect_right(entries, after, key=lambda entry: entry[:2]) if after is not None else 0
-            some = entries[start : start + PAGE_PARTITIONS]
-            wanted = [partition_id for *_, partition_id in some]
-            if start + len(some) < len(entries):
-                page = [some[-1][0], some[-1][1]]
-        infos = await self._describe(image, wanted)
-        limit = context.compactor.settings.bytes_per_second if context.compactor is not None else 0
-        return Reply(DescribeCompactionResponse(infos, page, limit))
-
-    async def _describe(self, image: MetadataImage, wanted: Sequence[PartitionId]) -> list[CompactionInfo]:
-        found = [_find(self._context, partition_id) for partition_id in wanted]
-        compactor = self._context.compactor
-        logs = [one for one in found if isinstance(one, Partition)]
-        looks = dict(zip(map(id, logs), await compactor.outlooks(logs), strict=True)) if compactor is not None else {}
-        infos = []
-        for partition_id, one in zip(wanted, found, strict=True):
-            seen = looks.get(id(one)) if isinstance(one, Partition) else one
-            info = CompactionInfo(
-                topic_id=partition_id.topic_id,
-                partition=partition_id.partition,
-                topic=name_of_id(image, partition_id.topic_id) or "",
-            )
-            if isinstance(one, Partition) and isinstance(seen, CompactionBacklog) and compactor is not None:
-                _fill(info, one, seen, compactor)
-            elif isinstance(seen, InternalTopic):
-                info.state, info.reason = NOT_COMPACTED, seen.message
-            else:
-                error = seen if isinstance(seen, FlyqError) else NotReady()
-                for name, value in refusal(self._context, partition_id, error).items():
-                    setattr(info, name, value)
-            infos.append(info)
-        return infos
+            error = seen if isinstance(seen, FlyqError) else NotReady()
+            for name, value in refusal(context, partition_id, error).items():
+                setattr(info, name, value)
+        infos.append(info)
+    return infos
 
 
 def _find(context: LogContext, partition_id: PartitionId) -> Partition | FlyqError:
@@ -177,31 +176,30 @@ def _state(partition: Partition, look: CompactionBacklog, compactor: Compactor, 
     return verdict(look, partition.config)
 
 
-class RunCompactionHandler:
-    """Inspects logs in a worker and queues compaction passes, without waiting for them."""
+async def run_compaction(
+    context: LogContext, request: ServiceRequest[RunCompactionRequest]
+) -> Reply[RunCompactionResponse]:
+    """Inspect logs in a worker and queue compaction passes, without waiting for them.
 
-    def __init__(self, context: LogContext) -> None:
-        self._context = context
-
-    async def __call__(self, request: ServiceRequest[RunCompactionRequest]) -> Reply[RunCompactionResponse]:
-        """Return one result per partition, in order."""
-        message = request.message
-        results = []
-        found = [_find(self._context, PartitionId(ref.topic_id, ref.partition)) for ref in message.partitions]
-        compactor = self._context.compactor
-        logs = [one for one in found if isinstance(one, Partition)]
-        looks = iter(await compactor.outlooks(logs) if compactor is not None else [])
-        for ref, one in zip(message.partitions, found, strict=True):
-            result = CompactionAccepted(topic_id=ref.topic_id, partition=ref.partition)
-            try:
-                if not isinstance(one, Partition) or compactor is None:
-                    raise one if isinstance(one, FlyqError) else NotReady()
-                _accept(result, one, next(looks), compactor, dry_run=message.validate_only)
-            except FlyqError as error:
-                for name, value in refusal(self._context, PartitionId(ref.topic_id, ref.partition), error).items():
-                    setattr(result, name, value)
-            results.append(result)
-        return Reply(RunCompactionResponse(results))
+    Return one result per partition, in order.
+    """
+    message = request.message
+    results = []
+    found = [_find(context, PartitionId(ref.topic_id, ref.partition)) for ref in message.partitions]
+    compactor = context.compactor
+    logs = [one for one in found if isinstance(one, Partition)]
+    looks = iter(await compactor.outlooks(logs) if compactor is not None else [])
+    for ref, one in zip(message.partitions, found, strict=True):
+        result = CompactionAccepted(topic_id=ref.topic_id, partition=ref.partition)
+        try:
+            if not isinstance(one, Partition) or compactor is None:
+                raise one if isinstance(one, FlyqError) else NotReady()
+            _accept(result, one, next(looks), compactor, dry_run=message.validate_only)
+        except FlyqError as error:
+            for name, value in refusal(context, PartitionId(ref.topic_id, ref.partition), error).items():
+                setattr(result, name, value)
+        results.append(result)
+    return Reply(RunCompactionResponse(results))
 
 
 def _accept(

@@ -21,50 +21,48 @@ from flyq.model.security import USER_PREFIX, Token, User
 from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
 
 
-class ExportMetadataHandler:
-    """Exports the metadata after a Raft barrier, so that the response includes every acknowledged change."""
+async def export_metadata(
+    context: ClusterContext, proposer: Proposer, request: ServiceRequest[b.ExportMetadataRequest]
+) -> Reply[b.ExportMetadataResponse]:
+    """Export the metadata after a Raft barrier, so that the response includes every acknowledged change."""
+    message = request.message
+    await proposer.refresh(asyncio.get_running_loop().time() + message.timeout_ms / 1000)
+    image = context.image()
+    data, next_page = await asyncio.to_thread(_page, context, image, message.page)
+    if len(data) > MAX_PAYLOAD:
+        raise InvalidRequest(f"the metadata has {len(data)} bytes; at most {MAX_PAYLOAD} can be exported")
+    return Reply(b.ExportMetadataResponse(image.index, request.peer.principal, next_page), (data,))
 
-    def __init__(self, context: ClusterContext) -> None:
-        self._context = context
-        self._proposer = Proposer(context)
 
-    async def __call__(self, request: ServiceRequest[b.ExportMetadataRequest]) -> Reply[b.ExportMetadataResponse]:
-        message = request.message
-        await self._proposer.refresh(asyncio.get_running_loop().time() + message.timeout_ms / 1000)
-        image = self._context.image()
-        data, next_page = await asyncio.to_thread(self._page, image, message.page)
-        if len(data) > MAX_PAYLOAD:
-            raise InvalidRequest(f"the metadata has {len(data)} bytes; at most {MAX_PAYLOAD} can be exported")
-        return Reply(b.ExportMetadataResponse(image.index, request.peer.principal, next_page), (data,))
+def _page(context: ClusterContext, image: MetadataImage, page: int) -> tuple[bytes, int]:
+    """Return a page and the next page's number, or 0 after the last.
 
-    def _page(self, image: MetadataImage, page: int) -> tuple[bytes, int]:
-        """Return a page and the next page's number, or 0 after the last.
+    Groups are paged by `__consumer_offsets` partition: a page's number is the first partition that it covers.
+    """
+    metadata = b.ClusterMetadata(image.cluster_id) if page else _without_groups(context, image)
+    size = 0
+    for partition in image.groups.partitions[page:] if image.groups else ():
+        if size and size + partition.size > MAX_OFFSETS_PARTITION_BYTES:
+            return msgspec.json.encode(metadata), partition.number
+        size += partition.size
+        metadata.groups += [_group(*item) for item in partition.groups.items()]
+    return msgspec.json.encode(metadata), 0
 
-        Groups are paged by `__consumer_offsets` partition: a page's number is the first partition that it covers.
-        """
-        metadata = b.ClusterMetadata(image.cluster_id) if page else self._without_groups(image)
-        size = 0
-        for partition in image.groups.partitions[page:] if image.groups else ():
-            if size and size + partition.size > MAX_OFFSETS_PARTITION_BYTES:
-                return msgspec.json.encode(metadata), partition.number
-            size += partition.size
-            metadata.groups += [_group(*item) for item in partition.groups.items()]
-        return msgspec.json.encode(metadata), 0
 
-    def _without_groups(self, image: MetadataImage) -> b.ClusterMetadata:
-        security = image.security
-        return b.ClusterMetadata(
-            image.cluster_id,
-            brokers=len(image.assignable),
-            broker_configs=self._context.topic_defaults,
-            configs=dict(image.configs),
-            topics=[_topic(image.topics_by_name[name]) for name in image.topics],
-            acls_enforced=security.enabled,
-            users=[_user(user) for user in security.users.values()],
-            tokens=[_token(token) for token in security.tokens.values()],
-            acls=[s.AclInfo(*msgspec.structs.astuple(acl)) for acl in security.acls],
-            quotas=[s.QuotaInfo(quota.subject, dict(quota.limits)) for quota in security.quotas.values()],
-        )
+def _without_groups(context: ClusterContext, image: MetadataImage) -> b.ClusterMetadata:
+    security = image.security
+    return b.ClusterMetadata(
+        image.cluster_id,
+        brokers=len(image.assignable),
+        broker_configs=context.topic_defaults,
+        configs=dict(image.configs),
+        topics=[_topic(image.topics_by_name[name]) for name in image.topics],
+        acls_enforced=security.enabled,
+        users=[_user(user) for user in security.users.values()],
+        tokens=[_token(token) for token in security.tokens.values()],
+        acls=[s.AclInfo(*msgspec.structs.astuple(acl)) for acl in security.acls],
+        quotas=[s.QuotaInfo(quota.subject, dict(quota.limits)) for quota in security.quotas.values()],
+    )
 
 
 def _topic(topic: TopicState) -> b.ExportedTopic:
@@ -103,44 +101,44 @@ def _token(token: Token) -> s.TokenChange:
     )
 
 
-class ExportRecordsHandler:
-    """Reads batches like a fetch, and also reports the offsets up to which compaction may remove records."""
+async def export_records(
+    context: LogContext, request: ServiceRequest[b.ExportRecordsRequest]
+) -> Reply[b.ExportRecordsResponse]:
+    """Read batches like a fetch, and also report the offsets up to which compaction may remove records."""
+    message = request.message
+    partition_id = PartitionId(message.topic_id, message.partition)
+    try:
+        return await _read(context, partition_id, message)
+    except OffsetOutOfRange:
+        raise NotReady("the log start offset advanced during the read; retry") from None
+    except FlyqError as error:
+        raise explained(context, partition_id, error) from None
 
-    def __init__(self, context: LogContext) -> None:
-        self._context = context
 
-    async def __call__(self, request: ServiceRequest[b.ExportRecordsRequest]) -> Reply[b.ExportRecordsResponse]:
-        message = request.message
-        partition_id = PartitionId(message.topic_id, message.partition)
-        try:
-            return await self._read(partition_id, message)
-        except OffsetOutOfRange:
-            raise NotReady("the log start offset advanced during the read; retry") from None
-        except FlyqError as error:
-            raise explained(self._context, partition_id, error) from None
-
-    async def _read(self, partition_id: PartitionId, message: b.ExportRecordsRequest) -> Reply[b.ExportRecordsResponse]:
-        partition = self._context.partitions.get(partition_id)
-        committed = partition.latest_offset()  # raises if this leader's high watermark may be stale
-        log = partition.log
-        start, end, horizon = log.log_start_offset, log.log_end_offset, log.tombstone_horizon
-        offset = max(message.offset, start)
-        if offset > end:
-            raise LogTruncated(f"the log ends at offset {end}, before {offset}")
-        if committed <= offset < end:
-            raise NotReady(f"offsets {offset} to {end - 1} are not committed yet; check the in-sync replicas")
-        max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, self._context.answer_allowance())
-        read = partition.read(offset, max_bytes, message.leader_epoch, message.last_epoch)
-        data = (await read if isinstance(read, asyncio.Future) else read).data
-        if log.tombstone_horizon != horizon:
-            raise NotReady("the log was compacted during the read; retry")
-        segments = log.segments
-        response = b.ExportRecordsResponse(
-            log_start_offset=start,
-            log_end_offset=log.log_end_offset,
-            log_size=sum(segment.size for segment in segments),
-            tombstone_horizon=horizon,
-        )
-        if log.config.compacts or log.compacted_to:
-            response.compactable_to = min(segments[-1].base_offset, log.high_watermark)
-        return Reply(response, (data,) if len(data) else ())
+async def _read(
+    context: LogContext, partition_id: PartitionId, message: b.ExportRecordsRequest
+) -> Reply[b.ExportRecordsResponse]:
+    partition = context.partitions.get(partition_id)
+    committed = partition.latest_offset()  # raises if this leader's high watermark may be stale
+    log = partition.log
+    start, end, horizon = log.log_start_offset, log.log_end_offset, log.tombstone_horizon
+    offset = max(message.offset, start)
+    if offset > end:
+        raise LogTruncated(f"the log ends at offset {end}, before {offset}")
+    if committed <= offset < end:
+        raise NotReady(f"offsets {offset} to {end - 1} are not committed yet; check the in-sync replicas")
+    max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, context.answer_allowance())
+    read = partition.read(offset, max_bytes, message.leader_epoch, message.last_epoch)
+    data = (await read if isinstance(read, asyncio.Future) else read).data
+    if log.tombstone_horizon != horizon:
+        raise NotReady("the log was compacted during the read; retry")
+    segments = log.segments
+    response = b.ExportRecordsResponse(
+        log_start_offset=start,
+        log_end_offset=log.log_end_offset,
+        log_size=sum(segment.size for segment in segments),
+        tombstone_horizon=horizon,
+    )
+    if log.config.compacts or log.compacted_to:
+        response.compactable_to = min(segments[-1].base_offset, log.high_watermark)
+    return Reply(response, (data,) if len(data) else ())

@@ -48,57 +48,59 @@ SHOWN_OFFSETS = 20_000
 """Assigned partitions plus committed offsets per response. Once it is exceeded, the remaining groups are omitted."""
 
 
-class ListGroupsHandler:
-    """Lists groups from this broker's image. `sees` returns whether the client may describe a group."""
+def list_groups(
+    context: ClusterContext,
+    sees: Callable[[Peer, ResourceKind, str], bool],
+    states: GroupStateCache,
+    request: ServiceRequest[ListGroupsRequest],
+) -> Reply[ListGroupsResponse]:
+    """Return one page of groups from this broker's image, ordered by group id.
 
-    def __init__(self, context: ClusterContext, sees: Callable[[Peer, ResourceKind, str], bool]) -> None:
-        self._context = context
-        self._sees = sees
-        self._states = GroupStateCache()
-
-    def __call__(self, request: ServiceRequest[ListGroupsRequest]) -> Reply[ListGroupsResponse]:
-        """Return one page, ordered by group id."""
-        message = request.message
-        image = self._context.image()
-        if (groups := image.groups) is None:
-            return Reply(ListGroupsResponse())
-        ids = sorted(g for partition in groups.partitions for g in partition.groups if g > message.after)
-        visible = (g for g in ids if self._sees(request.peer, ResourceKind.GROUP, resource_name(g)))
-        seen = list(islice(visible, PAGE_GROUPS + 1))
-        page = [self._listing(image, groups.partition_of(group_id), group_id) for group_id in seen[:PAGE_GROUPS]]
-        return Reply(ListGroupsResponse(page, len(seen) > PAGE_GROUPS))
-
-    def _listing(self, image: MetadataImage, partition: OffsetsPartition, group_id: bytes) -> GroupListing:
-        group = partition.groups[group_id]
-        state = self._states.get(image, group_id, group)
-        coordinator = -1 if partition.coordinator is None else partition.coordinator
-        return GroupListing(group_id, state, len(group.members), len(group.offsets), coordinator, group.classic)
+    `sees` returns whether the client may describe a group.
+    """
+    message = request.message
+    image = context.image()
+    if (groups := image.groups) is None:
+        return Reply(ListGroupsResponse())
+    ids = sorted(g for partition in groups.partitions for g in partition.groups if g > message.after)
+    visible = (g for g in ids if sees(request.peer, ResourceKind.GROUP, resource_name(g)))
+    seen = list(islice(visible, PAGE_GROUPS + 1))
+    page = [_listing(states, image, groups.partition_of(group_id), group_id) for group_id in seen[:PAGE_GROUPS]]
+    return Reply(ListGroupsResponse(page, len(seen) > PAGE_GROUPS))
 
 
-class DescribeGroupsHandler:
-    """Describes groups after a Raft barrier, so that the response includes every acknowledged change."""
+def _listing(
+    states: GroupStateCache, image: MetadataImage, partition: OffsetsPartition, group_id: bytes
+) -> GroupListing:
+    group = partition.groups[group_id]
+    state = states.get(image, group_id, group)
+    coordinator = -1 if partition.coordinator is None else partition.coordinator
+    return GroupListing(group_id, state, len(group.members), len(group.offsets), coordinator, group.classic)
 
-    def __init__(self, context: ClusterContext) -> None:
-        self._context = context
 
-    async def __call__(self, request: ServiceRequest[DescribeGroupsRequest]) -> Reply[DescribeGroupsResponse]:
-        """Return a description or an error for each group, up to `SHOWN_OFFSETS`."""
-        message = request.message
-        await self._context.consensus.barrier()
-        image = self._context.image()
-        groups, left = image.groups, SHOWN_OFFSETS
-        found = []
-        for group_id in message.groups:
-            group = groups.group(group_id) if groups is not None else None
-            if groups is None or group is None:
-                found.append(GroupInfo(group=group_id, **error_fields(_unknown(group_id))))
-                continue
-            members = _members(image, group, message.protocol_data)
-            found.append(_described(image, groups.partition_of(group_id), group_id, members))
-            left -= len(group.offsets) + sum(len(member.assigned) for member in members)
-            if left < 0:
-                break
-        return Reply(DescribeGroupsResponse(found))
+async def describe_groups(
+    context: ClusterContext, request: ServiceRequest[DescribeGroupsRequest]
+) -> Reply[DescribeGroupsResponse]:
+    """Describe groups after a Raft barrier, so that the response includes every acknowledged change.
+
+    Return a description or an error for each group, up to `SHOWN_OFFSETS`.
+    """
+    message = request.message
+    await context.consensus.barrier()
+    image = context.image()
+    groups, left = image.groups, SHOWN_OFFSETS
+    found = []
+    for group_id in message.groups:
+        group = groups.group(group_id) if groups is not None else None
+        if groups is None or group is None:
+            found.append(GroupInfo(group=group_id, **error_fields(_unknown(group_id))))
+            continue
+        members = _members(image, group, message.protocol_data)
+        found.append(_described(image, groups.partition_of(group_id), group_id, members))
+        left -= len(group.offsets) + sum(len(member.assigned) for member in members)
+        if left < 0:
+            break
+    return Reply(DescribeGroupsResponse(found))
 
 
 def _unknown(group_id: bytes) -> UnknownGroup:
@@ -157,16 +159,16 @@ def _described(
     )
 
 
-class DeleteGroupsHandler:
-    """Deletes groups, with one metadata command each."""
+class GroupAdminHandlers:
+    """Changes groups through metadata commands."""
 
     def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
         self._context = context
         self._directory = directory
         self._proposer = Proposer(context)
 
-    async def __call__(self, request: ServiceRequest[DeleteGroupsRequest]) -> Reply[GroupResults]:
-        """Return one result per group."""
+    async def delete(self, request: ServiceRequest[DeleteGroupsRequest]) -> Reply[GroupResults]:
+        """Delete groups, with one metadata command and one result each."""
         message = request.message
         groups = await self._directory.groups()
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
@@ -181,17 +183,11 @@ class DeleteGroupsHandler:
                 results.append(GroupResult(group=group_id))
         return Reply(GroupResults(results))
 
+    async def reset_offsets(self, request: ServiceRequest[ResetOffsetsRequest]) -> Reply[GroupResult]:
+        """Reset a group's offsets atomically, in one metadata command.
 
-class ResetOffsetsHandler:
-    """Resets a group's offsets atomically, in one metadata command."""
-
-    def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
-        self._context = context
-        self._directory = directory
-        self._proposer = Proposer(context)
-
-    async def __call__(self, request: ServiceRequest[ResetOffsetsRequest]) -> Reply[GroupResult]:
-        """Raises `GroupHasMembers`, `OffsetConflict`, `UnknownTopicId`, `UnknownPartition`."""
+        Raises `GroupHasMembers`, `OffsetConflict`, `UnknownTopicId`, `UnknownPartition`.
+        """
         message = request.message
         partition = (await self._directory.groups_for(message.partitions)).partition_of(message.group)
         resets = [
@@ -203,17 +199,11 @@ class ResetOffsetsHandler:
         await _do(self._proposer, command, deadline, message.dry_run)
         return Reply(GroupResult(group=message.group))
 
+    async def alter(self, request: ServiceRequest[AlterGroupRequest]) -> Reply[GroupResult]:
+        """Change a group's configuration, and create the group if necessary.
 
-class AlterGroupHandler:
-    """Changes a group's configuration, and creates the group if necessary."""
-
-    def __init__(self, context: ClusterContext, directory: GroupDirectory) -> None:
-        self._context = context
-        self._directory = directory
-        self._proposer = Proposer(context)
-
-    async def __call__(self, request: ServiceRequest[AlterGroupRequest]) -> Reply[GroupResult]:
-        """Raises `InvalidConfig`, `GroupFull`, or `UnknownGroup` if a broker's release is too old to create a group."""
+        Raises `InvalidConfig`, `GroupFull`, or `UnknownGroup` if a broker's release is too old to create a group.
+        """
         message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         if ASSIGNOR in message.set_configs:

@@ -21,37 +21,34 @@ SORTED_VALUES = "sorted-values"
 """The `strategy` reported for secondary indexes, which have only one."""
 
 
-class DescribeIndexesHandler:
-    """Describes indexes from in-memory state, without disk I/O."""
+def describe_indexes(
+    context: LogContext, request: ServiceRequest[i.DescribeIndexesRequest]
+) -> Reply[i.DescribeIndexesResponse]:
+    """Describe indexes from in-memory state, without disk I/O. See `DescribeIndexesResponse`."""
+    message = request.message
+    now_ms, left = context.wall_ms(), i.MAX_GAPS_OF_ALL
+    found: list[i.IndexInfo] = []
+    for ref in message.partitions:
+        for index in _describe(context, ref, now_ms):
+            del index.gaps[left:]
+            left -= len(index.gaps)
+            found.append(index)
+        if len(found) >= i.MAX_INDEXES:
+            break
+    return Reply(i.DescribeIndexesResponse(found))
 
-    def __init__(self, context: LogContext) -> None:
-        self._context = context
 
-    def __call__(self, request: ServiceRequest[i.DescribeIndexesRequest]) -> Reply[i.DescribeIndexesResponse]:
-        """See `DescribeIndexesResponse`."""
-        message = request.message
-        now_ms, left = self._context.wall_ms(), i.MAX_GAPS_OF_ALL
-        found: list[i.IndexInfo] = []
-        for ref in message.partitions:
-            for index in self._describe(ref, now_ms):
-                del index.gaps[left:]
-                left -= len(index.gaps)
-                found.append(index)
-            if len(found) >= i.MAX_INDEXES:
-                break
-        return Reply(i.DescribeIndexesResponse(found))
-
-    def _describe(self, ref: PartitionRef, now_ms: int) -> list[i.IndexInfo]:
-        try:
-            partition = self._context.partitions.local(PartitionId(ref.topic_id, ref.partition))
-        except FlyqError as error:
-            self._context.metrics.item_error("describe_indexes", error.code)
-            fields = refusal(self._context, PartitionId(ref.topic_id, ref.partition), error)
-            return [i.IndexInfo(topic_id=ref.topic_id, partition=ref.partition, **fields)]
-        found, secondary = [index_info(partition, now_ms)], self._context.secondary
-        if secondary is not None and partition.config.index_secondary:
-            found += [secondary_info(found[0], field) for field in secondary.describe(partition.id)]
-        return found
+def _describe(context: LogContext, ref: PartitionRef, now_ms: int) -> list[i.IndexInfo]:
+    try:
+        partition = context.partitions.local(PartitionId(ref.topic_id, ref.partition))
+    except FlyqError as error:
+        context.metrics.item_error("describe_indexes", error.code)
+        fields = refusal(context, PartitionId(ref.topic_id, ref.partition), error)
+        return [i.IndexInfo(topic_id=ref.topic_id, partition=ref.partition, **fields)]
+    found, secondary = [index_info(partition, now_ms)], context.secondary
+    if secondary is not None and partition.config.index_secondary:
+        found += [secondary_info(found[0], field) for field in secondary.describe(partition.id)]
+    return found
 
 
 def index_info(partition: ServedPartition, now_ms: int) -> i.IndexInfo:
@@ -113,48 +110,44 @@ def _gaps(found: Sequence[log_types.IndexGap]) -> list[i.IndexGap]:
     return [i.IndexGap(gap.base_offset, gap.next_offset, gap.size, gap.reason[:1000]) for gap in found]
 
 
-class VerifyIndexesHandler:
-    """Verifies an index against the segments, which are read in a worker."""
+async def verify_indexes(
+    context: LogContext, request: ServiceRequest[i.VerifyIndexesRequest]
+) -> Reply[i.VerifyIndexesResponse]:
+    """Verify an index against the segments, which are read in a worker.
 
-    def __init__(self, context: LogContext) -> None:
-        self._context = context
-
-    async def __call__(self, request: ServiceRequest[i.VerifyIndexesRequest]) -> Reply[i.VerifyIndexesResponse]:
-        """Raises `UnknownIndex`, `CorruptLog`, and `NotLeader` or `UnknownTopicId` if this broker lacks the replica."""
-        message = request.message
-        partition = self._context.partitions.local(PartitionId(message.topic_id, message.partition))
-        if message.kind == i.OFFSETS_AND_TIMES:
-            faults, following = await partition.verify_indexes(message.offset, message.max_bytes)
-        else:
-            field, secondary = indexed_field(partition, message.kind), need_secondary(self._context)
-            faults, following = await secondary.verify(partition.id, field, message.offset)
-        return Reply(i.VerifyIndexesResponse(_gaps(faults[: i.MAX_GAPS]), following))
+    Raises `UnknownIndex`, `CorruptLog`, and `NotLeader` or `UnknownTopicId` if this broker lacks the replica.
+    """
+    message = request.message
+    partition = context.partitions.local(PartitionId(message.topic_id, message.partition))
+    if message.kind == i.OFFSETS_AND_TIMES:
+        faults, following = await partition.verify_indexes(message.offset, message.max_bytes)
+    else:
+        field, secondary = indexed_field(partition, message.kind), need_secondary(context)
+        faults, following = await secondary.verify(partition.id, field, message.offset)
+    return Reply(i.VerifyIndexesResponse(_gaps(faults[: i.MAX_GAPS]), following))
 
 
-class RebuildIndexesHandler:
-    """Schedules index rebuilds, and responds without waiting for them."""
+def rebuild_indexes(
+    context: LogContext, request: ServiceRequest[i.RebuildIndexesRequest]
+) -> Reply[i.RebuildIndexesResponse]:
+    """Schedule index rebuilds without waiting for them. Return one result per partition, in order."""
+    message = request.message
+    return Reply(i.RebuildIndexesResponse([_rebuild(context, ref, message.kinds) for ref in message.partitions]))
 
-    def __init__(self, context: LogContext) -> None:
-        self._context = context
 
-    def __call__(self, request: ServiceRequest[i.RebuildIndexesRequest]) -> Reply[i.RebuildIndexesResponse]:
-        """Return one result per partition, in order."""
-        message = request.message
-        return Reply(i.RebuildIndexesResponse([self._rebuild(ref, message.kinds) for ref in message.partitions]))
-
-    def _rebuild(self, ref: PartitionRef, kinds: Sequence[str]) -> i.RebuildResult:
-        result = i.RebuildResult(topic_id=ref.topic_id, partition=ref.partition)
-        try:
-            partition = self._context.partitions.local(PartitionId(ref.topic_id, ref.partition))
-            chosen = [indexed_field(partition, kind).text for kind in kinds if kind != i.OFFSETS_AND_TIMES]
-            if not kinds:
-                chosen = [field.text for field in index_fields(partition.config.index_secondary)]
-            if not kinds or i.OFFSETS_AND_TIMES in kinds:
-                result.segments = partition.rebuild_indexes()
-            if chosen:
-                result.secondary = need_secondary(self._context).rebuild(partition.id, chosen)
-        except FlyqError as error:
-            self._context.metrics.item_error("rebuild_indexes", error.code)
-            fields = refusal(self._context, PartitionId(ref.topic_id, ref.partition), error)
-            return i.RebuildResult(topic_id=ref.topic_id, partition=ref.partition, **fields)
-        return result
+def _rebuild(context: LogContext, ref: PartitionRef, kinds: Sequence[str]) -> i.RebuildResult:
+    result = i.RebuildResult(topic_id=ref.topic_id, partition=ref.partition)
+    try:
+        partition = context.partitions.local(PartitionId(ref.topic_id, ref.partition))
+        chosen = [indexed_field(partition, kind).text for kind in kinds if kind != i.OFFSETS_AND_TIMES]
+        if not kinds:
+            chosen = [field.text for field in index_fields(partition.config.index_secondary)]
+        if not kinds or i.OFFSETS_AND_TIMES in kinds:
+            result.segments = partition.rebuild_indexes()
+        if chosen:
+            result.secondary = need_secondary(context).rebuild(partition.id, chosen)
+    except FlyqError as error:
+        context.metrics.item_error("rebuild_indexes", error.code)
+        fields = refusal(context, PartitionId(ref.topic_id, ref.partition), error)
+        return i.RebuildResult(topic_id=ref.topic_id, partition=ref.partition, **fields)
+    return result

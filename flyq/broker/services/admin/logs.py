@@ -34,80 +34,81 @@ _DETAILS_SECONDS = 2.0
 """The time that one request may spend counting the records of compacted segments."""
 
 
-class DescribeLogsHandler:
-    """Describes logs from in-memory state. Only segment details, if requested, are read from disk."""
+def describe_logs(
+    context: LogContext, request: ServiceRequest[DescribeLogsRequest]
+) -> Reply[DescribeLogsResponse] | Awaitable[Reply[DescribeLogsResponse]]:
+    """Describe logs from in-memory state. Only segment details, if requested, are read from disk.
 
-    def __init__(self, context: LogContext) -> None:
-        self._context = context
-        self._metrics = context.metrics
+    Return the named partitions in request order, or else one page ordered by topic name and partition.
 
-    def __call__(
-        self, request: ServiceRequest[DescribeLogsRequest]
-    ) -> Reply[DescribeLogsResponse] | Awaitable[Reply[DescribeLogsResponse]]:
-        """Return the named partitions in request order, or else one page ordered by topic name and partition.
+    An unknown topic name fails the whole request, because it has no partition result to carry the error.
+    """
+    message = request.message
+    found = _described(context, message)
+    return _with_details(context, found) if message.details and message.segments else Reply(found)
 
-        An unknown topic name fails the whole request, because it has no partition result to carry the error.
-        """
-        message = request.message
-        found = self._described(message)
-        return self._with_details(found) if message.details and message.segments else Reply(found)
 
-    async def _with_details(self, found: DescribeLogsResponse) -> Reply[DescribeLogsResponse]:
-        """Add segment details, skipping partitions that have become unavailable."""
-        loop = asyncio.get_running_loop()
-        until = loop.time() + _DETAILS_SECONDS
-        for info in found.partitions:
-            if not info.segments:
-                continue
-            with contextlib.suppress(FlyqError):
-                partition = self._context.partitions.local(PartitionId(info.topic_id, info.partition))
-                details = await partition.segment_details(until - loop.time())
-                for segment in info.segments:
-                    for name, value in details.get(segment.base_offset, SegmentDetails())._asdict().items():
-                        setattr(segment, name, value)
-        return Reply(found)
+async def _with_details(context: LogContext, found: DescribeLogsResponse) -> Reply[DescribeLogsResponse]:
+    """Add segment details, skipping partitions that have become unavailable."""
+    loop = asyncio.get_running_loop()
+    until = loop.time() + _DETAILS_SECONDS
+    for info in found.partitions:
+        if not info.segments:
+            continue
+        with contextlib.suppress(FlyqError):
+            partition = context.partitions.local(PartitionId(info.topic_id, info.partition))
+            details = await partition.segment_details(until - loop.time())
+            for segment in info.segments:
+                for name, value in details.get(segment.base_offset, SegmentDetails())._asdict().items():
+                    setattr(segment, name, value)
+    return Reply(found)
 
-    def _described(self, message: DescribeLogsRequest) -> DescribeLogsResponse:
-        image = self._context.image()
-        if message.partitions is not None:
-            return DescribeLogsResponse(self._these(image, message.partitions, message.segments))
-        wanted = _select(image, message)
-        after = _position(message.after)
-        start = bisect_right(wanted, after, key=lambda entry: entry[:2]) if after is not None else 0
-        found: list[LogInfo] = []
-        cost = 0
-        for name, partition, topic_id in wanted[start:]:
-            if cost >= PAGE_PARTITIONS:
-                last = found[-1]
-                return DescribeLogsResponse(found, [last.topic, last.partition], self._context.health())
-            info = self._describe(name, PartitionId(topic_id, partition), message.segments)
-            found.append(info)
-            cost += 1 + len(info.segments)
-        return DescribeLogsResponse(found, health=self._context.health())
 
-    def _these(self, image: MetadataImage, refs: list[PartitionRef], segments: bool) -> list[LogInfo]:
-        """Describe the named partitions in order. There is no paging, so segments are omitted beyond a limit."""
-        found: list[LogInfo] = []
-        left = _SEGMENTS_AT_ONCE
-        for ref in refs:
-            name = name_of_id(image, ref.topic_id) or ""
-            found.append(self._describe(name, PartitionId(ref.topic_id, ref.partition), segments and left > 0))
-            left -= len(found[-1].segments)
-        return found
+def _described(context: LogContext, message: DescribeLogsRequest) -> DescribeLogsResponse:
+    image = context.image()
+    if message.partitions is not None:
+        return DescribeLogsResponse(_describe_named(context, image, message.partitions, message.segments))
+    wanted = _select(image, message)
+    after = _position(message.after)
+    start = bisect_right(wanted, after, key=lambda entry: entry[:2]) if after is not None else 0
+    found: list[LogInfo] = []
+    cost = 0
+    for name, partition, topic_id in wanted[start:]:
+        if cost >= PAGE_PARTITIONS:
+            last = found[-1]
+            return DescribeLogsResponse(found, [last.topic, last.partition], context.health())
+        info = _describe(context, name, PartitionId(topic_id, partition), message.segments)
+        found.append(info)
+        cost += 1 + len(info.segments)
+    return DescribeLogsResponse(found, health=context.health())
 
-    def _describe(self, topic: str, partition_id: PartitionId, segments: bool) -> LogInfo:
-        partitions = self._context.partitions
-        try:
-            return log_info(partitions.local(partition_id), segments)
-        except FlyqError as error:
-            self._metrics.item_error("describe_logs", error.code)
-            return LogInfo(
-                topic_id=partition_id.topic_id,
-                partition=partition_id.partition,
-                topic=topic,
-                health=error.message[:1000],
-                **refusal(self._context, partition_id, error),
-            )
+
+def _describe_named(
+    context: LogContext, image: MetadataImage, refs: list[PartitionRef], segments: bool
+) -> list[LogInfo]:
+    """Describe the named partitions in order. There is no paging, so segments are omitted beyond a limit."""
+    found: list[LogInfo] = []
+    left = _SEGMENTS_AT_ONCE
+    for ref in refs:
+        name = name_of_id(image, ref.topic_id) or ""
+        found.append(_describe(context, name, PartitionId(ref.topic_id, ref.partition), segments and left > 0))
+        left -= len(found[-1].segments)
+    return found
+
+
+def _describe(context: LogContext, topic: str, partition_id: PartitionId, segments: bool) -> LogInfo:
+    partitions = context.partitions
+    try:
+        return log_info(partitions.local(partition_id), segments)
+    except FlyqError as error:
+        context.metrics.item_error("describe_logs", error.code)
+        return LogInfo(
+            topic_id=partition_id.topic_id,
+            partition=partition_id.partition,
+            topic=topic,
+            health=error.message[:1000],
+            **refusal(context, partition_id, error),
+        )
 
 
 def log_info(partition: ServedPartition, segments: bool) -> LogInfo:
@@ -170,36 +171,32 @@ def _position(after: list[Any] | None) -> tuple[str, int] | None:
     return after[0], after[1]
 
 
-class DeleteRecordsHandler:
-    """Advances log start offsets, and responds once they are durable."""
+async def delete_records(
+    context: LogContext, request: ServiceRequest[DeleteRecordsRequest]
+) -> Reply[DeleteRecordsResponse]:
+    """Advance log start offsets, and respond once they are durable.
 
-    def __init__(self, context: LogContext) -> None:
-        self._context = context
-        self._partitions = context.partitions
-        self._metrics = context.metrics
+    Process the partitions sequentially, each atomically, and return their results in order.
+    """
+    message = request.message
+    deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+    results = [await _delete(context, wanted, deadline) for wanted in message.partitions]
+    return Reply(DeleteRecordsResponse(results))
 
-    async def __call__(self, request: ServiceRequest[DeleteRecordsRequest]) -> Reply[DeleteRecordsResponse]:
-        """Process the partitions sequentially, each atomically, and return their results in order."""
-        message = request.message
-        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
-        results = [await self._delete(wanted, deadline) for wanted in message.partitions]
-        return Reply(DeleteRecordsResponse(results))
 
-    async def _delete(self, wanted: DeleteRecordsPartition, deadline: float) -> DeleteRecordsResult:
+async def _delete(context: LogContext, wanted: DeleteRecordsPartition, deadline: float) -> DeleteRecordsResult:
+    try:
+        partition: ServedPartition = context.partitions.get(PartitionId(wanted.topic_id, wanted.partition))
+        if is_internal(partition.topic):
+            raise InternalTopic(f"topic {partition.topic} is internal; its records cannot be deleted")
+        before = partition.high_watermark if wanted.before_offset < 0 else wanted.before_offset
         try:
-            partition: ServedPartition = self._partitions.get(PartitionId(wanted.topic_id, wanted.partition))
-            if is_internal(partition.topic):
-                raise InternalTopic(f"topic {partition.topic} is internal; its records cannot be deleted")
-            before = partition.high_watermark if wanted.before_offset < 0 else wanted.before_offset
-            try:
-                async with asyncio.timeout_at(deadline):
-                    start = await partition.delete_records(before)
-            except TimeoutError:
-                raise RequestTimedOut(
-                    "the deletion timed out and may take effect; check the log start offset"
-                ) from None
-        except FlyqError as error:
-            self._metrics.item_error("delete_records", error.code)
-            fields = refusal(self._context, PartitionId(wanted.topic_id, wanted.partition), error)
-            return DeleteRecordsResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)
-        return DeleteRecordsResult(topic_id=wanted.topic_id, partition=wanted.partition, log_start_offset=start)
+            async with asyncio.timeout_at(deadline):
+                start = await partition.delete_records(before)
+        except TimeoutError:
+            raise RequestTimedOut("the deletion timed out and may take effect; check the log start offset") from None
+    except FlyqError as error:
+        context.metrics.item_error("delete_records", error.code)
+        fields = refusal(context, PartitionId(wanted.topic_id, wanted.partition), error)
+        return DeleteRecordsResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)
+    return DeleteRecordsResult(topic_id=wanted.topic_id, partition=wanted.partition, log_start_offset=start)

@@ -34,70 +34,69 @@ PAGE_LOOKED_AT = 5_000
 _REASON_CHARACTERS = 1_000
 
 
-class DescribePartitionsHandler:
-    """Describes partitions from the metadata, with follower progress for those that this broker leads."""
+def describe_partitions(
+    context: LogContext, request: ServiceRequest[DescribePartitionsRequest]
+) -> Reply[DescribePartitionsResponse]:
+    """Describe partitions from the metadata, with follower progress for those that this broker leads.
 
-    def __init__(self, context: LogContext) -> None:
-        self._context = context
+    Return one page, ordered by topic name and partition. Raises if a named topic is invalid or unknown.
+    """
+    message = request.message
+    image = context.image()
+    found: list[PartitionDescription] = []
+    page: Position | None = None
+    for looked_at, (topic, state) in enumerate(select_partitions(image, message.topics, message.after), start=1):
+        if not message.led_only or state.leader == context.broker_id:
+            description = _describe(context, image, topic, state, message.unhealthy_only)
+            if description is not None:
+                found.append(description)
+        if len(found) >= PAGE_PARTITIONS or looked_at >= PAGE_LOOKED_AT:
+            page = [topic.name, state.partition]
+            break
+    return Reply(DescribePartitionsResponse(image.index, found, page))
 
-    def __call__(self, request: ServiceRequest[DescribePartitionsRequest]) -> Reply[DescribePartitionsResponse]:
-        """Return one page, ordered by topic name and partition. Raises if a named topic is invalid or unknown."""
-        message = request.message
-        image = self._context.image()
-        found: list[PartitionDescription] = []
-        page: Position | None = None
-        for looked_at, (topic, state) in enumerate(select_partitions(image, message.topics, message.after), start=1):
-            if not message.led_only or state.leader == self._context.broker_id:
-                description = self._describe(image, topic, state, message.unhealthy_only)
-                if description is not None:
-                    found.append(description)
-            if len(found) >= PAGE_PARTITIONS or looked_at >= PAGE_LOOKED_AT:
-                page = [topic.name, state.partition]
-                break
-        return Reply(DescribePartitionsResponse(image.index, found, page))
 
-    def _describe(
-        self, image: MetadataImage, topic: TopicState, state: PartitionState, unhealthy_only: bool
-    ) -> PartitionDescription | None:
-        """Describe a partition, or return None if it is healthy and `unhealthy_only` is set."""
-        context = self._context
-        high = end = -1
-        offline = ""
-        lags: Lags = {}
-        if state.leader == context.broker_id:
-            lags = context.follower_lag(state.id)
-            try:
-                partition = context.partitions.get(state.id)
-                high, end = partition.high_watermark, partition.log_end_offset
-            except FlyqError:  # only an offline log is a problem, not a leader that is still starting
-                reason = context.partitions.offline.get(state.id)
-                offline = reason.message if reason is not None else ""
-        min_insync = image.min_insync(state)
-        problems = partition_problems(image, state, min_insync, lags, offline=offline)
-        if state.reassignment is not None:
-            problems += reassignment_problems(image, state, context.copies(state.id))
-        if unhealthy_only and not problems:
-            return None
-        return PartitionDescription(
-            topic=topic.name,
-            topic_id=state.topic_id,
-            partition=state.partition,
-            leader=state.leader,
-            leader_epoch=state.leader_epoch,
-            partition_epoch=state.partition_epoch,
-            replicas=list(state.replicas),
-            isr=list(state.isr),
-            elr=list(state.elr),
-            min_insync=min_insync,
-            recovery_epoch=state.recovery_epoch,
-            data_loss_possible=state.data_loss_possible,
-            high_watermark=high,
-            log_end_offset=end,
-            followers=[_follower(image, state, b, lags) for b in state.replicas if b != state.leader],
-            problems=[Problem(kind, reason[:_REASON_CHARACTERS]) for kind, reason in problems],
-            adding=list(state.adding),
-            removing=list(state.removing),
-        )
+def _describe(
+    context: LogContext, image: MetadataImage, topic: TopicState, state: PartitionState, unhealthy_only: bool
+) -> PartitionDescription | None:
+    """Describe a partition, or return None if it is healthy and `unhealthy_only` is set."""
+    high = end = -1
+    offline = ""
+    lags: Lags = {}
+    if state.leader == context.broker_id:
+        lags = context.follower_lag(state.id)
+        try:
+            partition = context.partitions.get(state.id)
+            high, end = partition.high_watermark, partition.log_end_offset
+        except FlyqError:  # only an offline log is a problem, not a leader that is still starting
+            reason = context.partitions.offline.get(state.id)
+            offline = reason.message if reason is not None else ""
+    min_insync = image.min_insync(state)
+    problems = partition_problems(image, state, min_insync, lags, offline=offline)
+    if state.reassignment is not None:
+        problems += reassignment_problems(image, state, context.copies(state.id))
+    if unhealthy_only and not problems:
+        return None
+    return PartitionDescription(
+        topic=topic.name,
+        topic_id=state.topic_id,
+        partition=state.partition,
+        leader=state.leader,
+        leader_epoch=state.leader_epoch,
+        partition_epoch=state.partition_epoch,
+        replicas=list(state.replicas),
+        isr=list(state.isr),
+        elr=list(state.elr),
+        min_insync=min_insync,
+        recovery_epoch=state.recovery_epoch,
+        data_loss_possible=state.data_loss_possible,
+        high_watermark=high,
+        log_end_offset=end,
+        followers=[_follower(image, state, b, lags) for b in state.replicas if b != state.leader],
+        problems=[Problem(kind, reason[:_REASON_CHARACTERS]) for kind, reason in problems],
+        adding=list(state.adding),
+        removing=list(state.removing),
+    )
 
 
 def _follower(image: MetadataImage, state: PartitionState, broker: int, lags: Lags) -> FollowerInfo:
@@ -131,39 +130,30 @@ def _position(after: Position | None) -> tuple[str, int]:
     return name, number
 
 
-class ElectLeadersHandler:
-    """Elects preferred leaders (M8)."""
+async def elect_leaders(
+    controller: ClusterController, request: ServiceRequest[ElectLeadersRequest]
+) -> Reply[ElectLeadersResponse]:
+    """Elect preferred leaders (M8).
 
-    def __init__(self, controller: ClusterController) -> None:
-        self._controller = controller
-
-    async def __call__(self, request: ServiceRequest[ElectLeadersRequest]) -> Reply[ElectLeadersResponse]:
-        """Return one result per partition, in order. An error affects only its own partition."""
-        message = request.message
-        results = await self._controller.elect(message.partitions, message.timeout_ms, dry_run=message.validate_only)
-        return Reply(ElectLeadersResponse(results))
-
-
-class RecoverPartitionHandler:
-    """Performs an unclean recovery (M5)."""
-
-    def __init__(self, controller: ClusterController) -> None:
-        self._controller = controller
-
-    async def __call__(self, request: ServiceRequest[RecoverPartitionRequest]) -> Reply[RecoverPartitionResponse]:
-        """Raises as `ClusterController.recover`."""
-        message = request.message
-        epoch = await self._controller.recover(message, request.peer.principal)
-        return Reply(RecoverPartitionResponse(message.broker_id, epoch))
+    Return one result per partition, in order. An error affects only its own partition.
+    """
+    message = request.message
+    results = await controller.elect(message.partitions, message.timeout_ms, dry_run=message.validate_only)
+    return Reply(ElectLeadersResponse(results))
 
 
-class AcknowledgeLossHandler:
-    """Clears a partition's `data_loss_possible`."""
+async def recover_partition(
+    controller: ClusterController, request: ServiceRequest[RecoverPartitionRequest]
+) -> Reply[RecoverPartitionResponse]:
+    """Perform an unclean recovery (M5). Raises as `ClusterController.recover`."""
+    message = request.message
+    epoch = await controller.recover(message, request.peer.principal)
+    return Reply(RecoverPartitionResponse(message.broker_id, epoch))
 
-    def __init__(self, controller: ClusterController) -> None:
-        self._controller = controller
 
-    async def __call__(self, request: ServiceRequest[AcknowledgeLossRequest]) -> Reply[AcknowledgeLossResponse]:
-        """Raises as `ClusterController.acknowledge_loss`."""
-        message = request.message
-        return Reply(AcknowledgeLossResponse(await self._controller.acknowledge_loss(message)))
+async def acknowledge_loss(
+    controller: ClusterController, request: ServiceRequest[AcknowledgeLossRequest]
+) -> Reply[AcknowledgeLossResponse]:
+    """Clear a partition's `data_loss_possible`. Raises as `ClusterController.acknowledge_loss`."""
+    message = request.message
+    return Reply(AcknowledgeLossResponse(await controller.acknowledge_loss(message)))

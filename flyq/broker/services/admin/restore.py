@@ -23,15 +23,18 @@ from flyq.records.header import NO_PRODUCER, check_batch, parse_header, stamp_pr
 from flyq.replica.partition import Partition
 
 
-class RestoreTopicHandler:
-    """Creates a topic for a restore, and later marks the restore as complete. Both steps are idempotent."""
+class RestoreHandlers:
+    """Creates the topics of a backup and appends their records."""
 
     def __init__(self, cluster: ClusterContext, logs: LogContext) -> None:
-        self._context = cluster
+        self._cluster = cluster
+        self._logs = logs
         self._proposer = Proposer(cluster)
         self._topics = TopicController(cluster, logs.partitions)
+        self._in_flight: dict[PartitionId, asyncio.Future[Any]] = {}
 
-    async def __call__(self, request: ServiceRequest[b.RestoreTopicRequest]) -> Reply[b.RestoreTopicResponse]:
+    async def topic(self, request: ServiceRequest[b.RestoreTopicRequest]) -> Reply[b.RestoreTopicResponse]:
+        """Create a topic for a restore, or mark the restore as complete. Both steps are idempotent."""
         message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         await self._proposer.refresh(deadline)
@@ -40,13 +43,13 @@ class RestoreTopicHandler:
         command = AlterTopicConfigs(
             message.complete, remove=[RESTORE_INCOMPLETE], expected={RESTORED_FROM: message.backup_id}
         )
-        topic = self._context.image().topic_by_id(message.complete)
+        topic = self._cluster.image().topic_by_id(message.complete)
         if not message.validate_only and (topic is None or RESTORE_INCOMPLETE in topic.configs):
             await self._proposer.propose(command, deadline=deadline)
         return Reply(b.RestoreTopicResponse(message.complete))
 
     async def _create(self, message: b.RestoreTopicRequest, deadline: float) -> int:
-        image = self._context.image()
+        image = self._cluster.image()
         existing = image.topic(message.topic.name)
         if existing is not None and existing.configs.get(RESTORED_FROM) == message.backup_id:
             return existing.topic_id
@@ -58,31 +61,24 @@ class RestoreTopicHandler:
         markers = {RESTORED_FROM: message.backup_id, RESTORE_INCOMPLETE: "true"}
         return (await self._topics.create(topic, deadline, markers=markers)).topic_id
 
-
-class RestoreRecordsHandler:
-    """Appends only at the log end, so a repeated or concurrent request never duplicates records."""
-
-    def __init__(self, context: LogContext) -> None:
-        self._context = context
-        self._in_flight: dict[PartitionId, asyncio.Future[Any]] = {}
-
-    async def __call__(self, request: ServiceRequest[b.RestoreRecordsRequest]) -> Reply[b.RestoreRecordsResponse]:
+    async def records(self, request: ServiceRequest[b.RestoreRecordsRequest]) -> Reply[b.RestoreRecordsResponse]:
+        """Append only at the log end, so that a repeated or concurrent request never duplicates records."""
         message = request.message
         partition_id = PartitionId(message.topic_id, message.partition)
-        batches = await asyncio.get_running_loop().run_in_executor(self._context.workers, _prepare, request.payload)
+        batches = await asyncio.get_running_loop().run_in_executor(self._logs.workers, _prepare, request.payload)
         try:
             async with asyncio.timeout(message.timeout_ms / 1000):
                 end = await self._append(partition_id, message, request.payload, batches)
         except TimeoutError:
             raise RequestTimedOut("the restored records were not replicated in time") from None
         except FlyqError as error:
-            raise explained(self._context, partition_id, error) from None
+            raise explained(self._logs, partition_id, error) from None
         return Reply(b.RestoreRecordsResponse(next_offset=end))
 
     async def _append(
         self, partition_id: PartitionId, message: b.RestoreRecordsRequest, data: memoryview, batches: Batches
     ) -> int:
-        partition = self._context.partitions.get(partition_id)
+        partition = self._logs.partitions.get(partition_id)
         if not isinstance(partition, Partition) or not partition.config.restoring:
             raise InvalidRequest(f"topic {partition.topic} is not being restored")
         end = partition.log_end_offset

@@ -66,73 +66,59 @@ for _name in ("sticky-key-hash", "key-hash", "round-robin", "kafka-murmur2", "ka
     PARTITIONERS.register(_name, _name)
 
 
-class _AdminHandler:
+class TopicHandlers:
     """Changes a request's topics concurrently. Errors are returned per topic and do not affect the other topics."""
-
-    api = ""
 
     def __init__(self, context: ClusterContext, partitions: Partitions) -> None:
         self._controller = TopicController(context, partitions)
         self._metrics = context.metrics
 
+    async def create(self, request: ServiceRequest[CreateTopicsRequest]) -> Reply[TopicsResponse]:
+        """Create topics, and respond once every new partition is writable."""
+        message = request.message
+        deadline = _deadline(message.timeout_ms)
+        return await self._each(
+            "create_topics",
+            message.topics,
+            lambda topic: topic.name,
+            lambda topic: self._controller.create(topic, deadline, dry_run=message.validate_only),
+        )
+
+    async def delete(self, request: ServiceRequest[DeleteTopicsRequest]) -> Reply[TopicsResponse]:
+        """Delete topics, and respond once this broker has stopped serving their partitions."""
+        message = request.message
+        deadline = _deadline(message.timeout_ms)
+        return await self._each(
+            "delete_topics",
+            message.topics,
+            lambda name: name,
+            lambda name: self._controller.delete(name, deadline, message.ids.get(name)),
+        )
+
+    async def alter(self, request: ServiceRequest[AlterTopicsRequest]) -> Reply[TopicsResponse]:
+        """Alter topics, and respond once the changes are in effect on this broker."""
+        message = request.message
+        deadline = _deadline(message.timeout_ms)
+        return await self._each(
+            "alter_topics",
+            message.topics,
+            lambda topic: topic.name,
+            lambda topic: self._controller.alter(topic, deadline, dry_run=message.validate_only),
+        )
+
     async def _each(
-        self, items: Sequence[T], name_of: Callable[[T], str], change: Callable[[T], Awaitable[Change]]
+        self, api: str, items: Sequence[T], name_of: Callable[[T], str], change: Callable[[T], Awaitable[Change]]
     ) -> Reply[TopicsResponse]:
         async def one(item: T) -> TopicResult:
             name = name_of(item)
             try:
                 done = await change(item)
             except FlyqError as error:
-                self._metrics.item_error(self.api, error.code)
+                self._metrics.item_error(api, error.code)
                 return TopicResult(name=name, **error_fields(error))
             return TopicResult(name=name, topic_id=done.topic_id, partitions=done.partitions)
 
         return Reply(TopicsResponse(await asyncio.gather(*map(one, items))))
-
-
-class CreateTopicsHandler(_AdminHandler):
-    """Creates topics, and responds once every new partition is writable."""
-
-    api = "create_topics"
-
-    async def __call__(self, request: ServiceRequest[CreateTopicsRequest]) -> Reply[TopicsResponse]:
-        message = request.message
-        deadline = _deadline(message.timeout_ms)
-        return await self._each(
-            message.topics,
-            lambda topic: topic.name,
-            lambda topic: self._controller.create(topic, deadline, dry_run=message.validate_only),
-        )
-
-
-class DeleteTopicsHandler(_AdminHandler):
-    """Deletes topics, and responds once this broker has stopped serving their partitions."""
-
-    api = "delete_topics"
-
-    async def __call__(self, request: ServiceRequest[DeleteTopicsRequest]) -> Reply[TopicsResponse]:
-        message = request.message
-        deadline = _deadline(message.timeout_ms)
-        return await self._each(
-            message.topics,
-            lambda name: name,
-            lambda name: self._controller.delete(name, deadline, message.ids.get(name)),
-        )
-
-
-class AlterTopicsHandler(_AdminHandler):
-    """Alters topics, and responds once the changes are in effect on this broker."""
-
-    api = "alter_topics"
-
-    async def __call__(self, request: ServiceRequest[AlterTopicsRequest]) -> Reply[TopicsResponse]:
-        message = request.message
-        deadline = _deadline(message.timeout_ms)
-        return await self._each(
-            message.topics,
-            lambda topic: topic.name,
-            lambda topic: self._controller.alter(topic, deadline, dry_run=message.validate_only),
-        )
 
 
 def _deadline(timeout_ms: int) -> float:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from flyq.broker.cluster.producer_owners import check_owner, id_for, number_of
-from flyq.broker.services.producer_ids import InitProducerIdHandler
+from flyq.broker.services.producer_ids import ProducerIds, init_producer_id
 from flyq.metadata.commands.commands import RegisterBroker, encode_command
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
@@ -84,7 +85,7 @@ async def test_ids_have_owners_once_every_broker_knows_of_them(
     """An upgrade, broker by broker: until its end ids are what older brokers understand."""
     consensus = world.cluster.consensus = Consensus(OWNERS_LEVEL, SECURITY_LEVEL)
     world.configure(image=lambda: consensus.machine.image)
-    handler = InitProducerIdHandler(world.cluster)
+    handler = partial(init_producer_id, world.cluster, ProducerIds(world.cluster))
 
     async def ask(*identity: int, user: str = "ann") -> tuple[int, int]:
         request = make_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest(*identity))

@@ -222,7 +222,7 @@ async def test_history_remembers_and_answers(monkeypatch: pytest.MonkeyPatch) ->
     wanted = request(apis.DESCRIBE_HISTORY, DescribeHistoryRequest(groups=True))
     async with asyncio.timeout(20):
         while True:
-            answer: Any = (await history(wanted)).message
+            answer: Any = (await history.describe(wanted)).message
             if len(answer.samples) > 2 and answer.groups[0].trend:
                 break
             await asyncio.sleep(0.01)
@@ -231,7 +231,7 @@ async def test_history_remembers_and_answers(monkeypatch: pytest.MonkeyPatch) ->
     assert [one.at_ms for one in answer.samples] == sorted(one.at_ms for one in answer.samples)
     assert (answer.groups[0].lag, answer.groups[0].lag_ms, answer.groups[0].trend[-1]) == (7, 1500, 7)
     newest = request(apis.DESCRIBE_HISTORY, DescribeHistoryRequest(since_ms=answer.samples[-1].at_ms, events=False))
-    assert (await history(newest)).message.samples[0] == answer.samples[-1]  # type: ignore[attr-defined]
+    assert (await history.describe(newest)).message.samples[0] == answer.samples[-1]  # type: ignore[attr-defined]
 
 
 async def test_whoever_leads_a_partition_now_tells_how_its_lag_went_before() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -11,17 +12,18 @@ import pytest
 
 from flyq.broker.services.admin import partitions as handlers
 from flyq.broker.services.admin.cluster import (
-    AlterConfigsHandler,
-    DescribeClusterHandler,
-    DescribeConfigsHandler,
-    DescribeRaftHandler,
-    TransferRaftHandler,
+    CountCache,
+    alter_configs,
+    describe_cluster,
+    describe_configs,
+    describe_raft,
+    transfer_raft,
 )
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.admin.partitions import (
-    DescribePartitionsHandler,
-    ElectLeadersHandler,
-    RecoverPartitionHandler,
+    describe_partitions,
+    elect_leaders,
+    recover_partition,
 )
 from flyq.metadata.commands.commands import AlterClusterConfigs, ElectPreferred, UncleanRecover
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic
@@ -50,9 +52,11 @@ def ask(world: Any, make_request: Any) -> Callable[..., Any]:
     def ask(handler: Any, message: c.Message) -> Any:
         api = next(api for api in apis.APIS.values() if api.request is type(message))
         request = make_request(api, decode_message(api.request, encode_message(message)))
-        if handler in (AlterConfigsHandler, ElectLeadersHandler, RecoverPartitionHandler):
-            return handler(ClusterController(world.cluster, world.logs.partitions))(request)
-        return handler(world.logs if handler is DescribePartitionsHandler else world.cluster)(request)
+        if handler in (alter_configs, elect_leaders, recover_partition):
+            return handler(ClusterController(world.cluster, world.logs.partitions), request)
+        if handler is describe_cluster:
+            return handler(world.cluster, CountCache(), request)
+        return handler(world.logs if handler is describe_partitions else world.cluster, request)
 
     return ask
 
@@ -79,7 +83,7 @@ def lost(cluster: MetadataCluster) -> tuple[int, int]:
 def test_the_cluster(cluster: MetadataCluster, ask: Any) -> None:
     cluster.create(partitions=3)
     cluster.fence(3)
-    found = told(ask(DescribeClusterHandler, c.DescribeClusterRequest()))
+    found = told(ask(describe_cluster, c.DescribeClusterRequest()))
     assert (found.cluster_id, found.controller, found.topics, found.partitions) == ("c", 1, 1, 3)
     assert (found.leaderless, found.under_min_isr, found.under_replicated) == (0, 0, 3)
     assert [(b.broker_id, b.fenced, b.replicas, b.in_sync) for b in found.brokers] == [
@@ -92,7 +96,7 @@ def test_the_cluster(cluster: MetadataCluster, ask: Any) -> None:
 
 
 def test_the_counts_follow_the_image(cluster: MetadataCluster, world: Any, make_request: Any) -> None:
-    handler = DescribeClusterHandler(world.cluster)
+    handler = partial(describe_cluster, world.cluster, CountCache())
     request = make_request(apis.DESCRIBE_CLUSTER, c.DescribeClusterRequest())
     assert handler(request).message.partitions == 0
     cluster.create(partitions=2)
@@ -108,7 +112,7 @@ def test_partitions_with_what_the_leader_knows(
     served.append(b"x", b"y", b"z")
     other = next(b for b in mine.replicas if b != 1)
     world.logs.follower_lag = lambda partition: {other: (1, 2, 4.0)} if partition == mine.id else {}
-    found = told(ask(DescribePartitionsHandler, c.DescribePartitionsRequest(["orders"]))).partitions
+    found = told(ask(describe_partitions, c.DescribePartitionsRequest(["orders"]))).partitions
     assert [p.partition for p in found] == [0, 1, 2]
     led = found[mine.partition]
     assert (led.high_watermark, led.log_end_offset, led.min_insync) == (3, 3, 2)
@@ -119,9 +123,9 @@ def test_partitions_with_what_the_leader_knows(
         if elsewhere is not led:
             assert elsewhere.high_watermark == -1
             assert [f.lag_records for f in elsewhere.followers] == [-1, -1]
-    only = told(ask(DescribePartitionsHandler, c.DescribePartitionsRequest(led_only=True))).partitions
+    only = told(ask(describe_partitions, c.DescribePartitionsRequest(led_only=True))).partitions
     assert [p.partition for p in only] == [mine.partition]
-    unhealthy = told(ask(DescribePartitionsHandler, c.DescribePartitionsRequest(unhealthy_only=True))).partitions
+    unhealthy = told(ask(describe_partitions, c.DescribePartitionsRequest(unhealthy_only=True))).partitions
     assert [p.partition for p in unhealthy] == [mine.partition]
 
 
@@ -129,7 +133,7 @@ def test_a_log_that_cannot_be_used_is_told(cluster: MetadataCluster, world: Any,
     topic = cluster.create(partitions=3)
     mine = next(p for p in topic.partitions if p.leader == 1)
     world.partitions.offline[PartitionId(topic.topic_id, mine.partition)] = e.CorruptLog("damaged at 12")
-    [found] = told(ask(DescribePartitionsHandler, c.DescribePartitionsRequest(unhealthy_only=True))).partitions
+    [found] = told(ask(describe_partitions, c.DescribePartitionsRequest(unhealthy_only=True))).partitions
     assert [(p.kind, "damaged at 12" in p.reason) for p in found.problems] == [("offline", True)]
 
 
@@ -144,7 +148,7 @@ def test_pages_hold_every_partition_once(
     after, pages = None, 0
     while True:
         request = c.DescribePartitionsRequest(["c", "b", "a"] if named else None, after)
-        page = told(ask(DescribePartitionsHandler, request))
+        page = told(ask(describe_partitions, request))
         seen += [(p.topic, p.partition) for p in page.partitions]
         pages, after = pages + 1, page.next_page
         if after is None:
@@ -156,38 +160,38 @@ def test_pages_hold_every_partition_once(
 def test_a_page_after_a_topic_that_is_gone(cluster: MetadataCluster, ask: Any) -> None:
     for name in ("a", "c"):
         cluster.create(name)
-    page = told(ask(DescribePartitionsHandler, c.DescribePartitionsRequest(after=["b", 7])))
+    page = told(ask(describe_partitions, c.DescribePartitionsRequest(after=["b", 7])))
     assert [p.topic for p in page.partitions] == ["c"]
 
 
 @pytest.mark.parametrize("after", [["a", -1], [1, "a"], ["a", "b"]])
 def test_a_place_that_is_none(cluster: MetadataCluster, ask: Any, after: list[Any]) -> None:
     with pytest.raises(e.InvalidRequest, match="after"):
-        ask(DescribePartitionsHandler, c.DescribePartitionsRequest(after=after))
+        ask(describe_partitions, c.DescribePartitionsRequest(after=after))
 
 
 def test_an_unknown_topic(cluster: MetadataCluster, ask: Any) -> None:
     with pytest.raises(e.UnknownTopic):
-        ask(DescribePartitionsHandler, c.DescribePartitionsRequest(["nosuch"]))
+        ask(describe_partitions, c.DescribePartitionsRequest(["nosuch"]))
 
 
 async def test_the_topic_of_offsets_is_looked_at_by_name_and_not_changed(cluster: MetadataCluster, ask: Any) -> None:
     cluster.create()
     with pytest.raises(e.UnknownTopic):
-        ask(DescribePartitionsHandler, c.DescribePartitionsRequest([OFFSETS_TOPIC]))
+        ask(describe_partitions, c.DescribePartitionsRequest([OFFSETS_TOPIC]))
     cluster.do(AlterClusterConfigs({"min.insync.replicas": "3"}, []))
     cluster.do(CreateOffsetsTopic(2))
     cluster.fence(3)
-    found = told(ask(DescribePartitionsHandler, c.DescribePartitionsRequest(["orders", OFFSETS_TOPIC]))).partitions
+    found = told(ask(describe_partitions, c.DescribePartitionsRequest(["orders", OFFSETS_TOPIC]))).partitions
     assert [(p.topic, p.partition) for p in found] == [(OFFSETS_TOPIC, 0), (OFFSETS_TOPIC, 1), ("orders", 0)]
     own = found[0]
     assert (own.replicas, own.isr, [p.kind for p in own.problems]) == ([1, 2, 3], [1, 2], ["under-replicated"])
-    everything = told(ask(DescribePartitionsHandler, c.DescribePartitionsRequest())).partitions
+    everything = told(ask(describe_partitions, c.DescribePartitionsRequest())).partitions
     assert [p.topic for p in everything] == ["orders"]
-    [refused] = told(await ask(ElectLeadersHandler, c.ElectLeadersRequest([c.Election(own.topic_id, 0)]))).partitions
+    [refused] = told(await ask(elect_leaders, c.ElectLeadersRequest([c.Election(own.topic_id, 0)]))).partitions
     assert refused.error == e.InternalTopic.code
     with pytest.raises(e.InternalTopic):
-        await ask(RecoverPartitionHandler, recovery(cluster, 1, topic_id=own.topic_id))
+        await ask(recover_partition, recovery(cluster, 1, topic_id=own.topic_id))
 
 
 # -- electing ---------------------------------------------------------------------------------------------
@@ -199,14 +203,14 @@ async def test_leadership_goes_back_to_the_first_replicas(cluster: MetadataClust
     cluster.fence(away)
     cluster.unfence(away)
     wanted = [c.Election(topic.topic_id, n) for n in range(3)]
-    refused = told(await ask(ElectLeadersHandler, c.ElectLeadersRequest(wanted[:1]))).partitions[0]
+    refused = told(await ask(elect_leaders, c.ElectLeadersRequest(wanted[:1]))).partitions[0]
     assert refused.error == e.NotEnoughReplicas.code
     assert f"broker {away}, the preferred replica, cannot lead now: it is not in sync" in refused.message
     cluster.set_isr(list(cluster.state().replicas))
-    dry = told(await ask(ElectLeadersHandler, c.ElectLeadersRequest(wanted, validate_only=True))).partitions
+    dry = told(await ask(elect_leaders, c.ElectLeadersRequest(wanted, validate_only=True))).partitions
     assert [r.changed for r in dry] == [True, False, False]
     assert cluster.state().leader != away
-    done = told(await ask(ElectLeadersHandler, c.ElectLeadersRequest(wanted))).partitions
+    done = told(await ask(elect_leaders, c.ElectLeadersRequest(wanted))).partitions
     assert [(r.changed, r.error) for r in done] == [(True, 0), (False, 0), (False, 0)]
     assert done[0].leader == cluster.state().leader == away
     assert done[0].leader_epoch == cluster.state().leader_epoch
@@ -225,7 +229,7 @@ async def test_an_impaired_broker_is_not_elected(world: Any, ask: Any, disk: str
     cluster.set_disk_state(first, **{disk: True})
     cluster.set_isr(list(cluster.state().replicas))
     request = c.ElectLeadersRequest([c.Election(topic.topic_id, 0)], validate_only=dry_run)
-    [refused] = told(await ask(ElectLeadersHandler, request)).partitions
+    [refused] = told(await ask(elect_leaders, request)).partitions
     assert (refused.error, refused.changed) == (e.NotEnoughReplicas.code, False)
     assert f"broker {first}, the preferred replica, cannot lead now: it has a full or stalled disk" in refused.message
 
@@ -241,7 +245,7 @@ async def test_what_cannot_be_elected(cluster: MetadataCluster, ask: Any) -> Non
         c.Election(99, 0),
     ]
     before = len(cluster.proposed)
-    results = told(await ask(ElectLeadersHandler, c.ElectLeadersRequest(wanted))).partitions
+    results = told(await ask(elect_leaders, c.ElectLeadersRequest(wanted))).partitions
     assert [r.error for r in results] == [
         e.NotEnoughReplicas.code, e.FencedLeaderEpoch.code, e.UnknownPartition.code, e.UnknownTopicId.code,
     ]  # fmt: skip
@@ -264,7 +268,7 @@ async def test_an_election_that_comes_too_late(
         return await propose(command)
 
     monkeypatch.setattr(cluster, "propose", late)
-    [result] = told(await ask(ElectLeadersHandler, c.ElectLeadersRequest([c.Election(topic.topic_id, 0)]))).partitions
+    [result] = told(await ask(elect_leaders, c.ElectLeadersRequest([c.Election(topic.topic_id, 0)]))).partitions
     assert result.error == e.NotEnoughReplicas.code and "changed concurrently" in result.message
 
 
@@ -292,10 +296,10 @@ async def test_an_audited_recovery(cluster: MetadataCluster, ask: Any, caplog: p
     _, behind = lost(cluster)
     wanted = recovery(cluster, behind)
     before = cluster.state()
-    dry = told(await ask(RecoverPartitionHandler, msgspec.structs.replace(wanted, validate_only=True)))
+    dry = told(await ask(recover_partition, msgspec.structs.replace(wanted, validate_only=True)))
     assert cluster.state() == before
     with caplog.at_level(logging.WARNING, "flyq.audit"):
-        done = told(await ask(RecoverPartitionHandler, wanted))
+        done = told(await ask(recover_partition, wanted))
     state = cluster.state()
     assert (done.leader, done.leader_epoch) == (behind, state.leader_epoch) == (state.leader, dry.leader_epoch)
     assert (state.isr, state.data_loss_possible, state.recovery_epoch) == ((behind,), True, state.leader_epoch)
@@ -326,14 +330,14 @@ async def test_recovery_is_compare_and_set(
     _, behind = lost(cluster)
     before = cluster.state()
     with pytest.raises(error):
-        await ask(RecoverPartitionHandler, recovery(cluster, behind, **change))
+        await ask(recover_partition, recovery(cluster, behind, **change))
     assert cluster.state() == before
 
 
 async def test_a_partition_with_a_leader_is_not_recovered(cluster: MetadataCluster, ask: Any) -> None:
     cluster.create()
     with pytest.raises(e.MetadataConflict, match="does not need recovery"):
-        await ask(RecoverPartitionHandler, recovery(cluster, 1))
+        await ask(recover_partition, recovery(cluster, 1))
 
 
 # -- configurations ---------------------------------------------------------------------------------------
@@ -351,20 +355,20 @@ async def test_cluster_wide_configurations(cluster: MetadataCluster, world: Any,
     world.cluster.topic_defaults = {"retention.ms": "1000", "segment.ms": "5"}
     cluster.create()
     wanted = c.AlterConfigsRequest({"retention.ms": "1h", "min.insync.replicas": "3"})
-    dry = told(await ask(AlterConfigsHandler, msgspec.structs.replace(wanted, validate_only=True)))
+    dry = told(await ask(alter_configs, msgspec.structs.replace(wanted, validate_only=True)))
     assert dry.configs == {"retention.ms": "3600000", "min.insync.replicas": "3"}
     assert dict(cluster.image.configs) == {}
-    assert told(await ask(AlterConfigsHandler, wanted)).configs == dry.configs == dict(cluster.image.configs)
+    assert told(await ask(alter_configs, wanted)).configs == dry.configs == dict(cluster.image.configs)
     topic = cluster.image.topic("orders")
     assert topic is not None and cluster.image.min_insync(topic.partitions[0]) == 3
-    found = told(ask(DescribeConfigsHandler, c.DescribeConfigsRequest())).configs
+    found = told(ask(describe_configs, c.DescribeConfigsRequest())).configs
     assert (found["retention.ms"].value, found["retention.ms"].origin) == ("3600000", "cluster")
     assert (found["segment.ms"].value, found["segment.ms"].origin) == ("5", "broker")
     assert found["segment.bytes"].origin == "default"
     back = c.AlterConfigsRequest(remove_configs=["retention.ms"], expected={"retention.ms": "3600000"})
-    assert told(await ask(AlterConfigsHandler, back)).configs == {"min.insync.replicas": "3"}
+    assert told(await ask(alter_configs, back)).configs == {"min.insync.replicas": "3"}
     with pytest.raises(e.MetadataConflict, match=r"retention\.ms"):
-        await ask(AlterConfigsHandler, back)
+        await ask(alter_configs, back)
     assert sum(isinstance(command, AlterClusterConfigs) for command in cluster.proposed) == 2
 
 
@@ -378,7 +382,7 @@ async def test_cluster_wide_configurations(cluster: MetadataCluster, world: Any,
 )
 async def test_wrong_configurations(cluster: MetadataCluster, ask: Any, configs: dict[str, str], told_of: str) -> None:
     with pytest.raises(e.InvalidConfig, match=told_of):
-        await ask(AlterConfigsHandler, c.AlterConfigsRequest(configs))
+        await ask(alter_configs, c.AlterConfigsRequest(configs))
 
 
 # -- Raft -------------------------------------------------------------------------------------------------
@@ -386,11 +390,11 @@ async def test_wrong_configurations(cluster: MetadataCluster, ask: Any, configs:
 
 async def test_raft_of_one(world: Any, ask: Any) -> None:
     world.cluster.consensus = MetadataCluster(1)
-    found = told(ask(DescribeRaftHandler, c.DescribeRaftRequest()))
+    found = told(ask(describe_raft, c.DescribeRaftRequest()))
     assert (found.role, found.leader, found.applied, found.has_lease) == ("leader", 1, 1, True)
     assert [(v.node_id, v.matched) for v in found.voters] == [(1, 1)]
-    assert told(await ask(TransferRaftHandler, c.TransferRaftRequest(1))).leader == 1
+    assert told(await ask(transfer_raft, c.TransferRaftRequest(1))).leader == 1
     with pytest.raises(e.InvalidRequest, match="only one node"):
-        await ask(TransferRaftHandler, c.TransferRaftRequest())
+        await ask(transfer_raft, c.TransferRaftRequest())
     with pytest.raises(e.UnknownBroker, match="broker 1 is the only node"):
-        await ask(TransferRaftHandler, c.TransferRaftRequest(2))
+        await ask(transfer_raft, c.TransferRaftRequest(2))

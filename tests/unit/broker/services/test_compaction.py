@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable
 from typing import Any
 
-from flyq.broker.services.admin.compaction import DescribeCompactionHandler, RunCompactionHandler
+from flyq.broker.services.admin.compaction import describe_compaction, run_compaction
 from flyq.model.errors import InternalTopic, NotReady, UnknownTopic, UnknownTopicId
 from flyq.model.messages import compaction as k
 from flyq.model.messages.core import PartitionRef
@@ -14,37 +13,37 @@ from flyq.protocol import apis
 from flyq.protocol.request import Request
 
 
-async def ask(handler: Any, request: Request) -> Any:
-    result = handler(request)
-    return (await result if inspect.isawaitable(result) else result).message
-
-
 async def test_flyqs_own_topics_keep_themselves_small(
     world: Any, partition: Any, make_request: Callable[..., Request]
 ) -> None:
     request = make_request(apis.DESCRIBE_COMPACTION, k.DescribeCompactionRequest(partitions=[PartitionRef(1, 0)]))
-    [info] = (await ask(DescribeCompactionHandler(world.logs), request)).partitions
+    [info] = (await describe_compaction(world.logs, request)).message.partitions
     assert (info.state, info.error) == ("not-compacted", 0)
     assert "is internal" in info.reason
     request = make_request(apis.RUN_COMPACTION, k.RunCompactionRequest([PartitionRef(1, 0), PartitionRef(7, 0)]))
-    own, unknown = (await ask(RunCompactionHandler(world.logs), request)).partitions
+    own, unknown = (await run_compaction(world.logs, request)).message.partitions
     assert own.error in (InternalTopic.code, NotReady.code)
     assert unknown.error == UnknownTopicId.code
 
 
 async def test_pages_and_names(world: Any, make_request: Callable[..., Request]) -> None:
-    handler = DescribeCompactionHandler(world.logs)
     world.add_topic("big", 5, partitions=1200)
     seen: list[int] = []
     after = None
     for _ in range(3):
-        found = await ask(handler, make_request(apis.DESCRIBE_COMPACTION, k.DescribeCompactionRequest(after=after)))
+        found = (
+            await describe_compaction(
+                world.logs, make_request(apis.DESCRIBE_COMPACTION, k.DescribeCompactionRequest(after=after))
+            )
+        ).message
         seen += [info.partition for info in found.partitions]
         after = found.next_page
     assert seen == list(range(1200))
     assert after is None
     try:
-        await ask(handler, make_request(apis.DESCRIBE_COMPACTION, k.DescribeCompactionRequest(["nope"])))
+        await describe_compaction(
+            world.logs, make_request(apis.DESCRIBE_COMPACTION, k.DescribeCompactionRequest(["nope"]))
+        )
     except UnknownTopic as error:
         assert "nope" in error.message
     else:

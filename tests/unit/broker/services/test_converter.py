@@ -39,7 +39,7 @@ def batch(offset: int, size: int = 200, codec: str = "none") -> bytes:
 
 def fetch(handler: FetchHandler, partitions: int = 1, **fields: Any) -> Any:
     wanted = [FetchPartition(1, number, 0, 2 * MIB) for number in range(partitions)]
-    return handler(ServiceRequest(Peer("127.0.0.1:1"), FetchRequest(wanted, 60_000, **fields)))
+    return handler.fetch(ServiceRequest(Peer("127.0.0.1:1"), FetchRequest(wanted, 60_000, **fields)))
 
 
 def offsets(reply: Reply) -> list[int]:
@@ -127,7 +127,7 @@ async def test_a_batch_that_conversion_enlarges_obeys_the_limits(handler, make_p
     for number in range(2):
         make_partition(1, number).append(native)
     request = FetchRequest([FetchPartition(1, n, 0, len(native)) for n in range(2)], formats=(2,))
-    reply = await settled(handler(ServiceRequest(Peer("127.0.0.1:1"), request)))
+    reply = await settled(handler.fetch(ServiceRequest(Peer("127.0.0.1:1"), request)))
     first, second = (result.size for result in reply.message.partitions)
     assert (first > len(native), second) == (True, 0)
 
@@ -142,7 +142,7 @@ async def test_a_response_reaches_the_record_after_empty_batches(
         holes = [bytes(hole_batch(offset, offset, 0)) for offset in range(empty)]
         make_partition(1, number).append(*holes, *[batch(empty + n) for n in range(2 * records)])
     request = FetchRequest([FetchPartition(1, n, 0, 100) for n in range(partitions)], formats=(magic,))
-    reply = await settled(handler(ServiceRequest(Peer("127.0.0.1:1"), request)))
+    reply = await settled(handler.fetch(ServiceRequest(Peer("127.0.0.1:1"), request)))
     data = b"".join(reply.payload)
     assert [record.offset for record in read_records(data)] == [empty] * records
     headers = [header for _, header in iter_headers(data)]
@@ -157,7 +157,7 @@ async def test_large_batches_wait_without_delaying_other_conversions(handler, ma
     budget.LARGE.request(lambda: True)
     try:
         large = [fetch(handler) for _ in range(10)]
-        small = handler(ServiceRequest(Peer("127.0.0.1:1"), FetchRequest([FetchPartition(2, 0)])))
+        small = handler.fetch(ServiceRequest(Peer("127.0.0.1:1"), FetchRequest([FetchPartition(2, 0)])))
         assert offsets(await asyncio.wait_for(small, 30)) == [0]
         assert not any(future.done() for future in large)
     finally:

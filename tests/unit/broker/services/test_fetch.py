@@ -27,7 +27,7 @@ def handler(world: Any) -> FetchHandler:
 @pytest.fixture
 def fetch(handler: FetchHandler, make_request: Any) -> Callable[..., Any]:
     def call(*partitions: m.FetchPartition, **fields: Any) -> Any:
-        return handler(make_request(apis.FETCH, m.FetchRequest(list(partitions), **fields)))
+        return handler.fetch(make_request(apis.FETCH, m.FetchRequest(list(partitions), **fields)))
 
     return call
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from flyq.broker.services import metadata
-from flyq.broker.services.metadata import DescribeTopicsHandler, MetadataHandler
+from flyq.broker.services.metadata import describe_metadata, describe_topics
 from flyq.model.errors import InvalidName, UnknownTopic
 from flyq.model.messages import core as m
 from flyq.protocol import apis
@@ -24,7 +24,7 @@ def test_pages_hold_all_topics_once(
     seen: list[str] = []
     after, pages = "", 0
     while True:
-        answer = MetadataHandler(world.cluster)(make_request(apis.METADATA, m.MetadataRequest(wanted, after))).message
+        answer = describe_metadata(world.cluster, make_request(apis.METADATA, m.MetadataRequest(wanted, after))).message
         seen += [topic.name for topic in answer.topics]
         assert sum(len(t.partitions) for t in answer.topics) < 5 + 4
         pages, after = pages + 1, answer.next_page
@@ -37,7 +37,7 @@ def test_pages_hold_all_topics_once(
 def test_missing_topics_do_not_fail_the_others(world: Any, make_request: Any) -> None:
     world.add_topic("orders", 5, 2)
     request = m.MetadataRequest(["order", "orders", "a b"])
-    answer = MetadataHandler(world.cluster)(make_request(apis.METADATA, request)).message
+    answer = describe_metadata(world.cluster, make_request(apis.METADATA, request)).message
     assert [t.error for t in answer.topics] == [UnknownTopic.code, 0, InvalidName.code]
     assert "orders" in answer.topics[0].message
     assert [p.leader for p in answer.topics[1].partitions] == [1, 1]
@@ -46,19 +46,20 @@ def test_missing_topics_do_not_fail_the_others(world: Any, make_request: Any) ->
 
 def test_the_address_is_the_one_that_the_client_dialed_or_the_advertised_one(world: Any, make_request: Any) -> None:
     ask = make_request(apis.METADATA, m.MetadataRequest([]))
-    assert MetadataHandler(world.cluster)(ask).message.brokers == [m.BrokerInfo(1, "localhost", 7171)]
+    assert describe_metadata(world.cluster, ask).message.brokers == [m.BrokerInfo(1, "localhost", 7171)]
     world.cluster.advertised = ("b.example", 9)
-    assert MetadataHandler(world.cluster)(ask).message.brokers == [m.BrokerInfo(1, "b.example", 9)]
+    assert describe_metadata(world.cluster, ask).message.brokers == [m.BrokerInfo(1, "b.example", 9)]
 
 
 def test_descriptions_page_too(world: Any, make_request: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metadata, "PAGE_DESCRIPTIONS", 2)
     for n in range(3):
         world.add_topic(f"t{n}", n + 1)
-    handler = DescribeTopicsHandler(world.cluster)
-    first = handler(make_request(apis.DESCRIBE_TOPICS, m.DescribeTopicsRequest())).message
+    first = describe_topics(world.cluster, make_request(apis.DESCRIBE_TOPICS, m.DescribeTopicsRequest())).message
     assert ([t.name for t in first.topics], first.next_page) == (["t0", "t1"], "t1")
-    second = handler(make_request(apis.DESCRIBE_TOPICS, m.DescribeTopicsRequest(after="t1"))).message
+    second = describe_topics(
+        world.cluster, make_request(apis.DESCRIBE_TOPICS, m.DescribeTopicsRequest(after="t1"))
+    ).message
     assert ([t.name for t in second.topics], second.next_page) == (["t2"], "")
 
 

@@ -46,7 +46,7 @@ def produce(handler: ProduceHandler, make_request: Any) -> Callable[..., Any]:
     def call(*batches: bytes | bytearray, ids: list[tuple[int, int]] | None = None, **fields: Any) -> Any:
         where = ids or [(1, 0)] * len(batches)
         parts = [m.ProducePartition(t, p, len(data)) for (t, p), data in zip(where, batches, strict=True)]
-        return handler(make_request(apis.PRODUCE, m.ProduceRequest(parts, **fields), b"".join(batches)))
+        return handler.produce(make_request(apis.PRODUCE, m.ProduceRequest(parts, **fields), b"".join(batches)))
 
     return call
 
@@ -106,7 +106,7 @@ async def test_acks_0_reports_the_wrong_leader_when_a_batch_needs_a_worker(
     message = m.ProduceRequest([m.ProducePartition(1, n, len(data)) for n, data in enumerate(batches)], 0)
     request = make_request(apis.PRODUCE, message, b"".join(batches))
     request.peer.forward = False
-    pending = handler(request)
+    pending = handler.produce(request)
     with pytest.raises(error):
         await pending
     assert len(partitions[1 - refused].produced) == 1
@@ -187,8 +187,8 @@ async def test_internal_topics_are_not_written(make_partition: Any, produce: Any
 async def test_sizes_must_add_up(partition: Any, handler: Any, make_request: Any) -> None:
     request = m.ProduceRequest([m.ProducePartition(1, 0, 5), m.ProducePartition(1, 0, 5)])
     with pytest.raises(InvalidRequest, match="10 bytes"):
-        handler(make_request(apis.PRODUCE, request, b"x" * 11))
-    assert handler(make_request(apis.PRODUCE, m.ProduceRequest([]), b"")).message.partitions == []
+        handler.produce(make_request(apis.PRODUCE, request, b"x" * 11))
+    assert handler.produce(make_request(apis.PRODUCE, m.ProduceRequest([]), b"")).message.partitions == []
 
 
 async def test_checks_in_a_worker_keep_the_order(partition: Any, produce: Any) -> None:

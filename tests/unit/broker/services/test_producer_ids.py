@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
 
-from flyq.broker.services.producer_ids import InitProducerIdHandler, ProducerIds
+from flyq.broker.services.producer_ids import ProducerIds, init_producer_id
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, OutcomeUnknown
 from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
@@ -85,7 +86,7 @@ async def test_an_unknown_outcome_costs_a_block(world: Any, consensus: Consensus
 
 
 async def test_the_handler(world: Any, consensus: Consensus, make_request: MakeRequest) -> None:
-    handler = InitProducerIdHandler(world.cluster)
+    handler = partial(init_producer_id, world.cluster, ProducerIds(world.cluster))
 
     async def ask(*identity: int) -> Any:
         return (await handler(make_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest(*identity)))).message
