@@ -13,8 +13,8 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 from bench.options import Options
-from bench.runner import Unavailable
 from bench.systems.kafka import Kafka
+from bench.systems.programs import Unavailable
 from bench.systems.system import running
 from tests.kafka_compat.results import compare, load_differences, load_recording, save_recording
 from tests.kafka_compat.scenarios import SCENARIOS, ScenarioFailed, run_scenario
