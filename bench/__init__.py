@@ -1,1 +1,1 @@
-"""Benchmarks of FlyQ, compared with the limits of the machine: `python -m bench --help`."""
+"""FlyQ's benchmarks; see docs/benchmarks/method.md."""

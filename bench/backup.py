@@ -15,14 +15,15 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.flyq_cluster import FlyqCluster
+from bench.flyq_cluster import FlyqCluster, running_cluster
 from bench.moves import copy_seconds, fill
-from bench.process import memory_mib
+from bench.options import Options
+from bench.process import cpu_seconds, memory_mib
 from flyq.client.api import connect
 from flyq.model.limits import MIB
 from flyq.model.units import parse_size
 
-# ru_maxrss would include the memory of the parent process.
+# Runs `flyq`, then prints its CPU time and peak memory. ru_maxrss would include the parent process's memory.
 _COMMAND = """
 import atexit, runpy, time
 peak = lambda: open("/proc/self/status").read().split("VmHWM:")[1].split()[0]
@@ -39,9 +40,10 @@ class Usage(NamedTuple):
     broker_mib: float
 
 
-async def command(cluster: FlyqCluster, *arguments: str) -> Usage:
+async def run_backup_command(cluster: FlyqCluster, *arguments: str) -> Usage:
     await asyncio.to_thread(os.sync)
-    before, began = cluster.cpu_seconds()[1], time.perf_counter()
+    [pid] = cluster.pids
+    before, began = cpu_seconds(pid), time.perf_counter()
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-c",
@@ -58,45 +60,39 @@ async def command(cluster: FlyqCluster, *arguments: str) -> Usage:
     if process.returncode:
         raise SystemExit(process.returncode)
     cpu, peak_kib = map(float, output.split()[-2:])
-    return Usage(seconds, cpu, cluster.cpu_seconds()[1] - before, peak_kib / 1024, memory_mib(cluster.pids[0], "VmHWM"))
+    return Usage(seconds, cpu, cpu_seconds(pid) - before, peak_kib / 1024, memory_mib(pid, "VmHWM"))
 
 
-def report(name: str, usage: Usage, fixed: Usage, mib: float, copied: float) -> None:
+def report(name: str, usage: Usage, fixed: Usage, mib: float, copy_time: float) -> None:
     net = max(usage.seconds - fixed.seconds, 1e-3)
-    print(f"{name}: {mib / usage.seconds:.0f} MiB/s, ratio {copied / usage.seconds:.2f} (target 0.5)")
-    print(f"  without the fixed {fixed.seconds:.2f} s: {mib / net:.0f} MiB/s, ratio {copied / net:.2f}")
+    print(f"{name}: {mib / usage.seconds:.0f} MiB/s, ratio {copy_time / usage.seconds:.2f} (target 0.5)")
+    print(f"  without the fixed {fixed.seconds:.2f} s: {mib / net:.0f} MiB/s, ratio {copy_time / net:.2f}")
     client, broker = (usage.command_cpu - fixed.command_cpu) * 1000 / mib, usage.broker_cpu * 1000 / mib
     print(f"  CPU per MiB: command {client:.2f} ms, broker {broker:.2f} ms")
     print(f"  peak memory: command {usage.command_mib:.0f} MiB, broker {usage.broker_mib:.0f} MiB")
 
 
 async def run(directory: Path, options: argparse.Namespace) -> None:
-    source, target = (FlyqCluster(directory / name, 1, False) for name in ("source", "target"))
     backup = str(directory / "backup")
-    try:
-        for cluster in source, target:
-            await cluster.launch()
-            await cluster.serving()
-        await command(source, "create", backup)
-        fixed = await command(source, "create", backup)
+    async with running_cluster(Options(directory)) as source, running_cluster(Options(directory)) as target:
+        await run_backup_command(source, "create", backup)
+        fixed = await run_backup_command(source, "create", backup)
         async with connect(source.address, client_id="bench") as client:
             await fill(client, "backup", options.size, options.partitions)
         segments = sorted(source.directory.glob("1/**/backup-*/*.log"))
         mib = sum(segment.stat().st_size for segment in segments) / MIB
-        copied = await asyncio.to_thread(copy_seconds, segments, directory)
-        print(f"copy: {mib / copied:.0f} MiB/s for {mib:.0f} MiB")
-        report("backup", await command(source, "create", backup), fixed, mib, copied)
-        report("verify and restore", await command(target, "restore", backup, "backup", "--yes"), fixed, mib, copied)
-    finally:
-        await source.kill()
-        await target.kill()
+        copy_time = await asyncio.to_thread(copy_seconds, segments, directory)
+        print(f"copy: {mib / copy_time:.0f} MiB/s for {mib:.0f} MiB")
+        report("backup", await run_backup_command(source, "create", backup), fixed, mib, copy_time)
+        restore = await run_backup_command(target, "restore", backup, "backup", "--yes")
+        report("verify and restore", restore, fixed, mib, copy_time)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--size", type=parse_size, default="1GiB", help="size of the topic")
     parser.add_argument("--partitions", type=int, default=4)
-    parser.add_argument("--directory", help="where to put the data")
+    parser.add_argument("--directory", help="data directory")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.directory) as directory:
         asyncio.run(run(Path(directory), options))

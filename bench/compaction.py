@@ -3,7 +3,7 @@
     python -m bench.compaction --size 100 --mib 64 --keys 50000 --directory /var/tmp
 
 Writes a log of random keys into a temporary directory, compacts it once, and prints MiB of log per second of wall time
-and of thread CPU time. `--keys-only N` measures only the key map.
+and of CPU time. `--keys-only N` measures only the key map.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from flyq.storage.log.log import Log
 
 
 def filled_log(directory: str, options: argparse.Namespace) -> Log:
-    """A log of `options.mib`, all of it sealed and below the high watermark."""
+    """Return a log of `options.mib` MiB whose segments are all sealed and below the high watermark."""
     config = TopicConfig(segment_bytes=64 * MIB, cleanup_policy="compact")
     log = Log.create(OsFileSystem(), f"{directory}/t-0", PartitionIdentity("c", 1, "t", 0), config, SystemClock())
     log.begin_epoch(1)
@@ -46,36 +46,35 @@ def filled_log(directory: str, options: argparse.Namespace) -> Log:
 
 
 def compact(log: Log, budget: int) -> None:
-    """One pass, and what it took."""
+    """Run one compaction pass and print its cost."""
     now_ms, size = 2**40, log.size_bytes
     count = len(log.compaction_view(now_ms).segments)
     began, cpu = time.perf_counter(), time.process_time()
-    done = log.begin_compaction(count, now_ms, budget=budget, salt=secrets.token_bytes(16), pace=lambda _: None)
-    done.learn()
-    for prepared in done.rewrite():
+    compaction = log.begin_compaction(count, now_ms, budget=budget, salt=secrets.token_bytes(16), pace=lambda _: None)
+    compaction.learn()
+    for prepared in compaction.rewrite():
         log.swap(prepared)
-    log.compacted(done, now_ms)
-    took, cpu = time.perf_counter() - began, time.process_time() - cpu
-    report = done.report
-    print(
-        f"{size / MIB:.0f} MiB, {report.records_before} records, {report.keys} keys: {size / MIB / took:.1f} MiB/s by "
-        f"the clock, {size / MIB / cpu:.1f} by CPU time, {cpu / report.records_before * 1e6:.2f} us a record; "
-        f"{log.size_bytes / MIB:.1f} MiB are left; {_peak()} MiB resident at most"
-    )
+    log.compacted(compaction, now_ms)
+    elapsed, cpu = time.perf_counter() - began, time.process_time() - cpu
+    report = compaction.report
+    print(f"{size / MIB:.0f} MiB, {report.records_before} records, {report.keys} keys")
+    print(f"{size / MIB / elapsed:.1f} MiB/s of wall time, {size / MIB / cpu:.1f} MiB/s of CPU time")
+    print(f"{cpu / report.records_before * 1e6:.2f} us of CPU time per record")
+    print(f"{log.size_bytes / MIB:.1f} MiB remain; peak memory {_peak_memory_mib()} MiB")
 
 
-def keys_only(count: int) -> None:
-    """The table of keys alone."""
-    found = KeyMap(0, slots_for(2**40, count), secrets.token_bytes(16))
+def measure_key_map(count: int) -> None:
+    """Measure only the key map."""
+    key_map = KeyMap(0, slots_for(2**40, count), secrets.token_bytes(16))
     cpu = time.process_time()
     for first in range(0, count, 1000):
-        found.put({b"customer-%012d" % n: n for n in range(first, min(first + 1000, count))})
+        key_map.put({b"customer-%012d" % n: n for n in range(first, min(first + 1000, count))})
     cpu = time.process_time() - cpu
-    took = f"{cpu / count * 1e6:.2f} us each; {_peak()} MiB resident at most"
-    print(f"{len(found)} keys in {found.size / MIB:.0f} MiB, {took}")
+    cost = f"{cpu / count * 1e6:.2f} us/key; peak memory {_peak_memory_mib()} MiB"
+    print(f"{len(key_map)} keys in {key_map.size / MIB:.0f} MiB, {cost}")
 
 
-def _peak() -> int:
+def _peak_memory_mib() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024
 
 
@@ -90,7 +89,7 @@ def main() -> None:
     parser.add_argument("--keys-only", type=int, metavar="N", help="measure only the key map")
     options = parser.parse_args()
     if options.keys_only:
-        keys_only(options.keys_only)
+        measure_key_map(options.keys_only)
         return
     with tempfile.TemporaryDirectory(dir=options.directory) as directory:
         log = filled_log(directory, options)

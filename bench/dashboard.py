@@ -16,14 +16,14 @@ TARGET_SECONDS = 2.0
 
 async def kill_a_leader(browser: Browser, cluster: ProcessCluster) -> float:
     """Kill the leader of `orders` and return the seconds until another broker's dashboard reports it."""
-    victim = await cluster.leader("orders")
-    other = next(node for node in cluster.nodes.values() if node.node_id != victim.node_id)
+    leader = await cluster.leader("orders")
+    other = next(node for node in cluster.nodes.values() if node.node_id != leader.node_id)
     await browser.open("about:blank")
     await browser.open(f"http://{other.address}/ui/#/")
     await browser.until("document.querySelector('main')?.innerText.includes('Everything is healthy')")
     began = time.monotonic()
-    await victim.kill()
-    await browser.until(f"document.querySelector('.reasons')?.innerText.includes('broker {victim.node_id}')")
+    await leader.kill()
+    await browser.until(f"document.querySelector('.reasons')?.innerText.includes('broker {leader.node_id}')")
     return time.monotonic() - began
 
 

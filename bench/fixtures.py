@@ -40,7 +40,7 @@ def plugin_listing() -> float:
         return time.perf_counter() - start
 
 
-def lifetime(server: FlyqBroker | FlyqCluster, records: bool = False) -> float:
+def start_and_stop(server: FlyqBroker | FlyqCluster, records: bool = False) -> float:
     start = time.perf_counter()
     with server:
         if records:
@@ -62,9 +62,9 @@ def main() -> None:
     print(f"{'milliseconds':<42}{'first':>10}{'median':>10}{'maximum':>10}")
     report("import the plugin, including flyq", plugin_import, runs // 10 + 1)
     report("pytest lists the installed files", plugin_listing, runs // 10 + 1)
-    report("start and stop a broker", lambda: lifetime(FlyqBroker()), runs)
-    report("the same with a topic, a write and a read", lambda: lifetime(FlyqBroker(), records=True), runs)
-    report("start and stop a cluster", lambda: lifetime(FlyqCluster()), runs // 25 + 1)
+    report("start and stop a broker", lambda: start_and_stop(FlyqBroker()), runs)
+    report("the same with a topic, a write and a read", lambda: start_and_stop(FlyqBroker(), records=True), runs)
+    report("start and stop a cluster", lambda: start_and_stop(FlyqCluster()), runs // 25 + 1)
 
 
 if __name__ == "__main__":

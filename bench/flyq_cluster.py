@@ -1,20 +1,20 @@
-"""Run a FlyQ cluster in subprocesses with default settings, using `flyq admin cluster init` and `flyq serve`."""
+"""Run FlyQ brokers in subprocesses with default settings: one with `flyq dev`, or several with `flyq serve`."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import datetime
+import os
 import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 
-from bench.flyq_server import FlyqServer, broker_environment, running
 from bench.options import Options
-from bench.process import Child, cpu_seconds, memory_mib
+from bench.process import Child
 from deploy.cluster_help import free_ports
 from flyq.app.new_cluster import make_plan, write_cluster
 from flyq.client.api import connect
@@ -24,111 +24,98 @@ from flyq.model.messages.core import MetadataRequest, MetadataResponse
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 
-_START_SECONDS = 60.0
-_PAUSE = 0.02
+_START_TIMEOUT_SECONDS = 120.0
+_RETRY_SECONDS = 0.02
 
 
 class FlyqCluster:
-    """Running brokers, numbered from 1. `address` names all of them."""
+    """Brokers numbered from 1. After `start`, `address` and `kafka_address` are their bootstrap servers."""
 
-    def __init__(
-        self, directory: Path, size: int, peer_tls: bool, kafka: bool = False, accelerator: bool = True
-    ) -> None:
-        self.directory = directory
-        ports = free_ports(4 * size)
-        self._kafka_ports = dict(enumerate(ports[3 * size :], 1)) if kafka else {}
-        self.kafka_address = ",".join(f"127.0.0.1:{port}" for port in self._kafka_ports.values())
-        self._accelerator = accelerator
-        each = [":".join(map(str, ports[at : at + 3])) for at in range(0, 3 * size, 3)]
-        plan = make_plan([f"{n}@127.0.0.1:{p}" for n, p in enumerate(each, 1)], peer_tls=peer_tls, security=False)
-        write_cluster(OsFileSystem(), str(directory), plan, datetime.datetime.now(datetime.UTC))
-        self.address = plan.bootstrap_servers
-        self.brokers = {broker.member.broker_id: broker.client for broker in plan.brokers}
+    def __init__(self, options: Options) -> None:
+        """Write the brokers' configuration into `options.directory`."""
+        self.directory = options.directory
+        self.addresses: dict[int, str] = {}
+        self._options = options
         self._children: dict[int, Child] = {}
+        count = options.nodes
+        ports = free_ports(4 * count)
+        self._kafka_ports = dict(enumerate(ports[3 * count :], 1)) if options.kafka_listener else {}
+        self.kafka_address = ",".join(f"127.0.0.1:{port}" for port in self._kafka_ports.values())
+        if count > 1:
+            members = [f"{n + 1}@127.0.0.1:{':'.join(map(str, ports[3 * n : 3 * n + 3]))}" for n in range(count)]
+            plan = make_plan(members, peer_tls=options.peer_tls, security=False)
+            write_cluster(OsFileSystem(), str(self.directory), plan, datetime.datetime.now(datetime.UTC))
+            self.addresses = {broker.member.broker_id: broker.client for broker in plan.brokers}
 
-    async def launch(self, *, apart: bool = False) -> None:
-        """Execute all brokers; do not wait for them. `apart`: see `Child.start`."""
-        environment = broker_environment(self._accelerator)
-        for broker in self.brokers:
-            config = str(self.directory / str(broker) / "flyq.toml")
-            log = self.directory / f"{broker}.log"
-            command = [sys.executable, "-m", "flyq", "serve", "-c", config]
-            if self._kafka_ports:
-                command += ["--kafka-port", str(self._kafka_ports[broker])]
-            self._children[broker] = await Child.start(*command, log=log, environment=environment, apart=apart)
-
-    async def serving(self) -> None:
-        """Wait until every broker answers and knows every other one. Raises `RuntimeError`."""
-        deadline = time.perf_counter() + _START_SECONDS
-        for broker, address in self.brokers.items():
-            while len(await _known_brokers(address)) < len(self.brokers):
-                if time.perf_counter() > deadline:
-                    log = (self.directory / f"{broker}.log").read_text()[-2000:]
-                    raise RuntimeError(f"broker {broker} does not serve within {_START_SECONDS:g} s: {log}")
-                await asyncio.sleep(_PAUSE)
-
-    async def leader_of(self, topic: str) -> int:
-        """Who leads its partition 0. Raises `RuntimeError` when nobody does."""
-        async with _connection(self.address.partition(",")[0]) as connection:
-            answer = await connection.call(apis.METADATA, MetadataRequest([topic]), MetadataResponse, timeout=30)
-        leader = answer.topics[0].partitions[0].leader
-        if leader is None:
-            raise RuntimeError(f"nobody leads {topic}: {answer.topics[0].partitions[0].why}")
-        return leader
+    @property
+    def address(self) -> str:
+        return ",".join(self.addresses.values())
 
     @property
     def pids(self) -> list[int]:
-        """All processes."""
         return [child.pid for child in self._children.values()]
 
-    def cpu_seconds(self) -> dict[int, float]:
-        """CPU time of each broker so far, all threads, user and system."""
-        return {broker: cpu_seconds(child.pid) for broker, child in self._children.items()}
+    async def start(self, *, new_session: bool = False) -> None:
+        """Start the brokers and wait until each knows all the others. For `new_session`, see `Child.start`."""
+        if self._options.nodes == 1:
+            await self._launch(1, new_session, "dev", "--port", "0", "--data-dir", str(self.directory / "1"))
+            self.addresses[1] = await self._children[1].read_line("FlyQ is ready at ", _START_TIMEOUT_SECONDS)
+            return
+        for broker in self.addresses:
+            await self._launch(broker, new_session, "serve", "-c", str(self.directory / str(broker) / "flyq.toml"))
+        deadline = time.perf_counter() + _START_TIMEOUT_SECONDS
+        for broker, address in self.addresses.items():
+            while await _count_known_brokers(address) < len(self.addresses):
+                if time.perf_counter() > deadline:
+                    log = self._children[broker].log_tail()
+                    raise RuntimeError(f"broker {broker} was not ready within {_START_TIMEOUT_SECONDS:g} s: {log}")
+                await asyncio.sleep(_RETRY_SECONDS)
 
-    def memory_mib(self) -> dict[int, float]:
-        """Resident memory of each broker now."""
-        return {broker: memory_mib(child.pid) for broker, child in self._children.items()}
+    async def _launch(self, broker: int, new_session: bool, *arguments: str) -> None:
+        # FlyQ's variables are removed so that the defaults apply, except for the choice of accelerator.
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("FLYQ_")}
+        if disabled := os.environ.get("FLYQ_NO_EXTENSIONS") if self._options.accelerator else "1":
+            environment["FLYQ_NO_EXTENSIONS"] = disabled
+        command = [sys.executable, "-m", "flyq", *arguments]
+        if self._kafka_ports:
+            command += ["--kafka-port", str(self._kafka_ports[broker])]
+        log = self.directory / f"{broker}.log"
+        self._children[broker] = await Child.start(*command, log=log, environment=environment, new_session=new_session)
 
     async def stop(self) -> None:
-        """Stop one after the other: of those that stop at once some wait for another that takes over their partitions.
-        Raises `RuntimeError` when one does not end well."""
+        """Stop the brokers one at a time, because a controlled shutdown waits for another broker to become leader."""
         children, self._children = self._children, {}
-        codes = [await child.stop(60) for child in children.values()]
-        if any(codes):
-            raise RuntimeError(f"brokers ended with {codes}; see {self.directory}")
+        statuses = [await child.stop(60) for child in children.values()]
+        if any(statuses):
+            raise RuntimeError(f"the brokers exited with statuses {statuses}; see {self.directory}")
 
-    async def kill(self, *brokers: int) -> None:
-        """End these, or all, as a crash would."""
-        children = [self._children.pop(broker) for broker in brokers or tuple(self._children)]
-        await asyncio.gather(*(child.kill() for child in children))
+    async def kill(self) -> None:
+        children, self._children = self._children, {}
+        await asyncio.gather(*(child.kill() for child in children.values()))
 
 
-@asynccontextmanager
-async def _connection(address: str) -> AsyncIterator[ClientConnection]:
+async def request_metadata(address: str, topics: list[str], timeout: float) -> MetadataResponse:
+    """Send one metadata request to one broker, on a new connection."""
     host, _, port = address.rpartition(":")
-    connection = await ClientConnection.open(host, int(port), client_id="bench", timeout=5)
-    try:
-        yield connection
-    finally:
-        await connection.aclose()
+    async with aclosing(await ClientConnection.open(host, int(port), client_id="bench", timeout=5)) as connection:
+        return await connection.call(apis.METADATA, MetadataRequest(topics), MetadataResponse, timeout=timeout)
 
 
-async def _known_brokers(address: str) -> set[int]:
-    """Those that the broker at `address` can name an address of; none while it does not answer."""
+async def _count_known_brokers(address: str) -> int:
+    """Return how many brokers' addresses one broker knows, or 0 if it does not respond."""
     try:
-        async with _connection(address) as connection:
-            answer = await connection.call(apis.METADATA, MetadataRequest([]), MetadataResponse, timeout=5)
+        response = await request_metadata(address, [], timeout=5)
     except FlyqError:
-        return set()
-    return {broker.broker_id for broker in answer.brokers if broker.port}
+        return 0
+    return sum(1 for broker in response.brokers if broker.port)
 
 
-async def first_record(address: str, topic: str, replicas: int) -> None:
-    """Make a topic of one partition and have one record acknowledged in it, as soon as the cluster takes them."""
+async def produce_first_record(address: str, topic: str, replicas: int) -> None:
+    """Create a topic with one partition and produce one record, retrying until the cluster accepts both."""
     while True:
         try:
             async with connect(address, client_id="bench") as client:
-                with contextlib.suppress(TopicExists):  # of an attempt before that was not answered
+                with contextlib.suppress(TopicExists):  # an earlier attempt succeeded, but its response was lost
                     await client.admin.create_topics({topic: {"num_partitions": 1, "replication_factor": replicas}})
                 async with client.producer(acks="all") as producer:
                     await producer.send_and_wait(topic, b"hello")
@@ -136,40 +123,18 @@ async def first_record(address: str, topic: str, replicas: int) -> None:
         except FlyqError as error:
             if not error.retriable:
                 raise
-            await asyncio.sleep(_PAUSE)
+            await asyncio.sleep(_RETRY_SECONDS)
 
 
 @asynccontextmanager
-async def made(options: Options) -> AsyncIterator[FlyqCluster]:
-    """A new cluster that nobody has started; what runs at the end is ended, and the data removed."""
-    with tempfile.TemporaryDirectory(
-        prefix="flyq-bench-", dir=options.directory, ignore_cleanup_errors=True
-    ) as directory:
-        cluster = FlyqCluster(
-            Path(directory), options.nodes, options.peer_tls, options.kafka_listener, options.accelerator
-        )
+async def running_cluster(options: Options, *, new_session: bool = False) -> AsyncIterator[FlyqCluster]:
+    """Start brokers in a temporary directory. On exit, stop them and remove their data."""
+    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.directory, ignore_cleanup_errors=True) as name:
+        cluster = FlyqCluster(options._replace(directory=Path(name)))
         try:
+            await cluster.start(new_session=new_session)
             yield cluster
         except BaseException:
             await cluster.kill()
             raise
         await cluster.stop()
-
-
-@asynccontextmanager
-async def running_system(options: Options) -> AsyncIterator[FlyqServer | FlyqCluster]:
-    """What `options` ask for: `flyq dev` or a cluster, on empty folders; or the broker that a quick run shares."""
-    if options.shared is not None:
-        yield await options.shared.get("flyq", lambda: running(options))
-        return
-    async with running(options) if options.nodes == 1 else running_cluster(options) as system:
-        yield system
-
-
-@asynccontextmanager
-async def running_cluster(options: Options) -> AsyncIterator[FlyqCluster]:
-    """A new cluster that serves."""
-    async with made(options) as cluster:
-        await cluster.launch()
-        await cluster.serving()
-        yield cluster

@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import Any
 
 from bench.stats import percentile
+from flyq.version import __version__
 
 _PACKAGES = ("uvloop", "cbor2", "msgspec", "fastcrc", "aiohttp", "cramjam")
 
 
 def describe_machine(directory: Path) -> dict[str, Any]:
-    """CPU, memory, system, the filesystem of `directory` with the time of one fdatasync on it, and the load before
-    the run: with others at work the figures are worth less."""
+    """Describe the CPU, memory, kernel, the file system of `directory`, and the load from other processes."""
     return {
         "cpu": _proc_field("/proc/cpuinfo", "model name") or platform.machine(),
         "cores": len(os.sched_getaffinity(0)),
@@ -31,9 +31,7 @@ def describe_machine(directory: Path) -> dict[str, Any]:
 
 
 def describe_versions() -> dict[str, str]:
-    """Of Python, FlyQ and what it stands on; `-` = not installed."""
-    from flyq.version import __version__
-
+    """Return the versions of Python, FlyQ and its dependencies; `-` means not installed."""
     versions = {"python": platform.python_version(), "flyq": __version__, "commit": _commit()}
     for name in _PACKAGES:
         try:
@@ -43,18 +41,18 @@ def describe_versions() -> dict[str, str]:
     return versions
 
 
-def fdatasync_ms(directory: Path, times: int = 50) -> float:
-    """Median time of an fdatasync after an append of 4 KiB."""
+def fdatasync_ms(directory: Path, repetitions: int = 50) -> float:
+    """Return the median duration of an fdatasync after appending 4 KiB."""
     path = directory / "bench-fdatasync"
     file = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_APPEND, 0o600)
     try:
-        found = []
-        for _ in range(times):
+        durations = []
+        for _ in range(repetitions):
             os.write(file, b"\0" * 4096)
             begin = time.perf_counter()
             os.fdatasync(file)
-            found.append(time.perf_counter() - begin)
-        return percentile(sorted(found), 0.5) * 1000
+            durations.append(time.perf_counter() - begin)
+        return percentile(sorted(durations), 0.5) * 1000
     finally:
         os.close(file)
         path.unlink()
@@ -69,19 +67,19 @@ def _proc_field(path: str, name: str) -> str:
 
 
 def _filesystem(directory: Path) -> str:
-    """Type of the filesystem that holds `directory`, from the longest mount point above it."""
-    best, kind = "", "unknown"
-    where = str(directory.resolve())
+    """Return the type of the file system that holds `directory`."""
+    longest_match, filesystem = "", "unknown"
+    path = str(directory.resolve())
     for line in Path("/proc/self/mounts").read_text().splitlines():
-        _, point, name, *_ = line.split()
-        inside = where == point or where.startswith(point.rstrip("/") + "/")
-        if inside and len(point) >= len(best):
-            best, kind = point, name
-    return kind
+        _, mount_point, name, *_ = line.split()
+        inside = path == mount_point or path.startswith(mount_point.rstrip("/") + "/")
+        if inside and len(mount_point) >= len(longest_match):
+            longest_match, filesystem = mount_point, name
+    return filesystem
 
 
 def _commit() -> str:
-    """Of the source tree, with a `+` when it has changes; `-` outside of one."""
+    """Return the current commit, with `+` if `flyq/` has uncommitted changes, or `-` outside a repository."""
     root = Path(__file__).parents[1]
 
     def git(*arguments: str) -> str:

@@ -14,8 +14,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from bench.flyq_cluster import FlyqCluster
-from bench.process import memory_mib
+from bench.flyq_cluster import FlyqCluster, running_cluster
+from bench.options import Options
+from bench.process import cpu_seconds, memory_mib
 from bench.stats import percentile
 from flyq.client.api import Client, connect
 from flyq.model.ids import TopicPartition
@@ -29,7 +30,7 @@ ROUNDS = 3
 
 
 def copy_seconds(segments: list[Path], directory: Path) -> float:
-    """The time to copy and flush the same files."""
+    """Return the time to copy and flush the same files."""
     with tempfile.TemporaryDirectory(dir=directory) as target:
         began = time.perf_counter()
         for segment in segments:
@@ -69,14 +70,14 @@ async def measure_rate(cluster: FlyqCluster, client: Client) -> None:
     mib = sum(segment.stat().st_size for segment in segments) / MIB
     copied = await asyncio.to_thread(copy_seconds, segments, cluster.directory)
     await asyncio.to_thread(os.sync)
-    cpu, began = cluster.cpu_seconds(), time.perf_counter()
+    cpu_before, began = list(map(cpu_seconds, cluster.pids)), time.perf_counter()
     await client.admin.reassign_partitions({PARTITION: [2]})
     while True:
         await asyncio.sleep(0.02)  # `wait_for_reassignments` polls too rarely to time a short move
         if not (await client.admin.describe_cluster()).reassigning and not await client.admin.list_reassignments():
             break
     moved = time.perf_counter() - began
-    sender, receiver = ((cluster.cpu_seconds()[broker] - cpu[broker]) * 1000 / mib for broker in (1, 2))
+    sender, receiver = ((cpu_seconds(cluster.pids[index]) - cpu_before[index]) * 1000 / mib for index in (0, 1))
     print(f"move {mib / moved:.0f} MiB/s, copy {mib / copied:.0f} MiB/s: ratio {copied / moved:.2f} (target 0.5)")
     print(f"CPU per MiB: sender {sender:.2f} ms, receiver {receiver:.2f} ms")
     sender, receiver = (memory_mib(pid, "VmHWM") for pid in cluster.pids[:2])
@@ -91,8 +92,8 @@ async def measure_latency(client: Client, throttle: int, seconds: float) -> None
         idle += await latencies(client, seconds)
         await client.admin.reassign_partitions({PARTITION: [3]}, throttle=throttle)
         moving += await latencies(client, seconds)
-        [running] = await client.admin.list_reassignments()
-        copied += (running.size_bytes or 0) - (running.remaining_bytes or 0)
+        [reassignment] = await client.admin.list_reassignments()
+        copied += (reassignment.size_bytes or 0) - (reassignment.remaining_bytes or 0)
         await client.admin.cancel_reassignments()
     before, during = (percentile(sorted(values), 0.99) * 1000 for values in (idle, moving))
     print(f"throttle {throttle / MIB:.0f} MiB/s: about {copied / MIB / seconds / ROUNDS:.0f} MiB/s copied")
@@ -100,17 +101,14 @@ async def measure_latency(client: Client, throttle: int, seconds: float) -> None
 
 
 async def run(directory: Path, options: argparse.Namespace) -> None:
-    cluster = FlyqCluster(directory, 3, options.peer_tls)
-    try:
-        await cluster.launch()
-        await cluster.serving()
-        async with connect(cluster.address, client_id="bench") as client:
-            await fill(client, PARTITION.topic, options.size)
-            await measure_rate(cluster, client)
-            if options.throttle:
-                await measure_latency(client, options.throttle, min(4.0, options.size / options.throttle / 3))
-    finally:
-        await cluster.kill()
+    async with (
+        running_cluster(Options(directory, nodes=3, peer_tls=options.peer_tls)) as cluster,
+        connect(cluster.address, client_id="bench") as client,
+    ):
+        await fill(client, PARTITION.topic, options.size)
+        await measure_rate(cluster, client)
+        if options.throttle:
+            await measure_latency(client, options.throttle, min(4.0, options.size / options.throttle / 3))
 
 
 def main() -> None:
@@ -118,7 +116,7 @@ def main() -> None:
     parser.add_argument("--size", type=parse_size, default="1GiB", help="size of the partition")
     parser.add_argument("--throttle", type=parse_size, default="20MiB", help="per second; 0 skips the latency part")
     parser.add_argument("--peer-tls", action=argparse.BooleanOptionalAction, default=True)
-    parser.add_argument("--directory", help="where to put the data")
+    parser.add_argument("--directory", help="data directory")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.directory) as directory:
         asyncio.run(run(Path(directory), options))

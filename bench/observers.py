@@ -38,18 +38,18 @@ async def run(directory: str, observers: int, rate: int, seconds: float) -> None
             await producer.send(PARTITION.topic, b"x", partition=0)
         await client.admin.reset_group_offsets("bench", {PARTITION: 1})
         controller = (await client.admin.describe_cluster()).controller
-        before = [await measure(cluster, client, each, seconds) for each in (0, rate)]
+        before = [await measure(cluster, client, changes, seconds) for changes in (0, rate)]
         added = await asyncio.gather(*(cluster.add_broker() for _ in range(observers)))
         await asyncio.sleep(1)  # startup work
-        after = [await measure(cluster, client, each, seconds) for each in (0, rate)]
+        after = [await measure(cluster, client, changes, seconds) for changes in (0, rate)]
         if controller is None or (await client.admin.describe_cluster()).controller != controller:
             raise SystemExit("the controller changed during the run; repeat it")
     rows = {
-        "controller, three brokers": [each[controller] for each in before],
+        "controller, three brokers": [cpu[controller] for cpu in before],
         "controller, per observer": [
             (b[controller] - a[controller]) / observers for a, b in zip(before, after, strict=True)
         ],
-        "observer": [mean(each[broker] for broker in added) for each in after],
+        "observer": [mean(cpu[broker] for broker in added) for cpu in after],
     }
     for name, (idle, busy) in rows.items():
         print(f"{name:26} idle {idle:6.2%} of a core, {(busy - idle) / rate * 1e3:5.2f} ms per change")
@@ -59,7 +59,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--observers", type=int, default=6)
     parser.add_argument("--rate", type=int, default=50, help="metadata changes per second")
-    parser.add_argument("--seconds", type=float, default=6, help="of each of the four measurements")
+    parser.add_argument("--seconds", type=float, default=6, help="duration of each of the four measurements")
     options = parser.parse_args()
     logging.disable(logging.WARNING)  # clients warn while the brokers start
     with tempfile.TemporaryDirectory() as directory:

@@ -10,17 +10,17 @@ from pathlib import Path
 from typing import BinaryIO
 
 _ROOT = Path(__file__).parents[1]
-_TICK = os.sysconf("SC_CLK_TCK")
+_TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 
 
 def cpu_seconds(pid: int) -> float:
-    """CPU time of a process with all its threads, user and system; the kernel counts by 10 ms."""
+    """Return a process's user and system CPU time over all threads, with a resolution of 10 ms."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / _TICK
+    return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND
 
 
 def memory_mib(pid: int, field: str = "VmRSS") -> float:
-    """Resident memory of a process now (`VmRSS`) or at its highest (`VmHWM`)."""
+    """Return a process's current (`VmRSS`) or peak (`VmHWM`) resident memory."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith(field + ":"):
             return int(line.split()[1]) / 1024
@@ -28,7 +28,7 @@ def memory_mib(pid: int, field: str = "VmRSS") -> float:
 
 
 class Child:
-    """A child process that says on its standard output when it is ready. Its standard error goes to `log`."""
+    """A child process whose standard error goes to a log file."""
 
     def __init__(self, process: asyncio.subprocess.Process, log: BinaryIO) -> None:
         self._process = process
@@ -41,35 +41,38 @@ class Child:
         *command: str,
         log: Path,
         environment: dict[str, str] | None = None,
-        silent: bool = False,
-        apart: bool = False,
+        log_stdout: bool = False,
+        new_session: bool = False,
     ) -> Child:
-        """Start a command. `silent`: its standard output goes to `log` too, and nobody asks for a `line`. `apart`: a
-        Ctrl-C in the terminal does not reach it."""
+        """Start a command in the repository's root.
+
+        `log_stdout` sends standard output to the log too, so `read_line` cannot be used. With `new_session`, Ctrl-C in
+        the terminal does not reach the process.
+        """
         file = log.open("ab")
         process = await asyncio.create_subprocess_exec(
             *command,
             stdin=asyncio.subprocess.DEVNULL,
-            stdout=file if silent else asyncio.subprocess.PIPE,
+            stdout=file if log_stdout else asyncio.subprocess.PIPE,
             stderr=file,
             env=environment,
             cwd=_ROOT,
-            start_new_session=apart,
+            start_new_session=new_session,
         )
         return cls(process, file)
 
     @property
-    def ended(self) -> bool:
-        """It runs no more."""
+    def exited(self) -> bool:
         return self._process.returncode is not None
 
     def log_tail(self) -> str:
-        """The end of its log."""
         return Path(self._log.name).read_text(errors="replace")[-2000:]
 
-    async def line(self, prefix: str, timeout: float) -> str:
-        """The rest of the first output line that begins with `prefix`. Raises `RuntimeError` with the child's
-        complaints when it ends or takes too long."""
+    async def read_line(self, prefix: str, timeout: float) -> str:
+        """Return the rest of the next output line that starts with `prefix`.
+
+        Raises `RuntimeError`, with the end of the log, if the process exits or the timeout expires.
+        """
         assert self._process.stdout is not None
         try:
             async with asyncio.timeout(timeout):
@@ -77,20 +80,20 @@ class Child:
                     text = line.decode().strip()
                     if text.startswith(prefix):
                         return text[len(prefix) :].strip()
-            reason = f"ended with {await self._process.wait()}"
+            reason = f"exited with status {await self._process.wait()}"
         except TimeoutError:
             reason = f"was not ready within {timeout:g} s"
         await self.kill()
         raise RuntimeError(f"the process {reason}: {self.log_tail()}")
 
     async def wait(self) -> int:
-        """Until it ends by itself. Returns the exit status."""
+        """Wait for the process to exit, and return its status."""
         await self._drain()
         self._log.close()
         return await self._process.wait()
 
     async def stop(self, timeout: float = 30.0) -> int:
-        """SIGTERM, and SIGKILL when that is not heard in time. Returns the exit status."""
+        """Send SIGTERM, and SIGKILL after the timeout. Returns the exit status."""
         with contextlib.suppress(ProcessLookupError):
             self._process.send_signal(signal.SIGTERM)
         try:
@@ -103,7 +106,6 @@ class Child:
             self._log.close()
 
     async def kill(self) -> int:
-        """SIGKILL."""
         with contextlib.suppress(ProcessLookupError):
             self._process.kill()
         await self._drain()
@@ -111,6 +113,6 @@ class Child:
         return await self._process.wait()
 
     async def _drain(self) -> None:
-        """What it still prints must not keep it from ending."""
+        """Read the remaining output, because a full pipe would keep the process from exiting."""
         if self._process.stdout is not None:
             await self._process.stdout.read()

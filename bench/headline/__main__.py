@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import math
+import os
 import signal
 import sys
 import tempfile
@@ -15,24 +16,44 @@ from pathlib import Path
 
 import msgspec
 
-from bench.__main__ import command_line, keep_bytecode, positive
 from bench.headline.meter import Sample
 from bench.headline.plan import KAFKA_CLIENTS, Row, make_targets, schedule, select
 from bench.headline.report import Results, Session, details, target_tables, write_pages
-from bench.headline.stage import Stage
+from bench.headline.runner import Runner
 from bench.machine import describe_machine, describe_versions
 from bench.options import Options
-from bench.runner import Unavailable
-from bench.sides import ROOT
-from bench.systems import versions_of
-from bench.table import number
+from bench.source_tree import ROOT
+from bench.systems import SYSTEMS
+from bench.systems.programs import Unavailable
+from bench.table import format_number
 from flyq.cli.common.runtime import loop_factory
 from flyq.host import accelerator
 
-SAVED = ROOT / "bench" / "results" / "headline.json"
+RESULTS_FILE = ROOT / "bench" / "results" / "headline.json"
 _SHUTDOWN_SECONDS = 15
 _WEIGHTS = {1: 1.0, 3: 1.5}
 """The relative time that a row needs, by cluster size."""
+
+
+def positive(number_type: Callable[[str], float]) -> Callable[[str], float]:
+    def number(text: str) -> float:
+        value = number_type(text)
+        if not 0 < value < 1e12:
+            raise argparse.ArgumentTypeError(f"must be greater than 0, not {text}")
+        return value
+
+    return number
+
+
+def command_line(argv: Sequence[str]) -> str:
+    """Return the command to publish with the results, without local paths."""
+    words, kept = iter(argv), []
+    for word in words:
+        if word in ("--output", "--directory"):
+            next(words, None)
+        elif not word.startswith(("--output=", "--directory=")):
+            kept.append(word)
+    return " ".join(["python -m bench.headline", *kept])
 
 
 def arguments() -> argparse.ArgumentParser:
@@ -41,7 +62,7 @@ def arguments() -> argparse.ArgumentParser:
         description="Compare FlyQ with Kafka on keyed records with headers. A missed target does not fail the run.",
     )
     add = parser.add_argument
-    add("patterns", nargs="*", metavar="PATTERN", help="rerun and merge rows whose names contain this glob; $ ends it")
+    add("patterns", nargs="*", metavar="PATTERN", help="rerun and merge rows whose names contain this glob ($: at end)")
     add("--list", action="store_true", help="print the names of the selected rows")
     add("--no-references", action="store_true", help="omit the rows that the selected ones are compared with")
     add("--full", action="store_true", help="measure the full matrix")
@@ -60,34 +81,39 @@ async def measure(
 ) -> None:
     """Run one cluster size after the other, skipping repetitions that exceed its share of the time."""
     for nodes in sorted({row.setup.nodes for row in rows}):
-        own = [row for row in rows if row.setup.nodes == nodes]
-        share = len(own) * _WEIGHTS[nodes] / sum(_WEIGHTS[row.setup.nodes] for row in rows if row.setup.nodes >= nodes)
+        cluster_rows = [row for row in rows if row.setup.nodes == nodes]
+        remaining_weight = sum(_WEIGHTS[row.setup.nodes] for row in rows if row.setup.nodes >= nodes)
+        share = len(cluster_rows) * _WEIGHTS[nodes] / remaining_weight
         end = time.monotonic() + (deadline - time.monotonic()) * share
-        listener = any(row.system != "kafka" and (row.client in KAFKA_CLIENTS or row.action == "cross") for row in own)
-        took: dict[Row, float] = {}
-        async with aclosing(Stage(options._replace(nodes=nodes, kafka_listener=listener), report)) as stage:
-            for group in schedule(own, options.runs):
-                begin, setup = time.monotonic(), stage.setup_seconds
+        kafka_listener = any(
+            row.system != "kafka" and (row.client in KAFKA_CLIENTS or row.action == "cross") for row in cluster_rows
+        )
+        durations: dict[Row, float] = {}
+        async with aclosing(Runner(options._replace(nodes=nodes, kafka_listener=kafka_listener), report)) as runner:
+            for group in schedule(cluster_rows, options.runs):
+                begin, setup_before = time.monotonic(), runner.setup_seconds
                 sources = [row.source for row in group]
-                if group[0] in took and begin + sum(took[row] for row in {*group, *sources} & took.keys()) > end:
+                expected_seconds = sum(durations[row] for row in {*group, *sources} & durations.keys())
+                if group[0] in durations and begin + expected_seconds > end:
                     continue
                 try:
                     async with asyncio.timeout(None if deadline == math.inf else deadline - begin):
-                        await stage.run(group)
+                        await runner.run(group)
                 except TimeoutError:
                     print("bench: the time limit was reached; see --minutes", file=sys.stderr)
                     return
-                took |= dict.fromkeys(group, (time.monotonic() - begin - stage.setup_seconds + setup) / len(group))
+                elapsed = time.monotonic() - begin - (runner.setup_seconds - setup_before)
+                durations |= dict.fromkeys(group, elapsed / len(group))
 
 
-def run(given: argparse.Namespace, command: str, rows: Sequence[Row], results: Results, output: Path | None) -> None:
+def run(args: argparse.Namespace, command: str, rows: Sequence[Row], results: Results, output: Path | None) -> None:
     """Measure `rows` as a new session of `results`, saving after each run."""
     versions = describe_versions() | {"accelerator": "on" if accelerator.ENABLED else "off"}
-    for system in sorted({row.system for row in rows}):
+    for system in sorted({row.system for row in rows} & SYSTEMS.keys()):
         with suppress(Unavailable):  # its rows fail with the reason
-            versions |= versions_of({system})
+            versions |= SYSTEMS[system].install()
     begin = time.monotonic()
-    deadline = begin + 60 * (given.minutes or (math.inf if given.full else 15)) - _SHUTDOWN_SECONDS
+    deadline = begin + 60 * (args.minutes or (math.inf if args.full else 15)) - _SHUTDOWN_SECONDS
 
     def report(row: Row, outcome: Sample | str) -> None:
         results.add(row, outcome)
@@ -97,14 +123,16 @@ def run(given: argparse.Namespace, command: str, rows: Sequence[Row], results: R
         if isinstance(outcome, str):
             text = f"FAILED: {outcome}"
         else:
-            text = "  ".join(f"{metric} {number(value)}" for metric, value in outcome.items())
+            text = "  ".join(f"{metric} {format_number(value)}" for metric, value in outcome.items())
         print(f"{minutes:5.2f} min  {row}  {text}", file=sys.stderr, flush=True)
 
-    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=given.directory) as directory:
-        keep_bytecode(Path(directory))
-        options = Options(Path(directory), runs=given.runs, seconds=given.seconds or 5)
-        if given.smoke:
-            options = options._replace(runs=1, seconds=given.seconds or 0.1, settle_seconds=0, quick=True)
+    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=args.directory) as directory:
+        # An installed FlyQ starts from cached bytecode, so the brokers do too.
+        os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+        os.environ.setdefault("PYTHONPYCACHEPREFIX", f"{directory}/bytecode")
+        options = Options(Path(directory), runs=args.runs, seconds=args.seconds or 5)
+        if args.smoke:
+            options = options._replace(runs=1, seconds=args.seconds or 0.1, smoke=True)
         results.sessions.append(Session(command, describe_machine(options.directory), versions))
         with asyncio.Runner(loop_factory=loop_factory()) as runner:
             runner.run(measure(rows, options, deadline, report))
@@ -112,26 +140,26 @@ def run(given: argparse.Namespace, command: str, rows: Sequence[Row], results: R
 
 def main(argv: Sequence[str]) -> int:
     """Return the exit status: 1 if a row failed or was not reached, 2 for invalid arguments or results."""
-    given = arguments().parse_intermixed_args(argv)
-    output = given.output or (None if given.smoke else SAVED)
-    targets, results = make_targets(given.full), Results()
+    args = arguments().parse_intermixed_args(argv)
+    output = args.output or (None if args.smoke else RESULTS_FILE)
+    targets, results = make_targets(args.full), Results()
     try:
-        rows = select(targets, given.patterns, not given.no_references)
-        if output and (given.report or (given.patterns and output.exists())):
+        rows = select(targets, args.patterns, not args.no_references)
+        if output and (args.report or (args.patterns and output.exists())):
             results = msgspec.json.decode(output.read_bytes(), type=Results)
     except (ValueError, OSError, msgspec.DecodeError) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 2
-    if given.list:
+    if args.list:
         print(*rows, sep="\n")
         return 0
-    if not given.report:
-        run(given, command_line(argv, "bench.headline"), rows, results, output)
-    if output == SAVED:
+    if not args.report:
+        run(args, command_line(argv), rows, results, output)
+    if output == RESULTS_FILE:
         write_pages(results, ROOT / "docs" / "benchmarks")
-    print(details(results), target_tables(results, [each for each in targets if each.row in rows]), sep="\n\n")
-    done = {name for name, row in results.rows.items() if row.session == len(results.sessions) and not row.errors}
-    if not given.report and (missing := [str(row) for row in rows if str(row) not in done]):
+    print(details(results), target_tables(results, [target for target in targets if target.row in rows]), sep="\n\n")
+    completed = {name for name, row in results.rows.items() if row.session == len(results.sessions) and not row.errors}
+    if not args.report and (missing := [str(row) for row in rows if str(row) not in completed]):
         print(f"bench: failed or not reached: {' '.join(missing)}", file=sys.stderr)
         return 1
     return 0

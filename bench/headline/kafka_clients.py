@@ -6,7 +6,9 @@ import functools
 from collections.abc import Mapping
 
 from bench.headline.meter import Job, Meter, verify
-from bench.systems.aiokafka import BATCH_BYTES
+
+_AIOKAFKA_BATCH_BYTES = 1_000_000
+"""Over all partitions. aiokafka's default of 16 KiB per batch is tuned for latency, not throughput."""
 
 
 def confluent_produce(job: Job, meter: Meter, settings: Mapping[str, int] | None = None) -> None:
@@ -49,14 +51,14 @@ def confluent_consume(job: Job, meter: Meter) -> None:
     for group in meter.groups():
         consumer = Consumer(settings | {"group.id": group})
         consumer.subscribe([job.topic])
-        count, due = 0, 1
-        while count < due or (due := meter.checkpoint(count)):
-            messages = consumer.consume(due - count, 1.0)
+        count, next_checkpoint = 0, 1
+        while count < next_checkpoint or (next_checkpoint := meter.checkpoint(count)):
+            messages = consumer.consume(next_checkpoint - count, 1.0)
             for message in messages:
                 if not (message.key() and message.value() and message.headers()):
                     raise RuntimeError(f"incomplete record: {message.error()}")
             count += len(messages)
-        verify(count, sum(max(each.offset, 0) for each in consumer.position(consumer.assignment())))
+        verify(count, sum(max(tp.offset, 0) for tp in consumer.position(consumer.assignment())))
         consumer.close()
 
 
@@ -68,7 +70,7 @@ async def aiokafka_produce(job: Job, meter: Meter) -> None:
         bootstrap_servers=job.address,
         enable_idempotence=True,
         compression_type=None if job.compression == "none" else job.compression,
-        max_batch_size=BATCH_BYTES // job.partitions,
+        max_batch_size=_AIOKAFKA_BATCH_BYTES // job.partitions,
     ) as producer:
         for partition in range(job.partitions):
             await producer.send(topic, b"v", b"k", headers=[("h", b"v")], partition=partition)
@@ -87,14 +89,14 @@ async def aiokafka_consume(job: Job, meter: Meter) -> None:
         async with AIOKafkaConsumer(
             job.topic, bootstrap_servers=job.address, group_id=group, auto_offset_reset="earliest"
         ) as consumer:
-            count, due = 0, 1
-            while count < due or (due := meter.checkpoint(count)):
-                for records in (await consumer.getmany(timeout_ms=1000, max_records=due - count)).values():
+            count, next_checkpoint = 0, 1
+            while count < next_checkpoint or (next_checkpoint := meter.checkpoint(count)):
+                for records in (await consumer.getmany(timeout_ms=1000, max_records=next_checkpoint - count)).values():
                     for record in records:
                         if not (record.key and record.value and record.headers):
                             raise RuntimeError(f"incomplete record: {record}")
                     count += len(records)
-            verify(count, sum([await consumer.position(each) for each in consumer.assignment()]))
+            verify(count, sum([await consumer.position(tp) for tp in consumer.assignment()]))
 
 
 LOOPS = {

@@ -19,7 +19,7 @@ Sample = dict[str, float]
 
 
 class Job(msgspec.Struct, frozen=True):
-    """One run of one client. `records` is the most that a producer may send, or what a consumer's topic holds."""
+    """One run of one client. `records` is a producer's maximum, or the number of records in a consumer's topic."""
 
     action: str
     client: str
@@ -42,24 +42,25 @@ class Meter:
     def __init__(self, job: Job) -> None:
         self._job = job
         self._chunks = make_chunks(job.shape) if job.action == "produce" else []
-        self._began = (0.0, 0.0, 0.0)
-        self._spent = [0.0, 0.0, 0.0]
+        self._start_times = (0.0, 0.0, 0.0)
+        self._totals = [0.0, 0.0, 0.0]
         self._deadline = 0.0
         self._records = 0
         gc.freeze()  # an application would not keep the pregenerated records for the collector to scan
         Path("/proc/self/clear_refs").write_text("5")  # resets the peak resident size
-        self._memory = memory_mib(os.getpid())
+        self._initial_memory = memory_mib(os.getpid())
 
     def _clocks(self) -> tuple[float, float, float]:
+        """Return the wall time, this process's CPU time and the brokers' CPU time."""
         return time.perf_counter(), time.process_time(), sum(map(cpu_seconds, self._job.broker_pids))
 
     def start(self) -> None:
-        self._began = self._clocks()
-        self._deadline = self._began[0] + self._job.seconds - self._spent[0]
+        self._start_times = self._clocks()
+        self._deadline = self._start_times[0] + self._job.seconds - self._totals[0]
 
     def stop(self) -> None:
-        for at, now in enumerate(self._clocks()):
-            self._spent[at] += now - self._began[at]
+        for index, now in enumerate(self._clocks()):
+            self._totals[index] += now - self._start_times[index]
 
     def chunks(self) -> Iterator[list[Record]]:
         """Start the clock and yield records to send until the run is over."""
@@ -73,12 +74,12 @@ class Meter:
     def groups(self) -> Iterator[str]:
         """Yield a new group ID for each pass over the topic until the run is over."""
         for number in itertools.count():
-            if self._spent[0] >= self._job.seconds or (number and self._job.seconds < 1):  # a smoke run makes one pass
+            if self._totals[0] >= self._job.seconds or (number and self._job.seconds < 1):  # a smoke run makes one pass
                 return
             yield f"bench-{os.getpid()}-{number}"
 
     def checkpoint(self, count: int) -> int:
-        """Note that a pass has read `count` records; return the count at which to call again, or 0 at its end.
+        """Record that a pass has read `count` records; return the count at which to call again, or 0 at its end.
 
         A pass first calls this after one record, which starts the clock, so joining the group is not timed.
         """
@@ -91,14 +92,14 @@ class Meter:
         return min(count + CHUNK, self._job.records)
 
     def sample(self) -> Sample:
-        seconds, client, broker = self._spent
+        seconds, client, broker = self._totals
         return {
             "records": self._records,
             "seconds": seconds,
             "rate": self._records / seconds,
             "client_cpu": client / self._records * 1e6,
             "broker_cpu": broker / self._records * 1e6,
-            "memory": memory_mib(os.getpid(), "VmHWM") - self._memory,
+            "memory": memory_mib(os.getpid(), "VmHWM") - self._initial_memory,
         }
 
 

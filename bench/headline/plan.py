@@ -27,7 +27,11 @@ class Setup(NamedTuple):
 
 
 class Row(NamedTuple):
-    """One measurement. The action `cross` consumes what the other kind of client produced."""
+    """One measurement.
+
+    The action `cross` consumes what the other kind of client (FlyQ's or Kafka's) produced. The system `pure` is FlyQ
+    without the accelerator, and `release` is FlyQ 0.1.0.
+    """
 
     setup: Setup
     action: str
@@ -48,7 +52,10 @@ class Row(NamedTuple):
 
 
 class Target(NamedTuple):
-    """A bound on the ratio of a row's metric to a constant, or to the best of other rows. None only compares."""
+    """A bound on the ratio of a row's metric to a constant, or to the best of other rows.
+
+    If `bound` is None, the ratio is only reported.
+    """
 
     section: str
     label: str
@@ -72,6 +79,7 @@ LATENCY = "Latency at 1,000 records/s"
 RESOURCES = "Broker overhead, memory and startup"
 SECTIONS = (NATIVE, PURE, PARTITIONS, LISTENER, PURE_LISTENER, FORMATS, LATENCY, RESOURCES)
 
+# For each call of FlyQ's client: its action, its label, and its target ratio to confluent-kafka on Kafka.
 _CALLS = {
     "send": ("produce", "`await send`", 3.0),
     "send_many": ("produce", "`send_many`, 50 in flight", 3.0),
@@ -81,13 +89,13 @@ _CALLS = {
     "sync-for": ("consume", "sync `for`", 2.0),
     "run": ("consume", "`run`, key order", 0.5),
 }
-_BASIC = ("send", "async-for")
+_BASIC_CALLS = ("send", "async-for")
 _ZSTD = Setup(shape="zstd")
 
 
 def _throughput(setup: Setup, full: bool) -> Iterator[Target]:
-    headline = setup == Setup(setup.nodes, setup.durability)
-    for client in _CALLS if headline or full else _BASIC:
+    is_standard = setup == Setup(setup.nodes, setup.durability)
+    for client in _CALLS if is_standard or full else _BASIC_CALLS:
         action, label, bound = _CALLS[client]
         if not full and action == "consume" and setup.durability == "fsync":
             continue
@@ -95,18 +103,18 @@ def _throughput(setup: Setup, full: bool) -> Iterator[Target]:
             continue
         row, kafka = Row(setup, action, "flyq", client), Row(setup, action, "kafka", "confluent")
         if full or setup.partitions < 1000:  # Kafka needs up to a minute for such a topic
-            yield Target(NATIVE, label, row, (kafka,), bound if headline else None)
-        if client not in _BASIC:
+            yield Target(NATIVE, label, row, (kafka,), bound if is_standard else None)
+        if client not in _BASIC_CALLS:
             continue
         if client == "send" and setup == Setup(3):  # with the default linger, tiny batches overload three JVMs
             tuned = kafka._replace(client="linger-confluent")
             yield Target(NATIVE, f"{label}, against `linger.ms=100`", row, (tuned,), None)
-        if headline or (full and (setup, action) != (_ZSTD, "produce")):
-            yield Target(LISTENER, action, kafka._replace(system="flyq"), (kafka,), 1 if headline else None)
-        if setup == Setup() or (headline and full):
+        if is_standard or (full and (setup, action) != (_ZSTD, "produce")):
+            yield Target(LISTENER, action, kafka._replace(system="flyq"), (kafka,), 1 if is_standard else None)
+        if setup == Setup() or (is_standard and full):
             yield Target(PURE, label, row._replace(system="pure"), (kafka._replace(client="aiokafka"),), 1)
-        if share := {120: 0.8, 1000: 0.5}.get(setup.partitions):
-            yield Target(PARTITIONS, label, row, (row._replace(setup=setup._replace(partitions=12)),), share)
+        if min_ratio := {120: 0.8, 1000: 0.5}.get(setup.partitions):
+            yield Target(PARTITIONS, label, row, (row._replace(setup=setup._replace(partitions=12)),), min_ratio)
 
 
 def _validation() -> Iterator[Target]:
@@ -130,13 +138,14 @@ def _latency(setup: Setup, full: bool) -> Iterator[Target]:
             continue
         row = Row(setup, action, "flyq")
         peers = (row._replace(system="kafka"), row._replace(system="nats"))
-        yield Target(LATENCY, f"{label}, median / best peer", row, peers, 1.25, "p50")
+        yield Target(LATENCY, f"{label}, p50 / best peer", row, peers, 1.25, "p50")
         yield Target(LATENCY, f"{label}, p99 / FlyQ 0.1.0", row, (row._replace(system="release"),), 1, "p99")
 
 
 def _resources() -> Iterator[Target]:
-    alone = Row(Setup(partitions=1), "broker-16KiB", "flyq")
-    yield Target(RESOURCES, "broker alone, 16 KiB / baseline", alone, (alone._replace(system="limit"),), 0.5)
+    broker_only = Row(Setup(partitions=1), "broker-16KiB", "flyq")
+    baseline = broker_only._replace(system="baseline")
+    yield Target(RESOURCES, "broker alone, 16 KiB / baseline", broker_only, (baseline,), 0.5)
     producer, consumer = inspect.signature(Client.producer).parameters, inspect.signature(Client.consumer).parameters
     buffers = {
         "produce": producer["buffer_memory"].default,
@@ -155,7 +164,7 @@ def _resources() -> Iterator[Target]:
 
 def make_targets(full: bool) -> list[Target]:
     """Return the targets of the default run, or of the full matrix."""
-    bases = [Setup(*each) for each in itertools.product((1, 3), ("os", "fsync"))]
+    bases = [Setup(*values) for values in itertools.product((1, 3), ("os", "fsync"))]
     setups = list(bases)
     for base in bases if full else bases[:1]:
         setups += [base._replace(partitions=count) for count in (120, 1000)]
@@ -177,18 +186,20 @@ def select(targets: Sequence[Target], patterns: Sequence[str], references: bool 
         ValueError: A pattern matches no row.
     """
     rows = list(dict.fromkeys(row for target in targets for row in target.rows))
-    chosen: set[Row] = set()
+    selected: set[Row] = set()
     for pattern in patterns or ("",):
         if not (matches := {row for row in rows if fnmatchcase(f"{row}$", f"*{pattern}*")}):
             raise ValueError(f"no row matches {pattern!r}; see --list")
-        chosen |= matches
-    while references and (more := {row for each in targets if each.row in chosen for row in each.rows} - chosen):
-        chosen |= more
-    return [row for row in rows if row in chosen]
+        selected |= matches
+    while references and (
+        added := {row for target in targets if target.row in selected for row in target.rows} - selected
+    ):
+        selected |= added
+    return [row for row in rows if row in selected]
 
 
 def schedule(rows: Sequence[Row], runs: int) -> list[tuple[Row, ...]]:
-    """Return groups of rows in running order: every group once, then the repetitions, the headline's first.
+    """Return groups of rows in running order: every group once, then the repetitions, the standard setup's first.
 
     A group holds rows that are compared with each other, so repeating whole groups interleaves them.
     """
@@ -197,13 +208,13 @@ def schedule(rows: Sequence[Row], runs: int) -> list[tuple[Row, ...]]:
         pure = row.client == "aiokafka" or (row.system == "pure" and row.client != "confluent")
         kind = "pure" if pure else row.source.action
         groups[row.setup, kind] = (*groups.get((row.setup, kind), ()), row)
-    headline = [group for (setup, kind), group in groups.items() if (setup, kind) == (Setup(setup.nodes), "produce")]
-    others = [group for group in groups.values() if group not in headline]
-    core = [tuple(filter(_is_core, group)) for group in headline]
-    rest = [tuple(itertools.filterfalse(_is_core, group)) for group in headline]
+    standard = [group for (setup, kind), group in groups.items() if (setup, kind) == (Setup(setup.nodes), "produce")]
+    others = [group for group in groups.values() if group not in standard]
+    first = [tuple(filter(_is_repeated_first, group)) for group in standard]
+    rest = [tuple(itertools.filterfalse(_is_repeated_first, group)) for group in standard]
     rest += [group for group in others if group[0].action != "start"]
-    return [group for group in (*headline, *others, *core * (runs - 1), *rest * (runs - 1)) if group]
+    return [group for group in (*standard, *others, *first * (runs - 1), *rest * (runs - 1)) if group]
 
 
-def _is_core(row: Row) -> bool:
+def _is_repeated_first(row: Row) -> bool:
     return row.action != "cross" and row.client not in ("run", "serial-send_many")

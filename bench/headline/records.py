@@ -21,15 +21,15 @@ SHAPES = {
 
 def make_chunks(shape: str, count: int = 100) -> list[list[Record]]:
     """Return `count` lists of records, all with different keys."""
-    features, noise = SHAPES[shape], random.Random(1)
+    features, rng = SHAPES[shape], random.Random(1)
 
     def record(number: int) -> Record:
-        size = min(20 + int(noise.expovariate(1 / 180)), 4000) if "sizes" in features else 200
+        size = min(20 + int(rng.expovariate(1 / 180)), 4000) if "sizes" in features else 200
         # Hexadecimal digits compress to about half their size.
-        value = noise.randbytes(size // 2).hex().encode()
-        headers = [("trace-id", noise.randbytes(16))]
+        value = rng.randbytes(size // 2).hex().encode()
+        headers = [("trace-id", rng.randbytes(16))]
         if "headers" in features:
             headers += [("content-type", b"text/plain"), ("source", b"checkout"), ("attempt", b"%d" % (number % 3))]
         return b"customer-%d" % number, value, headers
 
-    return [[record(chunk * CHUNK + at) for at in range(CHUNK)] for chunk in range(count)]
+    return [[record(chunk * CHUNK + index) for index in range(CHUNK)] for chunk in range(count)]

@@ -7,9 +7,11 @@ import json
 from bench.headline.meter import Sample
 from bench.headline.plan import Row
 from bench.options import Options
-from bench.sides import Side, extract
+from bench.source_tree import SourceTree, extract
 
 COMMIT = "bc789f8"
+"""FlyQ 0.1.0."""
+# The script imports the modules of that commit, not those of the working tree.
 _SCRIPT = """
 import asyncio, json, pathlib, sys, uvloop
 from bench.options import Options
@@ -26,13 +28,13 @@ uvloop.run(main(*sys.argv[1:]))
 """
 
 
-def release_latency(row: Row, options: Options, timeout: float) -> Sample:
+def release_latency(row: Row, options: Options, records: int, timeout: float) -> Sample:
     """Run a paced row on new brokers. This needs the git history."""
-    side = Side(COMMIT, options.directory / "release")
-    if not side.directory.exists():
-        extract(COMMIT, side.directory, "flyq", "bench", "deploy")
-    arguments = row.action, row.setup.durability, str(row.setup.nodes), str(options.records)
-    with side.running("-c", _SCRIPT, *arguments) as process:
+    tree = SourceTree(COMMIT, options.directory / "release")
+    if not tree.directory.exists():
+        extract(COMMIT, tree.directory, "flyq", "bench", "deploy")
+    arguments = row.action, row.setup.durability, str(row.setup.nodes), str(records)
+    with tree.run_python("-c", _SCRIPT, *arguments) as process:
         if process.wait(timeout):
-            raise RuntimeError(side.printed())
-    return dict(json.loads(side.printed().rpartition("\n")[2]))
+            raise RuntimeError(tree.output())
+    return dict(json.loads(tree.output().rpartition("\n")[2]))

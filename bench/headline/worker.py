@@ -11,15 +11,12 @@ import msgspec
 
 from bench.headline import flyq_clients, kafka_clients
 from bench.headline.meter import Job, Meter
-from bench.systems.programs import need_clients
 from flyq.cli.common.runtime import loop_factory
 
 
 def main() -> None:
     job = msgspec.json.decode(sys.argv[1], type=Job)
     loops: dict[tuple[str, str], Callable[[Job, Meter], Any]] = {**flyq_clients.LOOPS, **kafka_clients.LOOPS}
-    if (job.action, job.client) in kafka_clients.LOOPS:
-        need_clients()
     meter = Meter(job)
     if coroutine := loops[job.action, job.client](job, meter):
         with asyncio.Runner(loop_factory=loop_factory()) as runner:

@@ -3,6 +3,8 @@
 `python -m bench.micro SOCKET [pytest's arguments]`. `SOCKET` is an inherited file descriptor that carries JSON lines.
 For each benchmark, this process sends the name. The parent then repeatedly sends a call count and receives the CPU time
 of those calls in seconds; a count of 0 ends the benchmark. Finally, this process sends the `Outcomes`.
+
+An older commit may run its own copy of this module, so neither the protocol nor the benchmarks' names may change.
 """
 
 from __future__ import annotations
@@ -22,96 +24,92 @@ import flyq
 
 
 class Outcomes(msgspec.Struct):
-    """What one run of each was measured on, by the benchmark's node id, and why others failed (of a module that cannot
-    be imported, the module's id). `source`: the package that was measured."""
+    """The final message of a worker."""
 
     source: str
+    """The path of the `flyq` package that was measured."""
     rounds: dict[str, str] = {}
+    """The description of one round, by the benchmark's pytest node id."""
     failed: dict[str, str] = {}
+    """The error of each failed benchmark or module, by its node id."""
 
 
-class Line:
-    """One end of the socket. Raises `ConnectionError` when the other is gone."""
+class Channel:
+    """Sends and receives JSON lines on a socket. Raises `ConnectionError` once the other process has closed it."""
 
-    def __init__(self, end: socket.socket) -> None:
-        self._file = end.makefile("rwb", buffering=0)
+    def __init__(self, connection: socket.socket) -> None:
+        self._file = connection.makefile("rwb", buffering=0)
 
     def send(self, value: Any) -> None:
-        """Any JSON value."""
         self._file.write(msgspec.json.encode(value) + b"\n")
 
     def receive(self) -> Any:
-        """The next one."""
         line = self._file.readline()
         if not line.endswith(b"\n"):
-            raise ConnectionError("the other end is gone")
+            raise ConnectionError("the other process closed the socket")
         return msgspec.json.decode(line)
 
 
 class Benchmark:
-    """Stands in for the fixture of pytest-benchmark."""
+    """Replaces the `benchmark` fixture of pytest-benchmark."""
 
-    def __init__(self, name: str, line: Line) -> None:
+    def __init__(self, name: str, channel: Channel) -> None:
         self.extra_info: dict[str, str] = {}
         self._name = name
-        self._line = line
+        self._channel = channel
 
     def __call__(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Call it as often as the other end wants, and once more. Returns the last result."""
+        """Time `function` as often as the parent requests, and return the result of one more call."""
         call = partial(function, *args, **kwargs)
         call()
-        self._line.send(self._name)
-        while calls := self._line.receive():
+        self._channel.send(self._name)
+        while calls := self._channel.receive():
             begin = time.process_time()
             for _ in repeat(None, calls):
                 call()
-            self._line.send(time.process_time() - begin)
+            self._channel.send(time.process_time() - begin)
         return call()
 
     def pedantic(self, target: Callable[..., Any], args: tuple[Any, ...] = (), **_: Any) -> Any:
-        """The other end decides on rounds."""
+        """Ignore the round options, because the parent sets the number of calls."""
         return self(target, *args)
 
 
 class Plugin:
-    """Gives benchmarks their fixture, and notes what comes of them."""
+    """A pytest plugin that provides the `benchmark` fixture and collects the outcomes."""
 
-    def __init__(self, line: Line) -> None:
+    def __init__(self, channel: Channel) -> None:
         self.outcomes = Outcomes(str(flyq.__file__))
-        self._line = line
+        self._channel = channel
 
     @pytest.fixture
     def benchmark(self, request: pytest.FixtureRequest) -> Any:
-        """See `Benchmark`."""
-        made = Benchmark(request.node.nodeid, self._line)
-        yield made
-        self.outcomes.rounds[request.node.nodeid] = made.extra_info.get("round", "")
+        fixture = Benchmark(request.node.nodeid, self._channel)
+        yield fixture
+        self.outcomes.rounds[request.node.nodeid] = fixture.extra_info.get("round", "")
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
-        """A module was imported, or not."""
-        self._note(report)
+        self._record_failure(report)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        """A stage of a benchmark is over."""
-        self._note(report)
+        self._record_failure(report)
 
-    def _note(self, report: pytest.CollectReport | pytest.TestReport) -> None:
+    def _record_failure(self, report: pytest.CollectReport | pytest.TestReport) -> None:
         if report.failed:
-            self.outcomes.failed[report.nodeid] = reason(report.longreprtext)
+            self.outcomes.failed[report.nodeid] = error_line(report.longreprtext)
 
 
-def reason(text: str) -> str:
-    """The error in what pytest tells of a failure."""
-    lines = text.splitlines() or ["no reason was given"]
+def error_line(text: str) -> str:
+    """Extract the error message from pytest's failure report."""
+    lines = text.splitlines() or ["unknown error"]
     return next((line[1:].strip() for line in lines if line.startswith("E  ")), lines[-1])
 
 
 def main(arguments: list[str]) -> None:
-    """Returns when all are done."""
-    line = Line(socket.socket(fileno=int(arguments[0])))
-    plugin = Plugin(line)
+    channel = Channel(socket.socket(fileno=int(arguments[0])))
+    plugin = Plugin(channel)
     pytest.main(["-q", "-p", "no:benchmark", "-p", "no:cacheprovider", *arguments[1:]], plugins=[plugin])
-    line.send(plugin.outcomes)
+    channel.send(plugin.outcomes)
 
 
 if __name__ == "__main__":

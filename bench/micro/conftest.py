@@ -9,7 +9,7 @@ from pytest_benchmark.fixture import BenchmarkFixture
 
 
 @pytest.fixture(autouse=True)
-def says_what_a_round_is(benchmark: BenchmarkFixture) -> Iterator[None]:
-    """A time is worth nothing without what was done in it: `benchmark.extra_info["round"]`, bytes or records."""
+def require_round_description(benchmark: BenchmarkFixture) -> Iterator[None]:
+    """`benchmark.extra_info["round"]` must give the bytes or records that one timed call handles."""
     yield
-    assert benchmark.extra_info.get("round"), "the benchmark does not say what one round is"
+    assert benchmark.extra_info.get("round"), 'set benchmark.extra_info["round"] to describe one round'

@@ -11,13 +11,13 @@ METADATA = bytes(60)
 
 
 def assemble(assembler: FrameAssembler, budget: ByteBudget, stream: memoryview) -> list[Frame]:
-    """Receive all of `stream`, as much at a time as there is room for, and be done with each frame."""
-    frames, at = [], 0
-    while at < len(stream):
+    """Feed `stream` to the assembler, one buffer at a time, and release each frame's memory budget."""
+    frames, position = [], 0
+    while position < len(stream):
         buffer = assembler.get_buffer()
-        count = min(len(buffer), len(stream) - at)
-        buffer[:count] = stream[at : at + count]
-        at += count
+        count = min(len(buffer), len(stream) - position)
+        buffer[:count] = stream[position : position + count]
+        position += count
         for frame in assembler.received(count):
             budget.give(frame.cost)
             frames.append(frame)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from pytest_benchmark.fixture import BenchmarkFixture
 
-from bench.micro.material import NOW
+from bench.micro.records import NOW
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.files.file_cache import FileCache
@@ -17,13 +17,13 @@ from flyq.storage.segment.sealed_index import SealedIndex
 from flyq.storage.segment.segment import Segment
 
 BATCHES, BATCH_BYTES, RECORDS = 8_192, 16_384, 16
-"""128 MiB; a record each ms."""
-WANTED = range(0, BATCHES * RECORDS, BATCHES * RECORDS // 1000)
+"""A segment of 128 MiB, with one record per millisecond."""
+OFFSETS = range(0, BATCHES * RECORDS, BATCHES * RECORDS // 1000)
 
 
 @pytest.fixture(params=["active", "sealed"])
 def index(request: pytest.FixtureRequest, tmp_path: Path) -> ActiveIndex | SealedIndex:
-    """Of a segment that begins at offset 0, with the entries that a topic has by default."""
+    """The index of a segment that starts at offset 0, with the default topic settings."""
     choice = index_choice(TopicConfig(), 0)
     segment = Segment.new_active(OsFileSystem(), FileCache(), str(tmp_path), 0, choice)
     for number in range(BATCHES):
@@ -34,16 +34,18 @@ def index(request: pytest.FixtureRequest, tmp_path: Path) -> ActiveIndex | Seale
 
 
 def test_offset(benchmark: BenchmarkFixture, index: ActiveIndex | SealedIndex) -> None:
-    benchmark.extra_info["round"] = f"{len(WANTED)} look-ups in {index.entries} entries"
-    places = benchmark(lambda: [index.locate(offset) for offset in WANTED])
-    for offset, place in zip(WANTED, places, strict=True):
-        assert place.relative <= offset and place.position == place.relative // RECORDS * BATCH_BYTES
-        assert place.next_position is None or offset < place.next_position // BATCH_BYTES * RECORDS
+    benchmark.extra_info["round"] = f"{len(OFFSETS)} look-ups in {index.entries} entries"
+    locations = benchmark(lambda: [index.locate(offset) for offset in OFFSETS])
+    for offset, location in zip(OFFSETS, locations, strict=True):
+        assert location.relative <= offset and location.position == location.relative // RECORDS * BATCH_BYTES
+        assert location.next_position is None or offset < location.next_position // BATCH_BYTES * RECORDS
 
 
 def test_time(benchmark: BenchmarkFixture, index: ActiveIndex | SealedIndex) -> None:
-    benchmark.extra_info["round"] = f"{len(WANTED)} look-ups in {index.entries} entries"
-    found = benchmark(lambda: [index.locate_time(NOW + offset) for offset in WANTED])
-    entry = BATCHES * RECORDS // index.entries
-    assert all(offset - 2 * entry <= at <= offset for offset, at in zip(WANTED, found, strict=True))
-    assert found[-1] > 0
+    benchmark.extra_info["round"] = f"{len(OFFSETS)} look-ups in {index.entries} entries"
+    start_offsets = benchmark(lambda: [index.locate_time(NOW + offset) for offset in OFFSETS])
+    records_per_entry = BATCHES * RECORDS // index.entries
+    assert all(
+        offset - 2 * records_per_entry <= start <= offset for offset, start in zip(OFFSETS, start_offsets, strict=True)
+    )
+    assert start_offsets[-1] > 0

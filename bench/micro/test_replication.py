@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pytest_benchmark.fixture import BenchmarkFixture
 
-from bench.micro.material import PLAIN, batch_of
+from bench.micro.records import TYPICAL, make_batch
 from flyq.host.filesystem import Buffer
 from flyq.records.header import stamp
 from flyq.replica.core.messages import PartitionPush, PeerFrame, decode_frame, encode_frame, pushed_batches
@@ -14,8 +14,8 @@ PUSHES, OFFSET = 10, 1_000_000
 
 
 def frame() -> PeerFrame:
-    """A batch each of several partitions."""
-    batch = batch_of(PLAIN)
+    """Return a frame with one batch for each of several partitions."""
+    batch = make_batch(TYPICAL)
     stamp(batch, 0, OFFSET, 3)
     pushes = [
         PartitionPush(7, partition, 3, 500, OFFSET - 1, 3, OFFSET, 0, 0, 0, 1, memoryview(batch))
@@ -25,13 +25,13 @@ def frame() -> PeerFrame:
 
 
 def encode(sent: PeerFrame) -> list[Buffer]:
-    """What goes to the socket."""
+    """Return the buffers that the leader writes to the socket."""
     head, payload = encode_frame(sent)
     return encode_message(PeerKind.FRAME, 0, 0, head, payload)
 
 
 def decode(data: bytes) -> tuple[PeerFrame, int]:
-    """What a follower makes of it before it appends: the frame, and how many batches were found good."""
+    """Decode as a follower does before appending. Returns the frame and the number of valid batches."""
     message = decode_message(data)
     received = decode_frame(message.head, message.payload)
     return received, sum([len(pushed_batches(push)) for push in received.pushes])

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from pytest_benchmark.fixture import BenchmarkFixture
 
-from bench.micro.material import PLAIN, batch_of
+from bench.micro.records import TYPICAL, make_batch
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.cli.common.runtime import loop_factory
@@ -40,23 +40,23 @@ REQUESTS = 16
 TOPIC = "orders"
 
 
-class Answers(asyncio.Transport):
-    """Takes what a connection writes. `closed` hears that it is over."""
+class FakeTransport(asyncio.Transport):
+    """Collects the buffers that a connection writes."""
 
-    def __init__(self, closed: Callable[[None], None]) -> None:
+    def __init__(self, on_close: Callable[[None], None]) -> None:
         super().__init__()
         self.buffers: list[Buffer] = []
-        self._closed = closed
-        self._reads = True
+        self._on_close = on_close
+        self._reading = True
 
     def is_reading(self) -> bool:
-        return self._reads
+        return self._reading
 
     def pause_reading(self) -> None:
-        self._reads = False
+        self._reading = False
 
     def resume_reading(self) -> None:
-        self._reads = True
+        self._reading = True
 
     def write(self, data: Buffer) -> None:
         self.buffers.append(data)
@@ -68,7 +68,7 @@ class Answers(asyncio.Transport):
         return 0
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """It is never full."""
+        """The write buffer is unlimited."""
 
     def is_closing(self) -> bool:
         return False
@@ -81,23 +81,23 @@ class Answers(asyncio.Transport):
         self.close()
 
     def close(self) -> None:
-        asyncio.get_running_loop().call_soon(self._closed, None)
+        asyncio.get_running_loop().call_soon(self._on_close, None)
 
 
 class Client:
-    """One connection to a broker. Requests are received within a pass of its loop, as from a socket."""
+    """One connection to a broker. The broker receives requests inside its event loop, as it would from a socket."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, broker: Broker) -> None:
         self.topic_id = broker.core.image.topics_by_name[TOPIC].topic_id
         self._loop = loop
         self._connection = ServerConnection(broker.core.registry, Peer())
-        self._transport = Answers(self._connection.connection_lost)
+        self._transport = FakeTransport(self._connection.connection_lost)
         self._connection.connection_made(self._transport)
         self._unread = memoryview(request(apis.API_VERSIONS, ApiVersionsRequest("bench")))
         self._receive()
 
-    def ask(self, frames: bytes) -> list[Buffer]:
-        """Requests that can be answered at once. Returns the buffers of the answers."""
+    def exchange(self, frames: bytes) -> list[Buffer]:
+        """Deliver requests that the broker can complete without waiting, and return the response buffers."""
         self._transport.buffers = []
         self._unread = memoryview(frames)
         while self._unread or not self._transport.is_reading():
@@ -107,7 +107,7 @@ class Client:
         return self._transport.buffers
 
     def _receive(self) -> None:
-        """One read, if the connection wants one."""
+        """Simulate one socket read, unless reading is paused."""
         if self._unread and self._transport.is_reading():
             buffer = self._connection.get_buffer(-1)
             count = min(len(buffer), len(self._unread))
@@ -117,12 +117,11 @@ class Client:
 
 
 def request(api: Api, message: Message, payload: bytes = b"") -> bytes:
-    """A whole frame."""
+    """Encode a request frame."""
     return pack_frame(Kind.REQUEST, api.key, api.max_version, 1, encode_message(message), len(payload)) + payload
 
 
-def frames_of(buffers: Sequence[Buffer]) -> list[Frame]:
-    """The answers that they make."""
+def parse_frames(buffers: Sequence[Buffer]) -> list[Frame]:
     data = b"".join(buffers)
     assembler = FrameAssembler(bytearray(max(len(data), 1)), ByteBudget())
     assembler.get_buffer()[: len(data)] = data
@@ -131,10 +130,10 @@ def frames_of(buffers: Sequence[Buffer]) -> list[Frame]:
 
 @pytest.fixture
 def client(tmp_path: Path) -> Iterator[Client]:
-    """Of a broker that runs, with a topic of one partition that is open."""
+    """A connection to a running broker that has a topic with one open partition."""
     config = BrokerConfig(broker=BrokerSection(data_dir=str(tmp_path)), listen=ListenSection(port=0))
 
-    async def connected(broker: Broker) -> Client:
+    async def set_up(broker: Broker) -> Client:
         async with connect(broker.address) as client:
             await client.admin.create_topics({TOPIC: {"num_partitions": 1, "configs": {"flush.policy": "os"}}})
             async with client.producer() as producer:
@@ -146,14 +145,14 @@ def client(tmp_path: Path) -> Iterator[Client]:
         broker = Broker(config)
         runner.run(broker.start())
         try:
-            yield runner.run(connected(broker))
+            yield runner.run(set_up(broker))
         finally:
             runner.run(broker.stop())
 
 
 def produce_request(client: Client) -> bytes:
-    """One batch of about 16 KiB."""
-    batch = bytes(batch_of(PLAIN))
+    """Return a produce request with one batch of about 16 KiB."""
+    batch = bytes(make_batch(TYPICAL))
     message = ProduceRequest([ProducePartition(client.topic_id, 0, len(batch))])
     return request(apis.PRODUCE, message, batch)
 
@@ -161,19 +160,19 @@ def produce_request(client: Client) -> bytes:
 def test_produce(benchmark: BenchmarkFixture, client: Client) -> None:
     frame = produce_request(client)
     benchmark.extra_info["round"] = f"{REQUESTS} requests of {len(frame)} B"
-    answers = frames_of(benchmark.pedantic(client.ask, (frame * REQUESTS,), rounds=100, warmup_rounds=1))
-    results = [decode_message(ProduceResponse, answer.metadata).partitions[0] for answer in answers]
+    responses = parse_frames(benchmark.pedantic(client.exchange, (frame * REQUESTS,), rounds=100, warmup_rounds=1))
+    results = [decode_message(ProduceResponse, response.metadata).partitions[0] for response in responses]
     first = results[0].base_offset
     assert [(result.error, result.base_offset) for result in results] == [
-        (0, first + number * PLAIN.records) for number in range(REQUESTS)
+        (0, first + number * TYPICAL.records) for number in range(REQUESTS)
     ]
 
 
 def test_fetch(benchmark: BenchmarkFixture, client: Client) -> None:
-    client.ask(produce_request(client) * 2 * (MIB // PLAIN.value // PLAIN.records))
+    client.exchange(produce_request(client) * 2 * (MIB // TYPICAL.value_bytes // TYPICAL.records))
     message = FetchRequest([FetchPartition(client.topic_id, 0, 1, MIB)])
-    benchmark.extra_info["round"] = "1 request of a MiB"
-    [answer] = frames_of(benchmark(client.ask, request(apis.FETCH, message)))
-    [result] = decode_message(FetchResponse, answer.metadata).partitions
-    assert result.error == 0 and MIB * 0.98 < result.size == len(answer.payload) <= MIB
-    assert next(read_records(answer.payload)).offset == 1
+    benchmark.extra_info["round"] = "1 request for 1 MiB"
+    [response] = parse_frames(benchmark(client.exchange, request(apis.FETCH, message)))
+    [result] = decode_message(FetchResponse, response.metadata).partitions
+    assert result.error == 0 and MIB * 0.98 < result.size == len(response.payload) <= MIB
+    assert next(read_records(response.payload)).offset == 1

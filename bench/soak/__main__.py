@@ -17,17 +17,13 @@ from collections.abc import Coroutine, Sequence
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from bench.machine import describe_machine, describe_versions
-from bench.soak.page import write_page
-from bench.soak.results import LATEST, Results
-from bench.soak.run import Plan, Soak, say
+from bench.soak.results import RESULTS_FILE, Results
+from bench.soak.run import Plan, Soak, log_progress
 from flyq.cli.common.runtime import run_async
 
 
 def arguments() -> argparse.ArgumentParser:
-    """The command line."""
     parser = argparse.ArgumentParser(
         prog="python -m bench.soak", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -41,60 +37,52 @@ def arguments() -> argparse.ArgumentParser:
         default=Path(tempfile.gettempdir()),
         help="data directory; needs about 10 GB  [temporary]",
     )
-    add("--output", type=Path, default=LATEST, help="results  [bench/results/soak.json]")
-    add("--markdown", action="store_true", help="only regenerate docs/benchmarks/soak.md from saved results")
+    add("--output", type=Path, default=RESULTS_FILE, help="results  [build/soak.json]")
     return parser
 
 
-async def until_signal(work: Coroutine[Any, Any, None]) -> bool:
-    """Run it. Ctrl-C, SIGTERM and the terminal's end cancel it once, and it ends what it has started: False then."""
-    task = asyncio.ensure_future(work)
+async def run_until_signal(coroutine: Coroutine[Any, Any, None]) -> bool:
+    """Return False if SIGINT, SIGTERM or SIGHUP arrives. The coroutine is cancelled only once, so it can clean up."""
+    task = asyncio.ensure_future(coroutine)
     loop = asyncio.get_running_loop()
-    numbers = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:  # else somebody said `nohup`
-        numbers.append(signal.SIGHUP)
-    for number in numbers:
+    signals = [signal.SIGINT, signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:  # under `nohup`, SIGHUP stays ignored
+        signals.append(signal.SIGHUP)
+    for number in signals:
         loop.add_signal_handler(number, lambda: task.cancelling() or task.cancel())
     try:
         await task
     except asyncio.CancelledError:
         return False
     finally:
-        for number in numbers:
+        for number in signals:
             loop.remove_signal_handler(number)
     return True
 
 
 def main(argv: Sequence[str]) -> int:
-    """Returns 0 only when all records are right and what is judged stayed flat."""
-    given = arguments().parse_args(argv)
-    if given.markdown:
-        results = msgspec.json.decode(given.output.read_bytes(), type=Results)
-        if not results.judged:
-            say(f"bench.soak: {given.output} is of a run that was too short to show")
-            return 2
-        write_page(results)
-        return 0
-    if min(given.minutes, given.full_seconds, given.interval) <= 0:
-        say("bench.soak: --minutes, --full-seconds and --interval are above 0")
+    """Return the exit status: 0 only if all checks pass."""
+    args = arguments().parse_args(argv)
+    if min(args.minutes, args.full_seconds, args.interval) <= 0:
+        log_progress("bench.soak: --minutes, --full-seconds and --interval must be greater than 0")
         return 2
     command = " ".join(["python -m bench.soak", *argv])
-    results = Results(describe_machine(given.directory), describe_versions(), command, given.minutes)
-    plan = Plan(given.directory, given.output, given.minutes, given.full_seconds, given.interval)
+    results = Results(describe_machine(args.directory), describe_versions(), command, args.minutes)
+    plan = Plan(args.directory, args.output, args.minutes, args.full_seconds, args.interval)
     try:
-        if not run_async(until_signal(Soak(plan, results).run())):
-            say("interrupted")
-            print(results.line(), flush=True)
+        if not run_async(run_until_signal(Soak(plan, results).run())):
+            log_progress("interrupted")
+            print(results.summary(), flush=True)
             return 130
-    except Exception:  # what it has found until then counts all the same
+    except Exception:  # the results so far are still reported
         traceback.print_exc()
         results.complete = False
-        results.write(given.output)
-    faults = results.faults()
-    for line in (*results.troubles, *faults):
-        say(line)
-    print(results.line(), flush=True)
-    return 1 if faults else 0
+        results.write(args.output)
+    failures = results.failures()
+    for line in (*results.warnings, *failures):
+        log_progress(line)
+    print(results.summary(), flush=True)
+    return 1 if failures else 0
 
 
 if __name__ == "__main__":

@@ -17,8 +17,8 @@ from collections.abc import Sequence
 import msgspec
 
 import flyq
-from bench.payload import SHAPES, value_lists
-from bench.soak.numbers import Account, numbered
+from bench.payload import value_lists
+from bench.soak.sequence import SequenceChecker, numbered_values
 from flyq.cli.common.runtime import run_async
 from flyq.client.api import Client
 from flyq.client.consumer.consumer import Consumer
@@ -27,201 +27,201 @@ from flyq.host.process import freed_bytes
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
+from flyq.records.builder import BODY_OVERHEAD, record_size
+from flyq.records.header import HEADER_SIZE
 
 TOPIC = "soak"
 GROUP = "soak-readers"
 PARTITIONS = 6
 MEMBERS = 3
-SHAPE = SHAPES["1KiB"]
-AHEAD = 64 * 1024
-"""Records of a partition that writing may be ahead of the slowest reader: retention must not overtake who reads."""
-_LATE = 1.0
-"""Seconds: what could not be written in time for longer is not made up for."""
+VALUE_BYTES = 1024
+BATCH_RECORDS = 1000
+_BATCH_SIZE = HEADER_SIZE + BODY_OVERHEAD + BATCH_RECORDS * record_size(None, bytes(VALUE_BYTES), None)
+"""The producer setting that puts exactly `BATCH_RECORDS` records in a batch."""
+MAX_READER_LAG = 64 * 1024
+"""Records per partition. The producer pauses beyond this lag, so that retention cannot delete unread records."""
+_MAX_CATCH_UP_SECONDS = 1.0
+"""A producer that falls further behind its schedule skips the missed sends."""
 _DRAIN_SECONDS = 120.0
-HARM = ("offset_reset", "corrupt_batch", "possible_duplicate", "producer_epoch_raised", "delivery_failed",
-        "partitions_lost", "commit_failed")  # fmt: skip
-"""Events of a client after which something may be missing or there twice."""
-RETRIES = ("disconnected", "unreachable", "metadata_failed", "fetch_failed", "group_trouble")
-"""What a client overcomes by itself, as when another broker leads."""
+ERROR_EVENTS = (
+    "offset_reset", "corrupt_batch", "possible_duplicate", "producer_epoch_raised", "delivery_failed",
+    "partitions_lost", "commit_failed",
+)  # fmt: skip
+"""Client events after which records may be lost or duplicated."""
+RETRY_EVENTS = ("disconnected", "unreachable", "metadata_failed", "fetch_failed", "group_trouble")
+"""Client events that a retry resolves, for example after a leader change."""
 
 
-class Full(msgspec.Struct):
-    """At full speed."""
+class FullLoad(msgspec.Struct):
+    """The measurement at full speed."""
 
     rate: float
-    """Records a second."""
+    """Records per second."""
     cpu: float
-    """What this process took of a core."""
+    """This process's CPU usage, in cores."""
 
 
 class Report(msgspec.Struct):
-    """How the load does; counts are since its start."""
+    """A progress report. Counts are totals since the start."""
 
-    at: float
-    """Of the monotonic clock that all processes share."""
+    monotonic_time: float
+    """Comparable between processes."""
     acknowledged: int
     errors: int
-    """Records that the producer could not deliver, and events of `HARM`."""
+    """Failed records, plus `ERROR_EVENTS`."""
     retries: int
-    """Events of `RETRIES`."""
-    read: dict[str, int]
-    """Different records by reader."""
-    behind: dict[str, int]
-    """Records that a reader still has to read."""
+    """The number of `RETRY_EVENTS`."""
+    lag: dict[str, int]
+    """Unread records, by reader."""
     skipped: dict[str, int]
-    again: dict[str, int]
+    duplicated: dict[str, int]
     freed_mib: float
-    """Memory of this process that was freed and is kept for later."""
-    held_seconds: float
-    """For how long tasks that write waited for readers, all partitions together."""
-    in_log: int = 0
-    """End offsets of all partitions; at the end only."""
+    """Freed memory that this process's allocator retains."""
+    paused_seconds: float
+    """Time that writers waited for readers, summed over the partitions."""
+    end_offsets: int = 0
+    """The sum of the log end offsets; only in the final report."""
     committed: int = 0
-    """Offsets that the group has committed; at the end only."""
+    """The sum of the group's committed offsets; only in the final report."""
 
 
 class Load:
-    """A producer with a task for each partition, and the readers."""
+    """A producer with one task per partition, and two readers: a standalone consumer and a group."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self.readers = {"plain": Account(PARTITIONS), "group": Account(PARTITIONS)}
+        self.readers = {"standalone": SequenceChecker(PARTITIONS), "group": SequenceChecker(PARTITIONS)}
         self.acked = [0] * PARTITIONS
         self.errors = 0
-        self.held = 0.0
+        self.paused_seconds = 0.0
         self.rate = 0.0
-        """Records a second; 0 = as many as it can."""
-        self._stopping = self._all_done = False
-        self._tails = [[value[8:] for value in values] for values in value_lists(SHAPE.value, SHAPE.records)]
+        """Records per second; 0 means unlimited."""
+        self._stopping = self._drained = False
+        self._suffixes = [[value[8:] for value in values] for values in value_lists(VALUE_BYTES, BATCH_RECORDS)]
         self._tps = [TopicPartition(TOPIC, number) for number in range(PARTITIONS)]
 
     async def run(self, full_seconds: float, interval: float, stop: asyncio.Event) -> Report:
-        """All of it, until `stop`. A reader or writer that fails ends everything."""
-        async with self._client.producer(batch_size=SHAPE.batch_size) as producer, asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._read(self._client.consumer(TOPIC, auto_offset_reset="earliest"), "plain"))
+        """Produce and consume until `stop` is set, or until a reader or writer fails."""
+        async with self._client.producer(batch_size=_BATCH_SIZE) as producer, asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._read(self._client.consumer(TOPIC, auto_offset_reset="earliest"), "standalone"))
             for _ in range(MEMBERS):
                 member = self._client.consumer(TOPIC, group_id=GROUP, auto_offset_reset="earliest")
                 tasks.create_task(self._read(member, "group"))
-            writing = [tasks.create_task(self._write(producer, number)) for number in range(PARTITIONS)]
-            telling = tasks.create_task(self._tell(full_seconds, interval))
+            writers = [tasks.create_task(self._write(producer, number)) for number in range(PARTITIONS)]
+            reporter = tasks.create_task(self._report_progress(full_seconds, interval))
             await stop.wait()
-            telling.cancel()
+            reporter.cancel()
             self._stopping = True
-            await asyncio.gather(*writing)
-            with contextlib.suppress(TimeoutError):  # what is missing then is told as such
-                await asyncio.wait_for(self._all_read(self.acked), _DRAIN_SECONDS)
-            self._all_done = True
-        return await self._last_report()
+            await asyncio.gather(*writers)
+            with contextlib.suppress(TimeoutError):  # unread records are then reported as lost
+                await asyncio.wait_for(self._wait_until_read(self.acked), _DRAIN_SECONDS)
+            self._drained = True
+        return await self._final_report()
 
     # -- writing --------------------------------------------------------------------------------------------
 
     async def _write(self, producer: Producer, partition: int) -> None:
-        """One list of records after the other, paced once there is a rate."""
-        due, turn = 0.0, partition
+        """Send one batch at a time, paced once `rate` is set."""
+        due, list_index = 0.0, partition
         while not self._stopping:
             if self.rate:
-                each = SHAPE.records * PARTITIONS / self.rate
-                due = (
-                    max(due + each, time.perf_counter() - _LATE)
-                    if due
-                    else time.perf_counter() + each * partition / PARTITIONS
-                )
+                interval = BATCH_RECORDS * PARTITIONS / self.rate
+                if due:
+                    due = max(due + interval, time.perf_counter() - _MAX_CATCH_UP_SECONDS)
+                else:  # stagger the partitions' first sends
+                    due = time.perf_counter() + interval * partition / PARTITIONS
                 await asyncio.sleep(due - time.perf_counter())
             await self._wait_for_readers(partition)
             first = self.acked[partition]
-            values = numbered(first, self._tails[turn % len(self._tails)])
-            turn += 1
+            values = numbered_values(first, self._suffixes[list_index % len(self._suffixes)])
+            list_index += 1
             results = await producer.send_many(TOPIC, values, partition=partition)
             self.errors += sum(isinstance(result, FlyqError) for result in results)
             self.acked[partition] = first + len(values)
 
     async def _wait_for_readers(self, partition: int) -> None:
-        least = self.acked[partition] - AHEAD
-        for account in self.readers.values():
-            if account.next[partition] < least:
+        minimum = self.acked[partition] - MAX_READER_LAG
+        for checker in self.readers.values():
+            if checker.expected[partition] < minimum:
                 began = time.perf_counter()
-                await account.reached(partition, least)
-                self.held += time.perf_counter() - began
+                await checker.wait_until(partition, minimum)
+                self.paused_seconds += time.perf_counter() - began
 
     # -- reading --------------------------------------------------------------------------------------------
 
     async def _read(self, consumer: Consumer, name: str) -> None:
-        """Everything, until the end; the block is left in order, so that a member commits what it has read."""
-        account = self.readers[name]
+        """Consume until the topic is drained. Closing the consumer commits a group member's offsets."""
+        checker = self.readers[name]
         async with consumer:
-            while not self._all_done:
+            while not self._drained:
                 for tp, records in (await consumer.getmany(timeout_ms=100)).items():
-                    account.take(tp.partition, (record.value or b"" for record in records))
+                    checker.check(tp.partition, (record.value or b"" for record in records))
 
-    async def _all_read(self, numbers: Sequence[int]) -> None:
-        """Until every reader has had of each partition what is below these."""
-        for account in self.readers.values():
+    async def _wait_until_read(self, numbers: Sequence[int]) -> None:
+        """Wait until every reader has reached these sequence numbers, one per partition."""
+        for checker in self.readers.values():
             for partition, number in enumerate(numbers):
-                await account.reached(partition, number)
+                await checker.wait_until(partition, number)
 
-    # -- telling --------------------------------------------------------------------------------------------
+    # -- reporting ------------------------------------------------------------------------------------------
 
-    async def _tell(self, full_seconds: float, interval: float) -> None:
-        await self._all_read([1] * PARTITIONS)
-        await asyncio.sleep(full_seconds / 5)  # connections and caches get warm
+    async def _report_progress(self, full_seconds: float, interval: float) -> None:
+        await self._wait_until_read([1] * PARTITIONS)
+        await asyncio.sleep(full_seconds / 5)  # warm-up
         before, cpu, began = sum(self.acked), time.process_time(), time.perf_counter()
         await asyncio.sleep(full_seconds)
-        took = time.perf_counter() - began
-        full = Full((sum(self.acked) - before) / took, (time.process_time() - cpu) / took)
-        say("full", full)
+        elapsed = time.perf_counter() - began
+        full = FullLoad((sum(self.acked) - before) / elapsed, (time.process_time() - cpu) / elapsed)
+        print_message("full", full)
         self.rate = full.rate / 2
         while True:
             await asyncio.sleep(interval)
-            say("now", self.report())
+            print_message("now", self.report())
 
     def report(self) -> Report:
-        """As it is now."""
         readers, events = self.readers.items(), self._client.events.counts
         return Report(
-            at=time.monotonic(),
+            monotonic_time=time.monotonic(),
             acknowledged=sum(self.acked),
-            errors=self.errors + sum(events[kind] for kind in HARM),
-            retries=sum(events[kind] for kind in RETRIES),
-            read={name: account.count for name, account in readers},
-            behind={name: account.behind(self.acked) for name, account in readers},
-            skipped={name: account.skipped for name, account in readers},
-            again={name: account.again for name, account in readers},
+            errors=self.errors + sum(events[kind] for kind in ERROR_EVENTS),
+            retries=sum(events[kind] for kind in RETRY_EVENTS),
+            lag={name: checker.lag(self.acked) for name, checker in readers},
+            skipped={name: checker.skipped for name, checker in readers},
+            duplicated={name: checker.duplicated for name, checker in readers},
             freed_mib=max(0, freed_bytes()) / MIB,
-            held_seconds=self.held,
+            paused_seconds=self.paused_seconds,
         )
 
-    async def _last_report(self) -> Report:
-        """With what the brokers say of the log and of the group."""
-        found = self.report()
+    async def _final_report(self) -> Report:
+        """Return a report that includes the end offsets and the committed offsets."""
+        report = self.report()
         ends = await self._client.admin.list_offsets(dict.fromkeys(self._tps, "log_end"))
-        found.in_log = sum(end.offset for end in ends.values())
+        report.end_offsets = sum(end.offset for end in ends.values())
         async with self._client.consumer(partitions=self._tps, group_id=GROUP) as consumer:
             committed = await consumer.committed(*self._tps)
-        found.committed = sum(offset.offset for offset in committed.values() if offset is not None)
-        return found
+        report.committed = sum(offset.offset for offset in committed.values() if offset is not None)
+        return report
 
 
-def say(what: str, value: object) -> None:
-    """A line for who started this process."""
-    print(what, msgspec.json.encode(value).decode(), flush=True)
+def print_message(prefix: str, value: object) -> None:
+    """Print one line for the parent process."""
+    print(prefix, msgspec.json.encode(value).decode(), flush=True)
 
 
-async def work(address: str, full_seconds: float, interval: float) -> None:
-    """Until SIGTERM."""
+async def run_until_sigterm(address: str, full_seconds: float, interval: float) -> None:
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     async with flyq.connect(address, client_id="soak") as client:
-        say("end", await Load(client).run(full_seconds, interval, stop))
+        print_message("end", await Load(client).run(full_seconds, interval, stop))
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run; the exit code."""
     parser = argparse.ArgumentParser(prog="python -m bench.soak.load", description=__doc__)
     parser.add_argument("address", help="bootstrap addresses; the topic must exist")
     parser.add_argument("--full-seconds", type=float, default=10.0, help="how long to write at full speed  [10]")
     parser.add_argument("--interval", type=float, default=5.0, help="seconds between two reports  [5]")
-    given = parser.parse_args(arguments)
-    run_async(work(given.address, given.full_seconds, given.interval))
+    args = parser.parse_args(arguments)
+    run_async(run_until_sigterm(args.address, args.full_seconds, args.interval))
     return 0
 
 

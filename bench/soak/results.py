@@ -8,97 +8,99 @@ from typing import Any
 
 import msgspec
 
-from bench.soak.judge import Curves, Judged
-from bench.soak.load import Full
+from bench.soak.growth import Series, Trend
+from bench.soak.load import FullLoad
 
-LATEST = Path(__file__).parents[1] / "results" / "soak.json"
+RESULTS_FILE = Path(__file__).parents[2] / "build" / "soak.json"
 
 
-class Records(msgspec.Struct):
-    """Of all records. Numbers are of both readers and the probe together."""
+class RecordCounts(msgspec.Struct):
+    """Totals over both readers and the latency probe."""
 
     acknowledged: int = 0
     lost: int = 0
-    doubled: int = 0
+    duplicated: int = 0
     errors: int = 0
-    """Records that could not be delivered, and what else a client tells of harm."""
-    unlike: int = 0
-    """By how much the brokers' end offsets, and what the group has committed, differ from what was acknowledged."""
+    """Failed records, plus client events that indicate loss or duplication."""
+    offset_mismatch: int = 0
+    """The difference of the end offsets, and of the committed offsets, from the acknowledged count."""
 
     @property
-    def is_right(self) -> bool:
-        """Everything acknowledged was read once and in order, and nothing failed."""
-        return self.acknowledged > 0 and not (self.lost or self.doubled or self.errors or self.unlike)
+    def is_valid(self) -> bool:
+        """Whether every acknowledged record was read once and in order, without errors."""
+        return self.acknowledged > 0 and not (self.lost or self.duplicated or self.errors or self.offset_mismatch)
 
 
 class Results(msgspec.Struct):
-    """All that `bench/results/soak.json` holds."""
+    """The contents of the results file."""
 
     machine: dict[str, Any]
     versions: dict[str, str]
     command: str
     planned_minutes: float
-    full: Full = msgspec.field(default_factory=lambda: Full(0.0, 0.0))
+    full: FullLoad = msgspec.field(default_factory=lambda: FullLoad(0.0, 0.0))
     rate: float = 0.0
-    """Records a second that were asked for afterwards."""
+    """The target rate after the full-load measurement, in records per second."""
     minutes: float = 0.0
     complete: bool = False
-    """It ran for as long as planned, and all records were accounted for."""
-    account: Records = msgspec.field(default_factory=Records)
+    """Whether the run lasted as planned and the final record counts were collected."""
+    records: RecordCounts = msgspec.field(default_factory=RecordCounts)
     retries: int = 0
-    """What clients had to try again, or reconnect for."""
+    """Client retries and reconnects."""
     leader_changes: int = 0
     isr_shrinks: int = 0
-    held_seconds: float = 0.0
-    """For how long writing waited for readers, all partitions together."""
-    disk_allowed: float = 0.0
-    """MiB that retention lets all brokers have together."""
-    judged: list[Judged] = []
-    troubles: list[str] = []
-    """What went wrong, in words: of clients, of the sampling, and warnings of brokers."""
-    curves: Curves = {}
+    paused_seconds: float = 0.0
+    """Time that writers waited for readers, summed over the partitions."""
+    disk_limit_mib: float = 0.0
+    """The disk usage that retention allows, over all brokers."""
+    trends: list[Trend] = []
+    warnings: list[str] = []
+    """Client errors, sampling errors and the warnings that brokers logged."""
+    series: Series = {}
 
-    def faults(self) -> list[str]:
-        """Why this soak did not pass; nothing = it did."""
-        found = [] if self.complete else ["it did not run to its end"]
-        found += [] if self.account.is_right else ["the records are not right"]
-        found += [f"{row.name} rose from {row.early:,.4g} to {row.late:,.4g} {row.unit}, {row.allowed:,.4g} are allowed"
-                  for row in self.judged if not row.is_flat]  # fmt: skip
-        found += [f"replicas fell out of sync {self.isr_shrinks} times"] if self.isr_shrinks else []
-        disk = self.highest("disk")
-        if disk > self.disk_allowed:
-            found.append(f"{disk:,.0f} MiB were on the disk, {self.disk_allowed:,.0f} are what retention allows")
-        return found
+    def failures(self) -> list[str]:
+        """Return the reasons why the test failed, or an empty list if it passed."""
+        failures = [] if self.complete else ["the run did not complete"]
+        if not self.records.is_valid:
+            failures.append(f"the record check failed: {self.records}")
+        for trend in self.trends:
+            if not trend.is_within_limit:
+                increase = f"from {trend.early:,.4g} to {trend.late:,.4g} {trend.unit}".rstrip()
+                failures.append(f"{trend.name} rose {increase}; the limit is {trend.limit:,.4g}")
+        if self.isr_shrinks:
+            failures.append(f"the ISR shrank {self.isr_shrinks} times")
+        if (disk := self.highest("disk")) > self.disk_limit_mib:
+            failures.append(f"disk usage reached {disk:,.0f} MiB; retention allows {self.disk_limit_mib:,.0f} MiB")
+        return failures
 
     def highest(self, name: str) -> float:
-        """Of a curve, at any time."""
-        return max((row.highest for row in self.judged if row.name == name), default=0.0)
+        """Return the maximum of a series after the warm-up."""
+        return max((trend.highest for trend in self.trends if trend.name == name), default=0.0)
 
-    def most(self, kind: str) -> Judged | None:
-        """Of the brokers' curves of a kind that which rose most."""
-        rows = [row for row in self.judged if row.name.startswith(f"{kind} broker")]
-        return max(rows, key=lambda row: row.late - row.early, default=None)
+    def largest_increase(self, kind: str) -> Trend | None:
+        """Return the trend of this kind for the broker where it increased most."""
+        trends = [trend for trend in self.trends if trend.name.startswith(f"{kind} broker")]
+        return max(trends, key=lambda trend: trend.late - trend.early, default=None)
 
-    def line(self) -> str:
-        """In one line."""
-        found = self.account
-        parts = [f"{self.minutes:.0f} min", f"{found.acknowledged:,} records", f"{found.lost} lost",
-                 f"{found.doubled} doubled"]  # fmt: skip
-        if memory := self.most("in use"):
+    def summary(self) -> str:
+        records = self.records
+        parts = [f"{self.minutes:.0f} min", f"{records.acknowledged:,} records", f"{records.lost} lost",
+                 f"{records.duplicated} duplicated"]  # fmt: skip
+        if memory := self.largest_increase("in use"):
             parts.append(f"memory {memory.per_hour:+.1f} MiB/h")
-        if descriptors := self.most("descriptors"):
+        if descriptors := self.largest_increase("descriptors"):
             parts.append(f"descriptors {descriptors.late - descriptors.early:+.0f}")
         parts += [
-            f"p99 first {row.early:.1f} ms last {row.late:.1f} ms"
-            for row in self.judged
-            if row.name == "acknowledged p99"
+            f"p99 first {trend.early:.1f} ms last {trend.late:.1f} ms"
+            for trend in self.trends
+            if trend.name == "acknowledged p99"
         ]
         return "soak: " + ", ".join(parts)
 
     def write(self, path: Path) -> None:
-        """Whole or not at all: who reads it meanwhile sees the last one."""
+        """Replace the file atomically, because it may be read during the run."""
         path.parent.mkdir(parents=True, exist_ok=True)
-        new = path.with_suffix(".new")
+        temporary = path.with_suffix(".new")
         text = msgspec.json.format(msgspec.json.encode(self), indent=1)
-        new.write_bytes(re.sub(rb"\n +(?=[-\d])", b" ", text) + b"\n")  # a curve is one line
-        new.replace(path)
+        temporary.write_bytes(re.sub(rb"\n +(?=[-\d])", b" ", text) + b"\n")  # put each series on one line
+        temporary.replace(path)

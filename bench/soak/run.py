@@ -16,14 +16,14 @@ from typing import NamedTuple
 import msgspec
 
 import flyq
-from bench.flyq_cluster import FlyqCluster, made
+from bench.flyq_cluster import FlyqCluster, running_cluster
 from bench.options import Options
 from bench.process import Child, cpu_seconds, memory_mib
 from bench.soak import load, probe
-from bench.soak.judge import LEAST, Curves, condense, judge
-from bench.soak.load import Full, Report
-from bench.soak.look import Seen, complaints, look, read_metrics
-from bench.soak.results import Records, Results
+from bench.soak.growth import MIN_SAMPLES, Series, downsample, find_trends
+from bench.soak.load import FullLoad, Report
+from bench.soak.results import RecordCounts, Results
+from bench.soak.sampling import BrokerSample, logged_warnings, read_metrics, sample_broker
 from flyq.client.api import Client
 from flyq.model.limits import MIB
 
@@ -34,50 +34,47 @@ TOPIC_CONFIGS = {
     "segment.bytes": str(SEGMENT_MIB * MIB),
     "file.delete.delay.ms": "1000",
 }
-_LATE_SECONDS = 15.0
-"""Two rounds of housekeeping, 5 s apart, and a disk that is slow to give space back: what is written meanwhile is there
-on top of what retention keeps."""
-_PATIENCE = 180.0
-_TOLD = 20
-"""Troubles that the results name; more say nothing new."""
+_DELETION_DELAY_SECONDS = 15.0
+"""How long expired data may stay on disk: two retention checks 5 s apart, plus time for a slow disk to free it."""
+_TIMEOUT_SECONDS = 180.0
+_MAX_WARNINGS = 20
 
 
 class Plan(NamedTuple):
-    """What the user chose."""
+    """The command-line options."""
 
     directory: Path
     output: Path
     minutes: float = 60.0
     full_seconds: float = 10.0
     interval: float = 5.0
-    """Between two samples, in seconds."""
+    """Seconds between samples."""
 
 
-def disk_allowed(rate: float) -> float:
-    """MiB that all brokers may have on their disks at so many records a second."""
-    kept = load.PARTITIONS * (RETENTION_MIB + SEGMENT_MIB)
-    return BROKERS * (kept + rate * _LATE_SECONDS * load.SHAPE.value / MIB) * 1.05  # headers and indexes
+def disk_limit_mib(rate: float) -> float:
+    """Return the allowed disk usage of all brokers together, at `rate` records per second."""
+    retained = load.PARTITIONS * (RETENTION_MIB + SEGMENT_MIB)
+    return BROKERS * (retained + rate * _DELETION_DELAY_SECONDS * load.VALUE_BYTES / MIB) * 1.05  # 5% for indexes
 
 
 class Soak:
-    """One run. `results` are always those so far."""
+    """One run of the soak test. `results` is updated as the run proceeds."""
 
     def __init__(self, plan: Plan, results: Results) -> None:
         self.plan = plan
         self.results = results
-        self._curves: Curves = {}
+        self._series: Series = {}
         self._began = 0.0
-        self._looks = 0
-        self._before: dict[str, tuple[float, float]] = {}
-        """Of figures that only grow, what they were at the last sample."""
+        self._sample_count = 0
+        self._previous_totals: dict[str, tuple[float, float]] = {}
+        """The value and time of each counter at the previous sample."""
 
     async def run(self) -> None:
-        """All of it. What it has found is written at the end however it ends."""
-        async with made(Options(self.plan.directory, nodes=BROKERS, peer_tls=True)) as cluster:
+        """Run the test. The results are saved even if it fails or is cancelled."""
+        options = Options(self.plan.directory, nodes=BROKERS, peer_tls=True)
+        async with running_cluster(options, new_session=True) as cluster:
             try:
-                await cluster.launch(apart=True)
-                await cluster.serving()
-                await asyncio.wait_for(all_take_part(cluster), _PATIENCE)
+                await asyncio.wait_for(wait_for_all_brokers(cluster), _TIMEOUT_SECONDS)
                 async with flyq.connect(cluster.address, client_id="soak-probe") as client:
                     await client.admin.create_topics(
                         {
@@ -85,156 +82,163 @@ class Soak:
                             probe.TOPIC: {"num_partitions": probe.PARTITIONS},
                         }
                     )
-                    before = await leader_epochs(client)
-                    await self._watch(cluster, probe.Probe(client))
-                    self.results.leader_changes = await leader_epochs(client) - before
+                    before = await sum_leader_epochs(client)
+                    await self._run_load(cluster, probe.Probe(client))
+                    self.results.leader_changes = await sum_leader_epochs(client) - before
             finally:
-                for broker in cluster.brokers:
-                    found = complaints(cluster.directory / f"{broker}.log")
-                    self._trouble(*(f"broker {broker}: {line}" for line in found))
+                for broker in cluster.addresses:
+                    lines = logged_warnings(cluster.directory / f"{broker}.log")
+                    self._add_warnings(*(f"broker {broker}: {line}" for line in lines))
                 self.save()
 
-    async def _watch(self, cluster: FlyqCluster, prober: probe.Probe) -> None:
-        """From the first record to the account of all."""
+    async def _run_load(self, cluster: FlyqCluster, latency_probe: probe.Probe) -> None:
+        """Run the load and the probe for the planned time, sampling after each progress report."""
         stop = asyncio.Event()
-        async with self._load(cluster) as loading, asyncio.TaskGroup() as tasks:
-            tasks.create_task(prober.run(stop))
-            self.results.full = msgspec.json.decode(await loading.line("full ", _PATIENCE), type=Full)
+        async with self._load_process(cluster) as load_process, asyncio.TaskGroup() as tasks:
+            tasks.create_task(latency_probe.run(stop))
+            self.results.full = msgspec.json.decode(
+                await load_process.read_line("full ", _TIMEOUT_SECONDS), type=FullLoad
+            )
             self.results.rate = self.results.full.rate / 2
-            self.results.disk_allowed = disk_allowed(self.results.rate)
-            say(f"full load {self.results.full.rate:,.0f} records/s, half of it from now on")
-            prober.take()
-            self._began, told = time.perf_counter(), 0
-            while self.results.minutes < self.plan.minutes or self._looks <= LEAST:
-                report = msgspec.json.decode(await loading.line("now ", _PATIENCE), type=Report)
-                self._account(report, prober)
-                await self._sample(cluster, loading, report, prober)
-                if self._curves and self.results.minutes >= told + 1:
-                    told = int(self.results.minutes)
+            self.results.disk_limit_mib = disk_limit_mib(self.results.rate)
+            log_progress(f"full load {self.results.full.rate:,.0f} records/s, continuing at half that rate")
+            latency_probe.take_latencies()
+            self._began, reported_minute = time.perf_counter(), 0
+            while self.results.minutes < self.plan.minutes or self._sample_count <= MIN_SAMPLES:
+                report = msgspec.json.decode(await load_process.read_line("now ", _TIMEOUT_SECONDS), type=Report)
+                self._count_records(report, latency_probe)
+                await self._sample(cluster, load_process, report, latency_probe)
+                if self._series and self.results.minutes >= reported_minute + 1:
+                    reported_minute = int(self.results.minutes)
                     self.save()
-                    say(self._minute(report))
-            os.kill(loading.pid, signal.SIGTERM)
-            report = msgspec.json.decode(await loading.line("end ", _PATIENCE), type=Report)
+                    log_progress(self._progress_line(report))
+            os.kill(load_process.pid, signal.SIGTERM)
+            report = msgspec.json.decode(await load_process.read_line("end ", _TIMEOUT_SECONDS), type=Report)
             stop.set()
-            await loading.wait()
-        self._account(report, prober, last=True)
+            await load_process.wait()
+        self._count_records(report, latency_probe, final=True)
         self.results.complete = True
 
     @asynccontextmanager
-    async def _load(self, cluster: FlyqCluster) -> AsyncIterator[Child]:
-        times = "--full-seconds", str(self.plan.full_seconds), "--interval", str(self.plan.interval)
-        command = sys.executable, "-m", "bench.soak.load", cluster.address, *times
+    async def _load_process(self, cluster: FlyqCluster) -> AsyncIterator[Child]:
+        options = "--full-seconds", str(self.plan.full_seconds), "--interval", str(self.plan.interval)
+        command = sys.executable, "-m", "bench.soak.load", cluster.address, *options
         log = cluster.directory / "load.log"
-        child = await Child.start(*command, log=log, apart=True)
+        child = await Child.start(*command, log=log, new_session=True)
         try:
             yield child
         finally:
-            if not child.ended:
+            if not child.exited:
                 await child.kill()
-            self._trouble(*(f"load: {line}" for line in log.read_text(errors="replace").splitlines()[-_TOLD:]))
+            self._add_warnings(
+                *(f"load: {line}" for line in log.read_text(errors="replace").splitlines()[-_MAX_WARNINGS:])
+            )
 
     # -- samples --------------------------------------------------------------------------------------------
 
-    async def _sample(self, cluster: FlyqCluster, loading: Child, report: Report, prober: probe.Probe) -> None:
-        """A point of every curve. A broker that does not answer is a trouble, and this sample has no point; nor has
-        the first one, from which on is counted what only grows."""
-        self._looks += 1
-        times, rate = prober.take(), self.results.rate
+    async def _sample(
+        self, cluster: FlyqCluster, load_process: Child, report: Report, latency_probe: probe.Probe
+    ) -> None:
+        """Add a point to every series.
+
+        The first sample only initialises the counters. If a broker does not respond, the sample becomes a warning.
+        """
+        self._sample_count += 1
+        latencies, rate = latency_probe.take_latencies(), self.results.rate
         self.results.minutes = (time.perf_counter() - self._began) / 60
-        seen: dict[int, Seen] = {}
-        for (broker, address), pid in zip(cluster.brokers.items(), cluster.pids, strict=True):
+        samples: dict[int, BrokerSample] = {}
+        for (broker, address), pid in zip(cluster.addresses.items(), cluster.pids, strict=True):
             try:
-                seen[broker] = await asyncio.to_thread(look, pid, address, cluster.directory / str(broker))
+                samples[broker] = await asyncio.to_thread(sample_broker, pid, address, cluster.directory / str(broker))
             except (OSError, HTTPException) as error:
-                self._trouble(f"minute {self.results.minutes:.1f}: broker {broker} cannot be looked at: {error!r}")
+                self._add_warnings(f"minute {self.results.minutes:.1f}: cannot sample broker {broker}: {error!r}")
                 return
-        self.results.isr_shrinks = int(sum(one.isr_shrinks for one in seen.values()))
-        written = self._each_second("written", report.acknowledged, report.at)
+        self.results.isr_shrinks = int(sum(sample.isr_shrinks for sample in samples.values()))
+        written = self._rate("written", report.acknowledged, report.monotonic_time)
         point = {"minutes": self.results.minutes, "written": written}
-        for broker, one in seen.items():
+        for broker, sample in samples.items():
             name = f"broker {broker}"
-            point |= {f"in use {name}": one.in_use, f"resident {name}": one.resident}
-            point |= {f"descriptors {name}": one.descriptors}
-            point |= {f"threads {name}": one.threads, f"cpu {name}": self._each_second(name, one.cpu_seconds)}
-        resident = memory_mib(loading.pid)
+            point |= {f"in use {name}": sample.in_use, f"resident {name}": sample.resident}
+            point |= {f"descriptors {name}": sample.descriptors}
+            point |= {f"threads {name}": sample.threads, f"cpu {name}": self._rate(name, sample.cpu_seconds)}
+        resident = memory_mib(load_process.pid)
         point |= {
             "in use clients": resident - report.freed_mib,
             "resident clients": resident,
-            "cpu clients": self._each_second("clients", cpu_seconds(loading.pid)),
-            "disk": sum(one.disk_mib for one in seen.values()),
-            "replica lag": max(one.replica_lag for one in seen.values()),
-            "reader lag plain": report.behind["plain"] / rate,
-            "reader lag group": report.behind["group"] / rate,
-            "commit lag": sum(one.group_lag for one in seen.values()) / rate,
-            "acknowledged p50": times.ack_p50,
-            "acknowledged p99": times.ack_p99,
-            "received p50": times.read_p50,
-            "received p99": times.read_p99,
+            "cpu clients": self._rate("clients", cpu_seconds(load_process.pid)),
+            "disk": sum(sample.disk_mib for sample in samples.values()),
+            "replica lag": max(sample.replica_lag for sample in samples.values()),
+            "reader lag standalone": report.lag["standalone"] / rate,
+            "reader lag group": report.lag["group"] / rate,
+            "commit lag": sum(sample.group_lag for sample in samples.values()) / rate,
+            "acknowledged p50": latencies.ack_p50,
+            "acknowledged p99": latencies.ack_p99,
+            "received p50": latencies.read_p50,
+            "received p99": latencies.read_p99,
         }
-        if self._looks > 1:
+        if self._sample_count > 1:
             for name, value in point.items():
-                self._curves.setdefault(name, []).append(value)
+                self._series.setdefault(name, []).append(value)
 
-    def _each_second(self, name: str, total: float, at: float = 0.0) -> float:
-        """How much a figure that only grows has grown since the last sample, by the second. `at`: when it was read, if
-        not now."""
-        now = at or time.monotonic()
-        before, then = self._before.get(name, (total, now - 1.0))
-        self._before[name] = (total, now)
-        return (total - before) / (now - then)
+    def _rate(self, name: str, total: float, read_time: float = 0.0) -> float:
+        """Return a counter's increase per second since the previous sample. `read_time` defaults to now."""
+        now = read_time or time.monotonic()
+        before, previous_time = self._previous_totals.get(name, (total, now - 1.0))
+        self._previous_totals[name] = (total, now)
+        return (total - before) / (now - previous_time)
 
-    def _account(self, report: Report, prober: probe.Probe, *, last: bool = False) -> None:
-        """`last`: what was not read by now is lost."""
-        read, acknowledged = prober.account, report.acknowledged
-        self.results.held_seconds, self.results.retries = report.held_seconds, report.retries
-        self.results.account = Records(
-            acknowledged=acknowledged + sum(prober.sent),
-            lost=sum(report.skipped.values()) + read.skipped
-            + (sum(report.behind.values()) + read.behind(prober.sent) if last else 0),
-            doubled=sum(report.again.values()) + read.again,
+    def _count_records(self, report: Report, latency_probe: probe.Probe, *, final: bool = False) -> None:
+        """Update the record counts. In the `final` report, unread records count as lost."""
+        acknowledged = report.acknowledged
+        self.results.paused_seconds, self.results.retries = report.paused_seconds, report.retries
+        records = self.results.records = RecordCounts(
+            acknowledged=acknowledged + sum(latency_probe.sent),
+            lost=sum(report.skipped.values()) + latency_probe.checker.skipped,
+            duplicated=sum(report.duplicated.values()) + latency_probe.checker.duplicated,
             errors=report.errors,
-            unlike=abs(report.in_log - acknowledged) + abs(report.committed - acknowledged) if last else 0,
-        )  # fmt: skip
+        )
+        if final:
+            records.lost += sum(report.lag.values()) + latency_probe.checker.lag(latency_probe.sent)
+            records.offset_mismatch = abs(report.end_offsets - acknowledged) + abs(report.committed - acknowledged)
 
-    # -- telling --------------------------------------------------------------------------------------------
+    # -- reporting ------------------------------------------------------------------------------------------
 
     def save(self) -> None:
-        """Write what there is."""
-        if self._curves:
-            self.results.judged = judge(self._curves)
-            self.results.curves = condense(self._curves)
+        if self._series:
+            self.results.trends = find_trends(self._series)
+            self.results.series = downsample(self._series)
         self.results.write(self.plan.output)
 
-    def _trouble(self, *lines: str) -> None:
-        self.results.troubles += lines[: max(0, _TOLD - len(self.results.troubles))]
+    def _add_warnings(self, *lines: str) -> None:
+        self.results.warnings += lines[: max(0, _MAX_WARNINGS - len(self.results.warnings))]
 
-    def _minute(self, report: Report) -> str:
-        now = {name: values[-1] for name, values in self._curves.items()}
+    def _progress_line(self, report: Report) -> str:
+        now = {name: values[-1] for name, values in self._series.items()}
         memory = "/".join(f"{value:.0f}" for name, value in now.items() if name.startswith("resident broker"))
         descriptors = "/".join(f"{value:.0f}" for name, value in now.items() if name.startswith("descriptors broker"))
-        found = self.results.account
+        records = self.results.records
         return (
             f"minute {self.results.minutes:.0f}: {report.acknowledged:,} records, {now['written']:,.0f}/s, "
-            f"{found.lost} lost, {found.doubled} doubled, {found.errors} errors; memory {memory} MiB, descriptors "
-            f"{descriptors}, disk {now['disk']:,.0f} MiB; acknowledged p50 {now['acknowledged p50']:.1f} p99 "
-            f"{now['acknowledged p99']:.1f} ms; lag: replicas {now['replica lag']:.1f}, readers "
-            f"{max(now['reader lag plain'], now['reader lag group']):.1f} s"
+            f"{records.lost} lost, {records.duplicated} duplicated, {records.errors} errors; memory {memory} MiB, "
+            f"descriptors {descriptors}, disk {now['disk']:,.0f} MiB; "
+            f"acknowledged p50 {now['acknowledged p50']:.1f} p99 {now['acknowledged p99']:.1f} ms; "
+            f"lag: replicas {now['replica lag']:.1f}, "
+            f"readers {max(now['reader lag standalone'], now['reader lag group']):.1f} s"
         )
 
 
-async def all_take_part(cluster: FlyqCluster) -> None:
-    """Until every broker has heard that all live: a new topic then has its leaders where they are to stay."""
-    for address in cluster.brokers.values():
-        while (await asyncio.to_thread(read_metrics, address))["flyq_cluster_brokers"] != [BROKERS]:  # noqa: ASYNC110 - no event of theirs comes here
+async def wait_for_all_brokers(cluster: FlyqCluster) -> None:
+    """Wait until every broker reports all brokers as alive, so that new topics get their permanent leaders."""
+    for address in cluster.addresses.values():
+        while (await asyncio.to_thread(read_metrics, address))["flyq_cluster_brokers"] != [BROKERS]:  # noqa: ASYNC110 - polls another process
             await asyncio.sleep(0.1)
 
 
-async def leader_epochs(client: Client) -> int:
-    """Grows by one whenever a partition gets another leader."""
+async def sum_leader_epochs(client: Client) -> int:
+    """Return a number that increases by one with each leader change."""
     topics = await client.admin.describe_topics([load.TOPIC, probe.TOPIC])
     return sum(partition.leader_epoch for topic in topics.values() for partition in topic.partitions)
 
 
-def say(line: str) -> None:
-    """For who watches."""
+def log_progress(line: str) -> None:
     print(line, file=sys.stderr, flush=True)

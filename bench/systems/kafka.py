@@ -4,34 +4,35 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import importlib.metadata
 import os
-from collections.abc import Mapping
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 from bench.process import Child
-from bench.systems.aiokafka import AiokafkaClient
-from bench.systems.confluent import ConfluentClient
-from bench.systems.programs import maven_jars, need_clients, need_program
-from bench.systems.system import PAUSE, START_SECONDS, System, Topic
+from bench.systems.programs import maven_jars, need_program
+from bench.systems.system import RETRY_SECONDS, START_TIMEOUT_SECONDS, DeliveryCallback, Send, System, Topic
 from deploy.cluster_help import free_ports
 
 VERSION = "4.4.0"
-JVM = (
+JVM_OPTIONS = (
     "-Xmx1G", "-Xms1G", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
     "-XX:+ExplicitGCInvokesConcurrent", "-XX:MaxInlineLevel=15", "-Djava.awt.headless=true",
 )  # fmt: skip
-"""What kafka-server-start.sh gives to Java."""
-_ASK_SECONDS = 30
+"""The defaults of kafka-server-start.sh."""
+_TIMEOUT_SECONDS = 30
+_POLL_SECONDS = 0.1
 
 
 def server_properties(node: int, ports: list[tuple[int, int]], data: Path) -> str:
-    """The configuration of one broker of as many as there are (client, controller) ports. Internal topics have a
-    replica on every node, and acks=all means two of three."""
+    """Return one broker's configuration. `ports` holds the client and controller ports of every broker."""
     nodes = len(ports)
     client, controller = ports[node]
-    voters = ",".join(f"{at}@127.0.0.1:{port}" for at, (_, port) in enumerate(ports, 1))
-    lines = {
+    voters = ",".join(f"{node_id}@127.0.0.1:{port}" for node_id, (_, port) in enumerate(ports, 1))
+    properties = {
         "process.roles": "broker,controller",
         "node.id": node + 1,
         "controller.quorum.voters": voters,
@@ -48,23 +49,19 @@ def server_properties(node: int, ports: list[tuple[int, int]], data: Path) -> st
         "log.initial.task.delay.ms": 0,  # these two free a deleted topic's disk space before the next run
         "log.segment.delete.delay.ms": 100,
     }
-    return "".join(f"{name}={value}\n" for name, value in lines.items())
+    return "".join(f"{name}={value}\n" for name, value in properties.items())
 
 
 class Kafka(System):
-    """Its own default leaves records in the page cache; `flush.messages=1` has each append on the disk first."""
+    """Kafka with confluent-kafka. By default it acknowledges from the page cache; `fsync` sets `flush.messages=1`."""
 
     name = "kafka"
-    clients = (ConfluentClient(), AiokafkaClient())
-    cold_runs = 10  # Java compiles what runs often, and is ten times as fast then
-    settings: Mapping[str, str] = {"os": "default", "fsync": "flush.messages=1"}
 
     @classmethod
-    def check(cls) -> str:
+    def install(cls) -> dict[str, str]:
         need_program("java", "openjdk-17-jre-headless")
-        need_clients()
         cls._jars()
-        return VERSION
+        return {"kafka": VERSION} | {name: importlib.metadata.version(name) for name in ("confluent-kafka", "aiokafka")}
 
     @staticmethod
     def _jars() -> Path:
@@ -74,73 +71,132 @@ class Kafka(System):
         ports = free_ports(2 * self.nodes)
         pairs = list(zip(ports[::2], ports[1::2], strict=True))
         self.addresses = tuple(f"127.0.0.1:{port}" for port, _ in pairs)
-        cluster = base64.urlsafe_b64encode(b"\0" + os.urandom(15)).decode().rstrip("=")  # never begins with a dash
+        cluster_id = base64.urlsafe_b64encode(b"\0" + os.urandom(15)).decode().rstrip("=")  # never begins with a dash
         for node in range(self.nodes):
             config = self.directory / f"{node}.properties"
             config.write_text(server_properties(node, pairs, self.directory / str(node)))
-            tool = await self._java(node, "kafka.tools.StorageTool", "format", "-t", cluster, "-c", str(config))
+            tool = await self._java(node, "kafka.tools.StorageTool", "format", "-t", cluster_id, "-c", str(config))
             if await tool.wait():
-                raise RuntimeError(f"Kafka's storage cannot be formatted: {tool.log_tail()}")
+                raise RuntimeError(f"cannot format Kafka's storage: {tool.log_tail()}")
 
     async def launch(self, node: int) -> Child:
-        return await self._java(node, *JVM, "kafka.Kafka", str(self.directory / f"{node}.properties"))
+        return await self._java(node, *JVM_OPTIONS, "kafka.Kafka", str(self.directory / f"{node}.properties"))
 
     async def _java(self, node: int, *arguments: str) -> Child:
-        jars = f"{self._jars()}/*"
-        return await Child.start("java", "-cp", jars, *arguments, log=self.directory / f"{node}.log", silent=True)
+        jars, log = f"{self._jars()}/*", self.directory / f"{node}.log"
+        return await Child.start("java", "-cp", jars, *arguments, log=log, log_stdout=True)
 
     def _admin(self) -> Any:
-        """Callers hold it until it has answered: without it nothing comes."""
+        """Return an admin client. Keep a reference until its futures are done, or they never complete."""
         from confluent_kafka.admin import AdminClient
 
         return AdminClient({"bootstrap.servers": ",".join(self.addresses), "log_level": 0})
 
-    async def create(self, name: str, partitions: int, durability: str) -> None:
+    async def create_topic(self, topic: Topic, durability: str) -> None:
         from confluent_kafka.admin import NewTopic
 
         config = {"file.delete.delay.ms": "0"} | ({"flush.messages": "1"} if durability == "fsync" else {})
-        topic = NewTopic(name, partitions, self.nodes, config=config)
+        new_topic = NewTopic(topic.name, topic.partitions, self.nodes, config=config)
 
-        def make() -> None:
+        def create() -> None:
             admin = self._admin()
-            for made in admin.create_topics([topic], operation_timeout=_ASK_SECONDS).values():
-                made.result(_ASK_SECONDS)
+            for future in admin.create_topics([new_topic], operation_timeout=_TIMEOUT_SECONDS).values():
+                future.result(_TIMEOUT_SECONDS)
 
-        await asyncio.to_thread(make)
-        await self._is_led(Topic(name, partitions, self.addresses))
+        await asyncio.to_thread(create)
+        await self._wait_for_leaders(topic)
 
-    async def _is_led(self, topic: Topic) -> None:
-        """Until the leader of every partition answers."""
+    async def _wait_for_leaders(self, topic: Topic) -> None:
         from confluent_kafka import KafkaException
 
-        async with asyncio.timeout(START_SECONDS):
+        async with asyncio.timeout(START_TIMEOUT_SECONDS):
             while True:
                 try:
-                    await self.count(topic)
+                    await self.count_records(topic)
                     return
                 except KafkaException:
-                    await asyncio.sleep(PAUSE)
+                    await asyncio.sleep(RETRY_SECONDS)
 
-    async def delete(self, topic: Topic) -> None:
-        def remove() -> None:
+    async def delete_topic(self, topic: Topic) -> None:
+        def delete() -> None:
             admin = self._admin()
-            for gone in admin.delete_topics([topic.name], operation_timeout=_ASK_SECONDS).values():
-                gone.result(_ASK_SECONDS)
+            for future in admin.delete_topics([topic.name], operation_timeout=_TIMEOUT_SECONDS).values():
+                future.result(_TIMEOUT_SECONDS)
 
-        await asyncio.to_thread(remove)
+        await asyncio.to_thread(delete)
 
-    async def leader(self, topic: Topic) -> int:
-        found = await asyncio.to_thread(self._admin().list_topics, topic.name, _ASK_SECONDS)
-        return int(found.topics[topic.name].partitions[0].leader) - 1
-
-    async def count(self, topic: Topic) -> int:
+    async def count_records(self, topic: Topic) -> int:
         from confluent_kafka import TopicPartition
         from confluent_kafka.admin import OffsetSpec
 
-        def ask() -> int:
-            wanted = {TopicPartition(topic.name, at): OffsetSpec.latest() for at in range(topic.partitions)}
+        def sum_end_offsets() -> int:
+            specs = {TopicPartition(topic.name, number): OffsetSpec.latest() for number in range(topic.partitions)}
             admin = self._admin()
-            answers = admin.list_offsets(wanted, request_timeout=_ASK_SECONDS)
-            return sum(answer.result(_ASK_SECONDS).offset for answer in answers.values())
+            futures = admin.list_offsets(specs, request_timeout=_TIMEOUT_SECONDS)
+            return sum(future.result(_TIMEOUT_SECONDS).offset for future in futures.values())
 
-        return await asyncio.to_thread(ask)
+        return await asyncio.to_thread(sum_end_offsets)
+
+    @asynccontextmanager
+    async def sender(self, topic: Topic) -> AsyncIterator[Send]:
+        from confluent_kafka import KafkaException, Producer
+
+        settings = {
+            "bootstrap.servers": ",".join(self.addresses),
+            "acks": "all",
+            "linger.ms": 0,  # librdkafka recommends these two for low latency
+            "socket.nagle.disable": True,
+            "reconnect.backoff.max.ms": 100,  # the default of 10 s would inflate the startup time
+            "log_level": 0,
+        }
+        producer = Producer(settings)
+        producer.list_topics(topic.name, timeout=_TIMEOUT_SECONDS)
+
+        def send(value: bytes, on_delivery: DeliveryCallback) -> None:
+            def report(error: Any, message: Any) -> None:
+                on_delivery(KafkaException(error) if error else None)
+
+            producer.produce(topic.name, value, partition=0, on_delivery=report)
+
+        with _polling_thread(lambda: producer.poll(_POLL_SECONDS)):
+            yield send
+        producer.purge()
+
+    @asynccontextmanager
+    async def receiver(self, topic: Topic, on_record: Callable[[bytes], None]) -> AsyncIterator[None]:
+        from confluent_kafka import Consumer, TopicPartition
+
+        def poll() -> None:
+            message = consumer.poll(_POLL_SECONDS)
+            if message is not None and not message.error():
+                on_record(message.value())
+
+        settings = {
+            "bootstrap.servers": ",".join(self.addresses),
+            "group.id": "bench",
+            "enable.auto.commit": False,
+            "fetch.queue.backoff.ms": 0,  # by default, librdkafka pauses when its prefetch queue is full
+        }
+        with closing(Consumer(settings)) as consumer:
+            consumer.list_topics(topic.name, timeout=_TIMEOUT_SECONDS)
+            consumer.assign([TopicPartition(topic.name, 0, 0)])
+            with _polling_thread(poll):
+                yield
+
+
+@contextmanager
+def _polling_thread(poll: Callable[[], object]) -> Iterator[None]:
+    """Call a blocking function repeatedly in a thread, for the duration of the block."""
+    stopped = threading.Event()
+
+    def run() -> None:
+        while not stopped.is_set():
+            poll()
+
+    thread = threading.Thread(target=run, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopped.set()
+        thread.join()

@@ -2,9 +2,6 @@
 
 Nothing is installed system-wide or in FlyQ's environment, and no service is started. If something cannot be obtained,
 `Unavailable` is raised with the reason.
-
-Jars come from Maven, and pip installs Python clients into a separate virtual environment. Debian packages and their
-missing dependencies are fetched with `apt-get download` and unpacked.
 """
 
 from __future__ import annotations
@@ -18,11 +15,8 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-from bench.runner import Unavailable
-
-CLIENTS = ("confluent-kafka", "aiokafka", "nats-py", "rstream", "redis[hiredis]")
-_COMPLETE = "complete"
-_PATIENCE = 900
+_COMPLETE_MARKER = "complete"
+_TIMEOUT_SECONDS = 900
 
 POM = """<project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
@@ -34,39 +28,42 @@ POM = """<project xmlns="http://maven.apache.org/POM/4.0.0">
 """
 
 
+class Unavailable(Exception):
+    """A program or library is missing and cannot be downloaded."""
+
+
 def cache_directory() -> Path:
-    """FLYQ_BENCH_CACHE, else a folder below the user's own cache."""
-    given = os.environ.get("FLYQ_BENCH_CACHE")
-    return Path(given) if given else Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "flyq-bench"
+    configured = os.environ.get("FLYQ_BENCH_CACHE")
+    return (
+        Path(configured)
+        if configured
+        else Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "flyq-bench"
+    )
 
 
 def need_program(name: str, package: str) -> str:
-    """Its path. Raises `Unavailable` when the machine has none."""
+    """Return the path of an installed program. `package` is the Debian package to suggest if it is missing."""
     path = shutil.which(name)
     if path is None:
-        raise Unavailable(f"there is no `{name}` here; Debian's package is {package}")
+        raise Unavailable(f"found no `{name}` on PATH; on Debian, install {package}")
     return path
 
 
 @functools.cache
-def need_clients() -> None:
-    """This process can import the clients of all systems. FlyQ's own packages go first: theirs come last on the path,
-    and processes that are started do not see them."""
-    from flyq.host.process import raise_open_files_limit  # not above: bench-compare runs this on older versions
-
-    raise_open_files_limit()  # 200 clients of librdkafka take more than the usual 1,024
+def need_python_package(package: str) -> None:
+    """Make a package importable in this process. It comes last on `sys.path`, so FlyQ's dependencies take priority."""
 
     def fetch(directory: Path) -> None:
         run([sys.executable, "-m", "venv", str(directory)], directory)
-        run([str(directory / "bin" / "python"), "-m", "pip", "install", "--quiet", *CLIENTS], directory)
+        run([str(directory / "bin" / "python"), "-m", "pip", "install", "--quiet", package], directory)
 
-    directory = cached(f"clients-{sys.version_info[0]}.{sys.version_info[1]}", fetch)
-    for packages in directory.glob("lib/python*/site-packages"):
-        site.addsitedir(str(packages))
+    directory = cached(f"{package}-python{sys.version_info[0]}.{sys.version_info[1]}", fetch)
+    for site_packages in directory.glob("lib/python*/site-packages"):
+        site.addsitedir(str(site_packages))
 
 
 def maven_jars(group: str, artifact: str, version: str) -> Path:
-    """A folder with the jars of an artifact and of all that it needs."""
+    """Return a directory with the jars of an artifact and its dependencies."""
 
     def fetch(directory: Path) -> None:
         maven = need_program("mvn", "maven")
@@ -77,52 +74,26 @@ def maven_jars(group: str, artifact: str, version: str) -> Path:
     return cached(f"{artifact}-{version}", fetch)
 
 
-def debian_root(package: str, program: str) -> Path:
-    """The folder below which the files of a package lie: / when it is installed (`program` is there)."""
-    if Path(program).exists():
-        return Path("/")
-
-    def fetch(directory: Path) -> None:
-        need_program("apt-get", "apt")
-        plan = run(["apt-get", "install", "--simulate", "--no-install-recommends", package], directory)
-        names = [line.split()[1] for line in plan.splitlines() if line.startswith("Inst ")]
-        run(["apt-get", "download", *names], directory)
-        for archive in sorted(directory.glob("*.deb")):
-            run(["dpkg-deb", "-x", str(archive), str(directory)], directory)
-            archive.unlink()
-
-    return cached(f"debian-{package}", fetch)
-
-
-def debian_environment(root: Path) -> dict[str, str]:
-    """The environment for programs below `root`: their libraries are there, too."""
-    environment = dict(os.environ)
-    if root != Path("/"):
-        libraries = [str(path) for path in root.glob("usr/lib/*-linux-gnu*")]
-        environment["LD_LIBRARY_PATH"] = ":".join([*libraries, environment.get("LD_LIBRARY_PATH", "")]).rstrip(":")
-    return environment
-
-
 def cached(name: str, fetch: Callable[[Path], None]) -> Path:
-    """A folder that `fetch` has filled once. One that was left half done is made anew."""
+    """Return a cache directory, calling `fetch` to fill it unless an earlier call completed."""
     directory = cache_directory() / name
-    if (directory / _COMPLETE).exists():
+    if (directory / _COMPLETE_MARKER).exists():
         return directory
     shutil.rmtree(directory, ignore_errors=True)
     try:
         directory.mkdir(parents=True)
         fetch(directory)
-        (directory / _COMPLETE).touch()
+        (directory / _COMPLETE_MARKER).touch()
     except (OSError, subprocess.SubprocessError) as error:
-        raise Unavailable(f"{name} cannot be fetched: {error}") from None
+        raise Unavailable(f"cannot download {name}: {error}") from None
     return directory
 
 
 def run(command: Sequence[str], directory: Path, environment: Mapping[str, str] | None = None) -> str:
-    """Its output. Raises `Unavailable` with what it complained about."""
-    done = subprocess.run(
-        command, cwd=directory, env=environment, capture_output=True, text=True, check=False, timeout=_PATIENCE
+    """Return a command's output. Raises `Unavailable` if the command fails."""
+    result = subprocess.run(
+        command, cwd=directory, env=environment, capture_output=True, text=True, check=False, timeout=_TIMEOUT_SECONDS
     )
-    if done.returncode:
-        raise Unavailable(f"`{' '.join(command[:3])}` failed: {(done.stderr or done.stdout).strip()[-500:]}")
-    return done.stdout
+    if result.returncode:
+        raise Unavailable(f"`{' '.join(command[:3])}` failed: {(result.stderr or result.stdout).strip()[-500:]}")
+    return result.stdout

@@ -11,7 +11,8 @@ import msgspec
 import pytest
 
 from bench.headline.plan import NATIVE, Row, Setup, Target, make_targets, schedule, select
-from bench.headline.report import Measured, Results, Session, target_line, write_pages
+from bench.headline.report import Results, RowResult, Session, target_line, write_pages
+from bench.machine import describe_machine
 
 ROOT = Path(__file__).parents[2]
 TARGETS = make_targets(full=False)
@@ -20,9 +21,10 @@ OWN, KAFKA = Row(Setup(), "produce", "flyq", "send"), Row(Setup(), "produce", "k
 
 def test_a_rerun_merges_its_rows_and_continues_after_a_failure(tmp_path: Path) -> None:
     output = tmp_path / "results.json"
-    old = Measured(1, [{"rate": 1.0}])
+    old = RowResult(1, [{"rate": 1.0}])
     Results([Session("earlier", {}, {})], {"other": old, str(OWN): old}).save(output)
     patterns = [f"{OWN}$", "1n-os-12p/produce/flyq/sync", "1n-os-12p/consume/flyq/[ars]"]
+    patterns += ["broker-16KiB", "1n-os-1p/start/flyq"]
     done = subprocess.run(
         [sys.executable, "-m", "bench.headline", "--smoke", "--seconds", "0.02", "--output", str(output), *patterns],
         cwd=ROOT,
@@ -33,13 +35,13 @@ def test_a_rerun_merges_its_rows_and_continues_after_a_failure(tmp_path: Path) -
         timeout=300,
     )
     rows = msgspec.json.decode(output.read_bytes(), type=Results).rows
-    assert (done.returncode, rows.pop("other"), len(rows)) == (1, old, 7), done.stderr
+    assert (done.returncode, rows.pop("other"), len(rows)) == (1, old, 11), done.stderr
     for name, row in rows.items():
-        if "/kafka/" in name:
+        if "/kafka" in name:
             assert "no `java`" in row.errors[0]
         else:
             assert (row.session, row.errors, len(row.samples)) == (2, [], 1), done.stderr
-            assert row.samples[0]["records"] >= 1000
+            assert "/start/" in name or row.samples[0]["records"] >= (16 if "/broker-" in name else 1000)
     assert list(tmp_path.iterdir()) == [output]
 
 
@@ -94,11 +96,12 @@ def test_a_target_uses_the_median_and_the_best_reference(metric: str, own: float
 
 def test_the_pages_list_every_target(tmp_path: Path) -> None:
     shutil.copytree(ROOT / "docs" / "benchmarks", tmp_path, dirs_exist_ok=True)
-    results = Results()
+    results = Results([Session("bench", describe_machine(tmp_path), {"commit": "abc123"})])
     results.add(OWN, {"rate": 1_234_568, "client_cpu": 0.5, "broker_cpu": 0.25})
     results.add(KAFKA, {"rate": 308_642})
     write_pages(results, tmp_path)
     summary = (tmp_path / "summary.md").read_text()
-    assert "| 1n-os-12p | 1,230,000 | 309,000 | 4.00 | ≥ 3 | met |" in summary
+    assert "| 1n-os-12p | 1,230,000 | 309,000 | 1 / 1 | 4.00 | ≥ 3 | met |" in summary
+    assert "Measured at commit abc123." in summary
     assert summary.count("| not measured |") == len(TARGETS) - 1
     assert "| 0.5 | 0.25 |" in (tmp_path / "results.md").read_text()

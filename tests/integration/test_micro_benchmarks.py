@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.micro_turns import one_turn
-from bench.sides import Side, make_side
-from bench.turns import FEWEST, Turn, judge, outermost
+from bench.compare_micro import compare_micro
+from bench.significance import MIN_RUNS, PairedRun, compare_runs, excluded_per_tail
+from bench.source_tree import SourceTree, make_tree
 
 ROOT = Path(__file__).parents[2]
 
@@ -26,63 +26,52 @@ def test_every_benchmark_runs_once() -> None:
 
 
 @pytest.mark.skipif(not (ROOT / ".git").exists(), reason="there are no commits to compare with")
-def test_a_commit_is_measured_beside_the_working_tree(tmp_path: Path) -> None:
-    sides = make_side(tmp_path / "base", "HEAD"), make_side(tmp_path / "head", None)
-    name = "bench/micro/test_frames.py::test_one_large"
-    found = one_turn(sides, [name], {}, core=0)
-    assert set(found) == {name}
-    assert min(found[name]) > 0
+def test_a_commit_falls_back_to_its_own_benchmarks_and_is_measured(tmp_path: Path) -> None:
+    base, head = make_tree(tmp_path / "base", "HEAD"), make_tree(tmp_path / "head", None)
+    (base.directory / "bench/micro/test_frames.py").write_text("import flyq.moved")
+    results, [note] = compare_micro((base, head), 1, "test_one_large")
+    assert "uses its own bench/" in note and "flyq.moved" in note
+    assert set(results) == {"frames: one_large"}
+    assert min(results["frames: one_large"].comparison) > 0
 
 
-@pytest.mark.skipif(not (ROOT / ".git").exists(), reason="there are no commits to compare with")
-def test_a_commit_falls_back_to_its_own_benchmarks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    tree = make_side(tmp_path / "tree", None).directory
-    (tree / ".git").symlink_to(ROOT / ".git")
-    (tree / "bench/micro/test_frames.py").write_text("import flyq.moved")
-    monkeypatch.setattr("bench.sides.ROOT", tree)
-    side = make_side(tmp_path / "base", "HEAD")
-    assert "uses its own bench/" in side.note and "flyq.moved" in side.note
-    assert "def test_" in (side.directory / "bench/micro/test_frames.py").read_text()
-
-
-def test_nothing_is_left_of_a_run_that_is_interrupted(tmp_path: Path) -> None:
-    """Nor of what it has started."""
+def test_an_interrupted_run_leaves_no_descendant_process(tmp_path: Path) -> None:
     program = f"""
 import subprocess, sys
 sleep = "import time; print('up', flush=True); time.sleep(600)"
 subprocess.Popen([sys.executable, "-c", sleep], stdout=open({str(tmp_path / "up")!r}, "w")).wait()
 """
     os.mkfifo(tmp_path / "up")
-    with pytest.raises(KeyboardInterrupt), Side("any", tmp_path).running("-c", program) as process:
+    with pytest.raises(KeyboardInterrupt), SourceTree(None, tmp_path).run_python("-c", program) as process:
         up = (tmp_path / "up").open()
         assert up.readline() == "up\n"
         raise KeyboardInterrupt
     assert process.returncode is not None
     with up:
-        assert select.select([up], [], [], 10)[0], "nobody has it open any more"
+        assert select.select([up], [], [], 10)[0], "a descendant still has the FIFO open"
         assert up.read() == ""
 
 
-def turns(count: int, ratio: float, noise: float) -> list[Turn]:
+def paired_runs(count: int, ratio: float, noise: float) -> list[PairedRun]:
     rng = random.Random(3)
-    found = []
+    runs = []
     for _ in range(count):
         base = rng.uniform(1, 3)
-        each = ratio * rng.uniform(1 - noise, 1 + noise)
-        found.append(Turn(base, base * each, each))
-    return found
+        noisy_ratio = ratio * rng.uniform(1 - noise, 1 + noise)
+        runs.append(PairedRun(base, base * noisy_ratio, noisy_ratio))
+    return runs
 
 
-def test_only_what_is_outside_of_the_noise_is_a_difference() -> None:
-    assert not judge(turns(20, 1.0, 0.1)).differs
-    assert not judge(turns(20, 0.98, 0.1)).differs
-    faster = judge(turns(20, 0.8, 0.1))
-    assert faster.differs and 0.7 < faster.low < faster.ratio < faster.high < 0.9
-    assert not judge(turns(FEWEST - 1, 0.5, 0.0)).differs
-    assert judge(turns(FEWEST, 0.5, 0.0)).differs
+def test_only_differences_beyond_the_noise_are_significant() -> None:
+    assert not compare_runs(paired_runs(20, 1.0, 0.1)).is_significant
+    assert not compare_runs(paired_runs(20, 0.98, 0.1)).is_significant
+    faster = compare_runs(paired_runs(20, 0.8, 0.1))
+    assert faster.is_significant and 0.7 < faster.low < faster.ratio < faster.high < 0.9
+    assert not compare_runs(paired_runs(MIN_RUNS - 1, 0.5, 0.0)).is_significant
+    assert compare_runs(paired_runs(MIN_RUNS, 0.5, 0.0)).is_significant
 
 
-@pytest.mark.parametrize(("count", "left_out"), [(1, 0), (9, 0), (11, 0), (12, 0), (13, 1), (20, 3), (100, 35)])
-def test_a_range_leaves_out_what_chance_allows(count: int, left_out: int) -> None:
-    """By the table of the binomial distribution."""
-    assert outermost(count) == left_out
+@pytest.mark.parametrize(("count", "excluded"), [(1, 0), (9, 0), (11, 0), (12, 0), (13, 1), (20, 3), (100, 35)])
+def test_the_interval_follows_the_sign_test(count: int, excluded: int) -> None:
+    """The expected values come from a table of the binomial distribution."""
+    assert excluded_per_tail(count) == excluded

@@ -17,30 +17,30 @@ PARTITIONS = 30
 
 async def test_the_gap_of_each_fault_without_a_network(tmp_path: Path) -> None:
     result = await measure(tmp_path / "cluster", ("kill", "pause", "planned"), 1, PARTITIONS, quiet=True)
-    judge(result, {"kill", "pause", "planned"})
+    check_result(result, {"kill", "pause", "planned"})
 
 
 @pytest.mark.privileged
 async def test_the_gap_of_a_cut(tmp_path: Path) -> None:
     result = await measure(tmp_path / "cluster", ("cut",), 1, PARTITIONS, quiet=True)
-    if "cut" in result.left_out:
-        pytest.skip(result.left_out["cut"])
-    judge(result, {"cut"})
+    if "cut" in result.skipped:
+        pytest.skip(result.skipped["cut"])
+    check_result(result, {"cut"})
 
 
-def judge(result: Result, kinds: set[str]) -> None:
+def check_result(result: Result, kinds: set[str]) -> None:
     assert {row.kind for row in result.summary()} == kinds
     for row in result.summary():
         assert 0 < row.longest < HANG_SECONDS, table(result)  # `make failover` measures the gap.
     assert result.report.is_clean, result.report
-    assert set(document(result)) == {"summary", "gaps", "left_out", "history"}
+    assert set(document(result)) == {"summary", "gaps", "skipped", "history"}
 
 
 def test_a_gap_is_between_neighbours_around_the_fault() -> None:
     times = [0.0, 1.0, 1.1, 3.0, 3.1, 9.0]
     assert longest_gap(times, 1.05, 4.0) == pytest.approx(1.9)
-    assert longest_gap(times, 2.0, 4.0) == pytest.approx(1.9)  # it began before the fault was told
-    assert longest_gap(times, 4.0, 8.0) == 4.0  # nothing came at all
+    assert longest_gap(times, 2.0, 4.0) == pytest.approx(1.9)  # the gap began before the fault
+    assert longest_gap(times, 4.0, 8.0) == 4.0  # no acknowledgement in the period
 
 
 def test_a_summary_is_over_or_under_its_limit() -> None:

@@ -1,4 +1,4 @@
-"""Brokers that several workloads share, because starting them takes longer than the workloads."""
+"""Brokers that several rows share, because starting them takes longer than a run."""
 
 from __future__ import annotations
 
