@@ -28,6 +28,7 @@ highlight_language = "text"
 default_role = "py:obj"  # `name` in a docstring is code, and a link if the reference has that name
 autodoc_member_order = "bysource"
 autodoc_default_options = {"members": True}
+napoleon_attr_annotations = False  # the signature already shows them, without module paths
 napoleon_use_ivar = True
 napoleon_use_rtype = False
 python_maximum_signature_line_length = 88
@@ -42,7 +43,8 @@ html_copy_source = False
 html_show_copyright = False
 
 CONTENTS = re.compile(r"^<!-- contents(?:: (.+))? -->\n\n((?:.+\n)+)", re.MULTILINE)
-ENTRY = re.compile(r"^[-|] \[[^]]+\]\(([^)#]+)\.md\)", re.MULTILINE)
+ENTRY = re.compile(r"^[-|] \[([^]]+)\]\(([^)#]+)\.md\)", re.MULTILINE)
+COMMAND_HEADING = re.compile(r"^#+ (flyq [a-z0-9 -]+)$", re.MULTILINE)
 
 
 def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
@@ -53,7 +55,8 @@ def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
     trees = []
     for caption, rows in CONTENTS.findall(source[0]):
         options = [":hidden:", f":caption: {caption}"] if caption else [":hidden:"]
-        trees.append("\n".join(["```{toctree}", *options, "", *ENTRY.findall(rows), "```"]))
+        entries = [f"{title} <{path}>" for title, path in ENTRY.findall(rows)]
+        trees.append("\n".join(["```{toctree}", *options, "", *entries, "```"]))
     if page == root_doc:
         trees.append("```{toctree}\n:hidden:\n:caption: Index\n\nGeneral index </genindex>\n```")
     # Directly below the title, because the sidebar would otherwise nest the pages under the last heading.
@@ -62,6 +65,19 @@ def add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
         source[0] = "\n\n".join([title, *trees, body])
 
 
+def index_commands(app: Sphinx, page: str, source: list[str]) -> None:
+    """Add each command to the general index."""
+    if page.startswith("docs/reference/cli/"):
+        source[0] = COMMAND_HEADING.sub(r"```{index} \1\n```\n\n\g<0>", source[0])
+
+
+def hide_exception_signature(app: Sphinx, kind: str, *_: object) -> tuple[str, None] | None:
+    """Every exception has the same constructor, and users do not call it."""
+    return ("", None) if kind == "exception" else None
+
+
 def setup(app: Sphinx) -> dict[str, Any]:
     app.connect("source-read", add_navigation)
+    app.connect("source-read", index_commands)
+    app.connect("autodoc-process-signature", hide_exception_signature)
     return {"parallel_read_safe": True}

@@ -30,7 +30,7 @@ from flyq.kafka.apis import APIS  # noqa: E402
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name  # noqa: E402
 from flyq.telemetry.catalogue import SECTIONS, Metric  # noqa: E402
 
-WIDTH = 100
+WIDTH = 88  # of command help; wider text would scroll on the site
 
 
 class Help(NamedTuple):
