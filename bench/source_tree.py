@@ -72,6 +72,7 @@ class SourceTree(NamedTuple):
         assert self.commit is not None
         shutil.rmtree(self.directory / "bench")
         extract(self.commit, self.directory, "bench", "tests", "pyproject.toml")
+        shutil.copy(ROOT / "bench/micro/__main__.py", self.directory / "bench/micro")  # the worker protocol must match
 
 
 def _stop_process_group(process: subprocess.Popen[bytes]) -> None:

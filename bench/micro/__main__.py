@@ -4,7 +4,7 @@
 For each benchmark, this process sends the name. The parent then repeatedly sends a call count and receives the CPU time
 of those calls in seconds; a count of 0 ends the benchmark. Finally, this process sends the `Outcomes`.
 
-An older commit may run its own copy of this module, so neither the protocol nor the benchmarks' names may change.
+This module also runs on older commits. Their benchmarks are matched by name, so renaming one ends its comparison.
 """
 
 from __future__ import annotations
@@ -92,7 +92,8 @@ class Plugin:
         self._record_failure(report)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        self._record_failure(report)
+        if report.when != "teardown":  # by then, the benchmark has been measured and its result verified
+            self._record_failure(report)
 
     def _record_failure(self, report: pytest.CollectReport | pytest.TestReport) -> None:
         if report.failed:
