@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Set
 
 from flyq.groups.assignors import Assignment
-from flyq.groups.members import AGAIN_SECONDS, ActiveMember
+from flyq.groups.members import PROPOSAL_RETRY_SECONDS, ActiveMember
 from flyq.groups.target import compute_target
 from flyq.metadata.commands.group_commands import SetMember
 from flyq.metadata.image.group_image import GroupState, MemberState, PartitionKey
@@ -24,104 +24,108 @@ EAGER_MS = 300
 
 
 class ActiveGroup:
-    """A group with members. `state` is its latest state in the metadata.
+    """A group with members. `state` is its latest state in the metadata, and `live` its members' in-memory state.
 
-    A group with pending work adds its id to the shared `restless` set, so that ticks skip idle groups.
+    A group with pending work adds its id to the shared `pending_groups` set, so that ticks skip idle groups.
     """
 
-    def __init__(self, group_id: bytes, state: GroupState, restless: set[bytes]) -> None:
+    def __init__(self, group_id: bytes, state: GroupState, pending_groups: set[bytes]) -> None:
         self.group_id = group_id
         self.state = state
         self.live: dict[bytes, ActiveMember] = {}
         self.target: Assignment | None = None
-        self.dirty_at: float | None = None
-        self.unsettled: set[bytes] = set()
+        self.rebalance_at: float | None = None
+        self.to_reconcile: set[bytes] = set()
         """Members whose stored assignment or subscription may have to change, with a `SetMember` command."""
-        self._restless = restless
+        self._pending_groups = pending_groups
 
-    def disturb(self, now: float) -> None:
+    def schedule_rebalance(self, now: float) -> None:
         """Schedule a recomputation of the target assignment."""
-        if self.dirty_at is None:
-            self.dirty_at = now + GATHER_SECONDS
-            self._restless.add(self.group_id)
+        if self.rebalance_at is None:
+            self.rebalance_at = now + GATHER_SECONDS
+            self._pending_groups.add(self.group_id)
 
-    def unsettle(self, members: Iterable[bytes]) -> None:
+    def mark_for_reconcile(self, members: Iterable[bytes]) -> None:
         """Mark members that may need a `SetMember` command."""
-        self.unsettled.update(members)
-        self._restless.add(self.group_id)
+        self.to_reconcile.update(members)
+        self._pending_groups.add(self.group_id)
 
     @property
-    def is_calm(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether the group has no pending work."""
-        return self.dirty_at is None and not self.unsettled
+        return self.rebalance_at is None and not self.to_reconcile
 
     # -- target ---------------------------------------------------------------------------------------------
 
-    def retarget(self, image: MetadataImage) -> bool:
+    def recompute_target(self, image: MetadataImage) -> bool:
         """Recompute the target, and return whether any member's target changed.
 
         Fenced and leaving members get no partitions, except static members that have left temporarily (`away`).
         """
-        self.dirty_at = None
-        before = {member.member_id: self.wanted(member) for member in self.state.members.values()}
+        self.rebalance_at = None
+        before = {member.member_id: self.target_of(member) for member in self.state.members.values()}
         subscribers = []
         for member in self.state.members.values():
             live = self.live.get(member.member_id)
-            if live is None or live.away or not live.going:
+            if live is None or live.away or not live.is_departing:
                 subscribers.append((member, member.topics if live is None or live.topics is None else live.topics))
         self.target = compute_target(image, self.state.configs, subscribers)
-        self.unsettle(self.state.members)
-        return any(self.wanted(member) != before[member.member_id] for member in self.state.members.values())
+        self.mark_for_reconcile(self.state.members)
+        return any(self.target_of(member) != before[member.member_id] for member in self.state.members.values())
 
-    def wanted(self, member: MemberState) -> Set[PartitionKey]:
+    def target_of(self, member: MemberState) -> Set[PartitionKey]:
         """Return the member's target assignment, or its current one if no target has been computed."""
         if self.target is None:
             return frozenset(member.assigned)
         return self.target.get(member.member_id, frozenset())
 
-    def told(self, member: MemberState, live: ActiveMember) -> frozenset[PartitionKey]:
+    def assignment_to_send(self, member: MemberState, live: ActiveMember) -> frozenset[PartitionKey]:
         """Return the partitions for a heartbeat response: assigned, in the target, and not already released."""
-        return frozenset(member.assigned.keys() & self.wanted(member)) - live.released(member)
+        return frozenset(member.assigned.keys() & self.target_of(member)) - live.released(member)
 
-    def pending(self, member: MemberState, live: ActiveMember) -> bool:
+    def has_pending_change(self, member: MemberState, live: ActiveMember) -> bool:
         """Return whether the member's assignment may be about to change."""
-        wanted = self.wanted(member)
-        return self.dirty_at is not None or len(wanted) != len(member.assigned) or bool(wanted - member.assigned.keys())
+        target = self.target_of(member)
+        return (
+            self.rebalance_at is not None
+            or len(target) != len(member.assigned)
+            or bool(target - member.assigned.keys())
+        )
 
     def progress(self, member: MemberState) -> int:
         """Return `ASSIGNED`, `ASSIGNING`, or `AWAITING_RELEASE` if other members hold all partitions that it lacks."""
-        missing = self.wanted(member) - member.assigned.keys()
-        if self.dirty_at is not None or any(key not in self.state.owners for key in missing):
+        missing = self.target_of(member) - member.assigned.keys()
+        if self.rebalance_at is not None or any(key not in self.state.owners for key in missing):
             return ASSIGNING
         return AWAITING_RELEASE if missing else ASSIGNED
 
-    # -- steps ----------------------------------------------------------------------------------------------
+    # -- reconciliation -------------------------------------------------------------------------------------
 
-    def steps(self, members: Iterable[bytes], leader_epoch: int, now: float) -> Iterator[SetMember]:
+    def reconcile(self, members: Iterable[bytes], leader_epoch: int, now: float) -> Iterator[SetMember]:
         """Yield the `SetMember` that moves each member towards its target, unless one was proposed recently."""
         if self.target is None:
             return
         for member_id in sorted(members):
             member, live = self.state.members.get(member_id), self.live.get(member_id)
-            if member is None or live is None or live.going:
-                self.unsettled.discard(member_id)
+            if member is None or live is None or live.is_departing:
+                self.to_reconcile.discard(member_id)
                 continue
-            if now - live.proposed_at < AGAIN_SECONDS:
+            if now - live.proposed_at < PROPOSAL_RETRY_SECONDS:
                 continue
-            command = self._step(member, live, leader_epoch)
+            command = self._next_command(member, live, leader_epoch)
             if command is None:
                 if self._at_target(member):
-                    self.unsettled.discard(member_id)
+                    self.to_reconcile.discard(member_id)
                 continue
             live.proposed_at = now
             yield command
 
     def _at_target(self, member: MemberState) -> bool:
-        return member.assigned.keys() == self.wanted(member)
+        return member.assigned.keys() == self.target_of(member)
 
-    def _step(self, member: MemberState, live: ActiveMember, leader_epoch: int) -> SetMember | None:
+    def _next_command(self, member: MemberState, live: ActiveMember, leader_epoch: int) -> SetMember | None:
         released = live.released(member)
-        free = {key for key in self.wanted(member) if key not in self.state.owners}
+        free = {key for key in self.target_of(member) if key not in self.state.owners}
         topics = live.topics if live.topics is not None and live.topics != member.topics else None
         subscription = live.subscription if member.kafka and live.subscription != member.kafka.subscription else None
         if not released and not free and topics is None and subscription is None:

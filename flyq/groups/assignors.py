@@ -36,42 +36,42 @@ def assign_range(candidates: Sequence[Candidate], topics: Mapping[int, int]) -> 
 
     For topics with the same partition count and subscribers, partition i of each goes to the same member.
     """
-    found: Assignment = {candidate.member: set() for candidate in candidates}
+    assignment: Assignment = {candidate.member: set() for candidate in candidates}
     ordered = sorted(candidates, key=_order)
     for topic_id, count in topics.items():
         members = [candidate.member for candidate in ordered if topic_id in candidate.topics]
         if not members:
             continue
-        each, more = divmod(count, len(members))
+        per_member, extra = divmod(count, len(members))
         start = 0
-        for place, member in enumerate(members):
-            end = start + each + (place < more)
-            found[member].update((topic_id, number) for number in range(start, end))
+        for rank, member in enumerate(members):
+            end = start + per_member + (rank < extra)
+            assignment[member].update((topic_id, number) for number in range(start, end))
             start = end
-    return found
+    return assignment
 
 
 def assign_uniform(candidates: Sequence[Candidate], topics: Mapping[int, int]) -> Assignment:
     """Give each partition in turn to the subscriber with the fewest, ignoring the current assignment."""
-    dealing = _Balancer(candidates)
+    balancer = _Balancer(candidates)
     for topic_id in sorted(topics):
-        dealing.deal(topic_id, range(topics[topic_id]))
-    return dealing.balanced(topics)
+        balancer.assign(topic_id, range(topics[topic_id]))
+    return balancer.balanced(topics)
 
 
 def assign_sticky(candidates: Sequence[Candidate], topics: Mapping[int, int]) -> Assignment:
     """Balance as evenly as `uniform`, while keeping as much of the current assignment as possible."""
-    dealing = _Balancer(candidates)
-    taken: set[PartitionKey] = set()
-    for candidate in dealing.ordered:
+    balancer = _Balancer(candidates)
+    retained: set[PartitionKey] = set()
+    for candidate in balancer.ordered:
         for key in sorted(candidate.assigned):
             topic_id, number = key
-            if topic_id in candidate.topics and number < topics.get(topic_id, 0) and key not in taken:
-                taken.add(key)
-                dealing.found[candidate.member].add(key)
+            if topic_id in candidate.topics and number < topics.get(topic_id, 0) and key not in retained:
+                retained.add(key)
+                balancer.assignment[candidate.member].add(key)
     for topic_id in sorted(topics):
-        dealing.deal(topic_id, [number for number in range(topics[topic_id]) if (topic_id, number) not in taken])
-    return dealing.balanced(topics)
+        balancer.assign(topic_id, [number for number in range(topics[topic_id]) if (topic_id, number) not in retained])
+    return balancer.balanced(topics)
 
 
 ASSIGNORS.register("range", assign_range)
@@ -88,70 +88,70 @@ class _Balancer:
 
     def __init__(self, candidates: Sequence[Candidate]) -> None:
         self.ordered = sorted(candidates, key=_order)
-        self.found: Assignment = {candidate.member: set() for candidate in self.ordered}
+        self.assignment: Assignment = {candidate.member: set() for candidate in self.ordered}
         self._topics = {candidate.member: candidate.topics for candidate in self.ordered}
-        self._place = {candidate.member: place for place, candidate in enumerate(self.ordered)}
+        self._rank = {candidate.member: rank for rank, candidate in enumerate(self.ordered)}
 
-    def deal(self, topic_id: int, numbers: Collection[int]) -> None:
+    def assign(self, topic_id: int, numbers: Collection[int]) -> None:
         """Assign these unowned partitions to the topic's least loaded subscribers."""
         heap = self._heap(topic_id)
         if not heap:
             return
         for number in numbers:
-            load, place, member = heap[0]
-            self.found[member].add((topic_id, number))
-            heapreplace(heap, (load + 1, place, member))
+            load, rank, member = heap[0]
+            self.assignment[member].add((topic_id, number))
+            heapreplace(heap, (load + 1, rank, member))
 
     def balanced(self, topics: Mapping[int, int]) -> Assignment:
         """Move single partitions until no move improves the balance, and return the assignment."""
-        lowest = {topic_id: self._heap(topic_id) for topic_id in sorted(topics)}
+        heaps = {topic_id: self._heap(topic_id) for topic_id in sorted(topics)}
         moved = True
         while moved:
             moved = False
-            givers = [(-len(self.found[member]), place, member) for member, place in self._place.items()]
-            heapify(givers)
-            while givers:  # taking from the most loaded member first minimizes the moves
-                load, place, member = givers[0]
-                if load != -len(self.found[member]) or not self._move_one(member, lowest):
-                    heappop(givers)
+            donors = [(-len(self.assignment[member]), rank, member) for member, rank in self._rank.items()]
+            heapify(donors)
+            while donors:  # taking from the most loaded member first minimizes the moves
+                load, rank, member = donors[0]
+                if load != -len(self.assignment[member]) or not self._move_one(member, heaps):
+                    heappop(donors)
                 else:
                     moved = True
-                    heapreplace(givers, (load + 1, place, member))
-        return self.found
+                    heapreplace(donors, (load + 1, rank, member))
+        return self.assignment
 
     def _heap(self, topic_id: int) -> list[tuple[int, int, bytes]]:
         """Return a heap of the topic's subscribers, ordered by partition count."""
         heap = [
-            (len(self.found[candidate.member]), place, candidate.member)
-            for place, candidate in enumerate(self.ordered)
+            (len(self.assignment[candidate.member]), rank, candidate.member)
+            for rank, candidate in enumerate(self.ordered)
             if topic_id in candidate.topics
         ]
         heapify(heap)
         return heap
 
-    def _move_one(self, giver: bytes, lowest: dict[int, list[tuple[int, int, bytes]]]) -> bool:
-        """Move one of `giver`'s partitions to the least loaded subscriber, if that one has at least two fewer."""
-        load = len(self.found[giver])
-        least: tuple[int, int, bytes, int] | None = None
-        for topic_id in sorted({topic_id for topic_id, _ in self.found[giver]}):
-            there, place, taker = self._top(lowest[topic_id])
-            if there + 1 < load and (least is None or (there, place) < least[:2]):
-                least = (there, place, taker, topic_id)
-        if least is None:
+    def _move_one(self, donor: bytes, heaps: dict[int, list[tuple[int, int, bytes]]]) -> bool:
+        """Move one of `donor`'s partitions to the least loaded subscriber, if that one has at least two fewer."""
+        load = len(self.assignment[donor])
+        best: tuple[int, int, bytes, int] | None = None
+        for topic_id in sorted({topic_id for topic_id, _ in self.assignment[donor]}):
+            recipient_load, rank, recipient = self._least_loaded(heaps[topic_id])
+            if recipient_load + 1 < load and (best is None or (recipient_load, rank) < best[:2]):
+                best = (recipient_load, rank, recipient, topic_id)
+        if best is None:
             return False
-        taker, topic_id = least[2], least[3]
-        key = max(key for key in self.found[giver] if key[0] == topic_id)
-        self.found[giver].remove(key)
-        self.found[taker].add(key)
-        for changed in (giver, taker):
-            entry = (len(self.found[changed]), self._place[changed], changed)
+        recipient, topic_id = best[2], best[3]
+        key = max(key for key in self.assignment[donor] if key[0] == topic_id)
+        self.assignment[donor].remove(key)
+        self.assignment[recipient].add(key)
+        for changed in (donor, recipient):
+            entry = (len(self.assignment[changed]), self._rank[changed], changed)
             for other in self._topics[changed]:
-                if other in lowest:
-                    heappush(lowest[other], entry)
+                if other in heaps:
+                    heappush(heaps[other], entry)
         return True
 
-    def _top(self, heap: list[tuple[int, int, bytes]]) -> tuple[int, int, bytes]:
+    def _least_loaded(self, heap: list[tuple[int, int, bytes]]) -> tuple[int, int, bytes]:
         """Drop stale heap entries and return the smallest valid one. The member giving up a partition is always one."""
-        while heap[0][0] != len(self.found[heap[0][2]]):
+        while heap[0][0] != len(self.assignment[heap[0][2]]):
             heappop(heap)
         return heap[0]

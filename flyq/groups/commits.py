@@ -24,7 +24,7 @@ BUSY_SECONDS = 0.018
 MOST_ENTRIES = 500
 """Maximum offsets per command, unless a single commit has more."""
 MOST_BYTES = MAX_COMMAND_BYTES // 4
-MOST_WAITING_BYTES = 8 * MAX_COMMAND_BYTES
+MAX_PENDING_BYTES = 8 * MAX_COMMAND_BYTES
 """Limit on commits that are queued or in flight. Further ones fail with `BrokerBusy`."""
 ENTRY_BYTES = 64
 
@@ -59,21 +59,21 @@ class CommitQueue:
     def __init__(self, command: Callable[[list[Any]], CommitOffsets | CommitKafkaOffsets] = CommitOffsets) -> None:
         self._command = command
         self._number = 0
-        self._held = 0
+        self._pending_bytes = 0
         self._in_flight: dict[int, tuple[list[tuple[Token, AnyCommit]], int]] = {}
-        self._restart()
+        self._reset_queue()
 
-    def _restart(self) -> None:
+    def _reset_queue(self) -> None:
         self._waiting: list[tuple[Token, AnyCommit]] = []
         self._entries = self._bytes = 0
-        self._since: float | None = None
+        self._first_queued_at: float | None = None
 
     @property
     def next_due(self) -> float | None:
         """When queued commits are due, or None if there are none. `add`, `done` and `failed` can move it earlier."""
-        if self._since is None or self._entries >= MOST_ENTRIES or self._bytes >= MOST_BYTES:
-            return self._since
-        return self._since + (BUSY_SECONDS if self._in_flight else LINGER_SECONDS)
+        if self._first_queued_at is None or self._entries >= MOST_ENTRIES or self._bytes >= MOST_BYTES:
+            return self._first_queued_at
+        return self._first_queued_at + (BUSY_SECONDS if self._in_flight else LINGER_SECONDS)
 
     def add(self, token: Token, commit: AnyCommit, now: float) -> None:
         """Queue a commit. Raises `BrokerBusy`, or `InvalidRequest` if it is too large or has a value out of range."""
@@ -81,14 +81,14 @@ class CommitQueue:
         size = _size(commit)
         if size > MAX_COMMAND_BYTES - 1024:
             raise InvalidRequest(f"a commit of {size} bytes is too large; commit fewer partitions at once")
-        if self._held + size > MOST_WAITING_BYTES:
+        if self._pending_bytes + size > MAX_PENDING_BYTES:
             raise BrokerBusy("too many commits are in flight; retry with backoff")
         self._waiting.append((token, commit))
         self._entries += len(commit.offsets)
         self._bytes += size
-        self._held += size
-        if self._since is None:
-            self._since = now
+        self._pending_bytes += size
+        if self._first_queued_at is None:
+            self._first_queued_at = now
 
     def take(self, now: float) -> list[Batch]:
         """Return the commands that are due."""
@@ -96,48 +96,48 @@ class CommitQueue:
         if due is None or now < due:
             return []
         batches = []
-        part: list[tuple[Token, AnyCommit]] = []
+        commits: list[tuple[Token, AnyCommit]] = []
         entries = size = 0
         for token, commit in self._waiting:
-            more = _size(commit)
-            if part and (entries + len(commit.offsets) > MOST_ENTRIES or size + more > MOST_BYTES):
-                batches.append(self._begin(part, size))
-                part, entries, size = [], 0, 0
-            part.append((token, commit))
-            entries, size = entries + len(commit.offsets), size + more
-        batches.append(self._begin(part, size))
-        self._restart()
+            commit_size = _size(commit)
+            if commits and (entries + len(commit.offsets) > MOST_ENTRIES or size + commit_size > MOST_BYTES):
+                batches.append(self._start_batch(commits, size))
+                commits, entries, size = [], 0, 0
+            commits.append((token, commit))
+            entries, size = entries + len(commit.offsets), size + commit_size
+        batches.append(self._start_batch(commits, size))
+        self._reset_queue()
         return batches
 
-    def _begin(self, part: list[tuple[Token, AnyCommit]], size: int) -> Batch:
+    def _start_batch(self, commits: list[tuple[Token, AnyCommit]], size: int) -> Batch:
         self._number += 1
-        self._in_flight[self._number] = part, size
-        return Batch(self._number, self._command([commit for _, commit in part]))
+        self._in_flight[self._number] = commits, size
+        return Batch(self._number, self._command([commit for _, commit in commits]))
 
     def done(self, number: int, results: Sequence[Sequence[Sequence[int]]]) -> list[Done]:
         """Complete the commits of an applied command, using the `results` from its reply."""
-        part, size = self._in_flight.pop(number)
-        self._held -= size
+        commits, size = self._in_flight.pop(number)
+        self._pending_bytes -= size
         return [
-            Done(token, tuple(PartitionOutcome(_error(code), index) for code, index in found))
-            for (token, _), found in zip(part, results, strict=True)
+            Done(token, tuple(PartitionOutcome(_error(code), index) for code, index in commit_results))
+            for (token, _), commit_results in zip(commits, results, strict=True)
         ]
 
     def failed(self, number: int, error: FlyqError) -> list[Done]:
         """Fail the commits of a command that was rejected or has an unknown outcome. They are safe to retry (O1)."""
-        part, size = self._in_flight.pop(number)
-        self._held -= size
-        return [Done(token, (), error) for token, _ in part]
+        commits, size = self._in_flight.pop(number)
+        self._pending_bytes -= size
+        return [Done(token, (), error) for token, _ in commits]
 
     def give_up(self) -> list[Done]:
         """Fail all pending commits because the broker is stopping."""
         error = OutcomeUnknown("the broker is stopping; retry the commit on another broker with the same epoch and seq")
-        unanswered = [token for part, _ in self._in_flight.values() for token, _ in part]
-        unanswered += [token for token, _ in self._waiting]
+        tokens = [token for commits, _ in self._in_flight.values() for token, _ in commits]
+        tokens += [token for token, _ in self._waiting]
         self._in_flight.clear()
-        self._held = 0
-        self._restart()
-        return [Done(token, (), error) for token in unanswered]
+        self._pending_bytes = 0
+        self._reset_queue()
+        return [Done(token, (), error) for token in tokens]
 
 
 def _check(commit: AnyCommit) -> None:

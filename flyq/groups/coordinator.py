@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from flyq.groups.active import EAGER_MS, ActiveGroup
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.members import (
-    AGAIN_SECONDS,
     NEVER,
     NEW_COORDINATOR_SECONDS,
+    PROPOSAL_RETRY_SECONDS,
     ActiveKafkaMember,
     ActiveMember,
     KafkaHeartbeat,
@@ -60,12 +60,12 @@ from flyq.model.messages.group import (
 from flyq.model.names import check_topic_name
 from flyq.model.token_bucket import TokenBucket
 
-MOST_JOINING = 10_000
+MAX_PENDING_JOINS = 10_000
 """Limit on members, across all groups, whose join is not in the metadata yet."""
-JOINING_SECONDS = 10.0
+JOIN_TIMEOUT_SECONDS = 10.0
 """A join is dropped if the metadata does not show it after this long. Clients retry sooner."""
 
-Id = tuple[bytes, bytes]
+MemberKey = tuple[bytes, bytes]
 """(group, member)"""
 JOIN_BURST = 1_000.0
 """Large enough for a whole group to start at once."""
@@ -96,17 +96,17 @@ class GroupCoordinator:
     def __init__(self, broker_id: int, image: MetadataImage, moment: Moment) -> None:
         self._me = broker_id
         self._image = image
-        self._led: dict[int, int] = {}
+        self._leader_epochs: dict[int, int] = {}
         self._groups: dict[bytes, ActiveGroup] = {}
-        self._restless: set[bytes] = set()
-        self._joining: dict[Id, PendingMember] = {}
+        self._pending_groups: set[bytes] = set()
+        self._joining: dict[MemberKey, PendingMember] = {}
         self._deadlines: list[tuple[float, bytes, bytes]] = []
         self._join_limiter = JoinRateLimiter()
         self._out: list[Output] = []
         self.rebalances: Counter[bytes] = Counter()
         """Per group, the number of target changes on this coordinator."""
         if image.groups is not None:
-            self._look_at((p.number for p in image.groups.partitions), moment)
+            self._update_leadership((p.number for p in image.groups.partitions), moment)
 
     def take(self) -> list[Output]:
         """Return the responses and proposals since the last call."""
@@ -134,142 +134,144 @@ class GroupCoordinator:
         if image.groups is None:
             return
         if delta.restored:
-            self._look_at((p.number for p in image.groups.partitions), moment)
+            self._update_leadership((p.number for p in image.groups.partitions), moment)
             with_members = [
-                g for p in self._led for g, s in image.groups.partitions[p].groups.items() if len(s.members)
+                g for p in self._leader_epochs for g, s in image.groups.partitions[p].groups.items() if len(s.members)
             ]
             for group_id in {*self._groups, *with_members}:
-                self._changed(group_id, moment)
+                self._group_changed(group_id, moment)
         else:
-            self._look_at(delta.coordinators, moment)
+            self._update_leadership(delta.coordinators, moment)
             for partition, group_id in delta.groups:
-                if partition in self._led:
-                    self._changed(group_id, moment)
-        named = None if topics is None or delta.restored else set(topics)
-        if named is None or named:
+                if partition in self._leader_epochs:
+                    self._group_changed(group_id, moment)
+        changed_topics = None if topics is None or delta.restored else set(topics)
+        if changed_topics is None or changed_topics:
             for group in self._groups.values():
-                if named is None or any(not named.isdisjoint(m.topics) for m in group.state.members.values()):
-                    group.disturb(moment.now)
+                if changed_topics is None or any(
+                    not changed_topics.isdisjoint(m.topics) for m in group.state.members.values()
+                ):
+                    group.schedule_rebalance(moment.now)
 
-    def _look_at(self, partitions: Iterable[int], moment: Moment) -> None:
+    def _update_leadership(self, partitions: Iterable[int], moment: Moment) -> None:
         """Start or stop coordinating these offsets partitions, as the metadata requires."""
         groups = self._image.groups
         assert groups is not None
         for number in partitions:
             partition = groups.partitions[number]
             leads = partition.coordinator == self._me
-            if leads and self._led.get(number) == partition.leader_epoch:
+            if leads and self._leader_epochs.get(number) == partition.leader_epoch:
                 continue
-            if self._led.pop(number, None) is not None:
-                self._end(number)
+            if self._leader_epochs.pop(number, None) is not None:
+                self._unload_partition(number)
             if leads:
-                self._led[number] = partition.leader_epoch
+                self._leader_epochs[number] = partition.leader_epoch
                 for group_id, state in partition.groups.items():
                     if len(state.members) and state.classic is None:
-                        self._begin(group_id, state, moment)
+                        self._load_group(group_id, state, moment)
 
-    def _begin(self, group_id: bytes, state: GroupState, moment: Moment) -> None:
-        """Take over a group. Sessions get extra time, because the previous coordinator may just have renewed them."""
-        group = self._groups[group_id] = ActiveGroup(group_id, state, self._restless)
+    def _load_group(self, group_id: bytes, state: GroupState, moment: Moment) -> None:
+        """Start coordinating a group. Sessions get extra time: the previous coordinator may just have renewed them."""
+        group = self._groups[group_id] = ActiveGroup(group_id, state, self._pending_groups)
         for member in state.members.values():
-            self._met(group, member, moment.now + member.session_ms / 1000 + NEW_COORDINATOR_SECONDS)
-        group.disturb(moment.now)
+            self._track_member(group, member, moment.now + member.session_ms / 1000 + NEW_COORDINATOR_SECONDS)
+        group.schedule_rebalance(moment.now)
 
-    def _met(self, group: ActiveGroup, member: MemberState, until: float) -> ActiveMember:
-        live = ActiveMember(until) if member.kafka is None else ActiveKafkaMember(until, member)
+    def _track_member(self, group: ActiveGroup, member: MemberState, expires_at: float) -> ActiveMember:
+        live = ActiveMember(expires_at) if member.kafka is None else ActiveKafkaMember(expires_at, member)
         group.live[member.member_id] = live
         live.away = live.leaving = member.away
-        self._plan(group.group_id, member.member_id, live, until)
+        self._schedule_check(group.group_id, member.member_id, live, expires_at)
         return live
 
-    def _plan(self, group_id: bytes, member_id: bytes, live: ActiveMember, due: float) -> None:
+    def _schedule_check(self, group_id: bytes, member_id: bytes, live: ActiveMember, due: float) -> None:
         """Schedule a check of the member at `due`, unless an earlier one is scheduled.
 
-        Only the heap entry that matches `live.planned` is valid; the others are skipped.
+        Only the heap entry that matches `live.next_check_at` is valid; the others are skipped.
         """
-        if due < live.planned:
-            live.planned = due
+        if due < live.next_check_at:
+            live.next_check_at = due
             heappush(self._deadlines, (due, group_id, member_id))
 
-    def _end(self, number: int) -> None:
+    def _unload_partition(self, number: int) -> None:
         """Stop coordinating an offsets partition, and fail its waiting requests with `NotCoordinator`."""
         assert self._image.groups is not None
         error = NotCoordinator(f"the coordinator of __consumer_offsets partition {number} has changed")
         for group_id in [g for g in self._groups if self._image.groups.partition_of(g).number == number]:
             for live in self._groups.pop(group_id).live.values():
-                self._answer_waiting(live, error)
+                self._fail_pending_leave(live, error)
         for group_id in [g for g in self.rebalances if self._image.groups.partition_of(g).number == number]:
             del self.rebalances[group_id]
-        for known in [k for k in self._joining if self._image.groups.partition_of(k[0]).number == number]:
-            joining = self._joining.pop(known)
+        for key in [k for k in self._joining if self._image.groups.partition_of(k[0]).number == number]:
+            joining = self._joining.pop(key)
             if joining.token is not None:
-                self._refuse(joining.token, joining.request, error)
+                self._respond_error(joining.token, joining.request, error)
 
-    def _changed(self, group_id: bytes, moment: Moment) -> None:
+    def _group_changed(self, group_id: bytes, moment: Moment) -> None:
         """Update a group after its state in the metadata has changed."""
         groups = self._image.groups
         assert groups is not None
-        known = groups.group(group_id)
-        if known is None:
+        stored = groups.group(group_id)
+        if stored is None:
             self.rebalances.pop(group_id, None)
-        state = known if known is not None and known.classic is None else GroupState()
+        state = stored if stored is not None and stored.classic is None else GroupState()
         group = self._groups.get(group_id)
         if group is None:
             if not len(state.members):
                 return
-            group = self._groups[group_id] = ActiveGroup(group_id, GroupState(), self._restless)
+            group = self._groups[group_id] = ActiveGroup(group_id, GroupState(), self._pending_groups)
         before, group.state = group.state, state
         if before.configs != state.configs:
-            group.disturb(moment.now)
+            group.schedule_rebalance(moment.now)
         if before.members is state.members:
             return
         changed = sorted(state.members.changed_keys(before.members))
         for member_id in changed:
             if member_id not in state.members:
-                self._gone(group, member_id, moment)
+                self._member_removed(group, member_id, moment)
         for member in filter(None, map(state.members.get, changed)):
             live = group.live.get(member.member_id)
             earlier = before.members.get(member.member_id)
             if live is None:
-                self._joined(group, member, moment)
+                self._member_joined(group, member, moment)
             elif earlier is not None and earlier.epoch != member.epoch:
                 live.next_epoch()
                 if live.topics == member.topics:
                     live.topics = None
             if live is not None and member.away and not live.away:
-                self._went_away(group, member, live, moment)
-        group.unsettle(changed)  # members that wait for a freed partition are already in `unsettled`
+                self._static_member_left(group, member, live, moment)
+        group.mark_for_reconcile(changed)  # members that wait for a freed partition are already in `to_reconcile`
         if not len(state.members):
             del self._groups[group_id]
 
-    def _joined(self, group: ActiveGroup, member: MemberState, moment: Moment) -> None:
-        live = self._met(group, member, moment.now + member.session_ms / 1000)
+    def _member_joined(self, group: ActiveGroup, member: MemberState, moment: Moment) -> None:
+        live = self._track_member(group, member, moment.now + member.session_ms / 1000)
         if group.target is not None:  # a returning static member keeps its partitions until the next target
             group.target[member.member_id] = set(member.assigned)
-        group.disturb(moment.now)
+        group.schedule_rebalance(moment.now)
         joining = self._joining.pop((group.group_id, member.member_id), None)
         if joining is None:
             return
         if joining.abandoned:
             live.leaving = True
-            self._plan(group.group_id, member.member_id, live, moment.now)
+            self._schedule_check(group.group_id, member.member_id, live, moment.now)
         if joining.token is not None:
-            self._answer(joining.token, joining.request, group, member, live, moment)
+            self._respond(joining.token, joining.request, group, member, live, moment)
 
-    def _gone(self, group: ActiveGroup, member_id: bytes, moment: Moment) -> None:
+    def _member_removed(self, group: ActiveGroup, member_id: bytes, moment: Moment) -> None:
         live = group.live.pop(member_id)
-        if live.waiting is not None:
-            token, request = live.waiting
-            self._reply(token, request, GroupHeartbeatResponse(epoch=request.epoch))
-        group.disturb(moment.now)
+        if live.pending_leave is not None:
+            token, request = live.pending_leave
+            self._queue_response(token, request, GroupHeartbeatResponse(epoch=request.epoch))
+        group.schedule_rebalance(moment.now)
 
-    def _went_away(self, group: ActiveGroup, member: MemberState, live: ActiveMember, moment: Moment) -> None:
+    def _static_member_left(self, group: ActiveGroup, member: MemberState, live: ActiveMember, moment: Moment) -> None:
         live.away = live.leaving = True
-        live.until = moment.now + member.session_ms / 1000
-        self._plan(group.group_id, member.member_id, live, live.until)
-        if live.waiting is not None:
-            (token, request), live.waiting = live.waiting, None
-            self._reply(token, request, GroupHeartbeatResponse(epoch=request.epoch))
+        live.expires_at = moment.now + member.session_ms / 1000
+        self._schedule_check(group.group_id, member.member_id, live, live.expires_at)
+        if live.pending_leave is not None:
+            (token, request), live.pending_leave = live.pending_leave, None
+            self._queue_response(token, request, GroupHeartbeatResponse(epoch=request.epoch))
 
     def refused(self, key: tuple[str, bytes, bytes], error: FlyqError, moment: Moment) -> None:
         """Handle a rejected proposal, which has changed nothing."""
@@ -277,28 +279,30 @@ class GroupCoordinator:
         if kind == "join":
             joining = self._joining.pop((group_id, member_id), None)
             if joining is not None and joining.token is not None:
-                self._refuse(joining.token, joining.request, error)
+                self._respond_error(joining.token, joining.request, error)
             return
         group = self._groups.get(group_id)
         live = group.live.get(member_id) if group is not None else None
         if kind == "set" and live is not None:
-            live.proposed_at = moment.now - 0.9 * AGAIN_SECONDS  # retry soon, based on the metadata at that time
+            live.proposed_at = (
+                moment.now - 0.9 * PROPOSAL_RETRY_SECONDS
+            )  # retry soon, based on the metadata at that time
 
     # -- commands -------------------------------------------------------------------------------------------
 
-    def _steps(self, group: ActiveGroup, members: Iterable[bytes], moment: Moment) -> None:
+    def _reconcile(self, group: ActiveGroup, members: Iterable[bytes], moment: Moment) -> None:
         groups = self._image.groups
         assert groups is not None
-        for command in group.steps(members, groups.partition_of(group.group_id).leader_epoch, moment.now):
+        for command in group.reconcile(members, groups.partition_of(group.group_id).leader_epoch, moment.now):
             self._out.append(Propose(("set", group.group_id, command.member), command))
 
     def _remove(self, group: ActiveGroup, member_id: bytes, live: ActiveMember, moment: Moment, *, away: bool) -> None:
         """Propose the member's removal, repeatedly until it is applied. Its heartbeats must fail from now on."""
         state = group.state.members.get(member_id)
-        if state is None or moment.now - live.removed_at < AGAIN_SECONDS:
+        if state is None or moment.now - live.removal_proposed_at < PROPOSAL_RETRY_SECONDS:
             return
-        live.removed_at = moment.now
-        self._plan(group.group_id, member_id, live, moment.now + AGAIN_SECONDS)
+        live.removal_proposed_at = moment.now
+        self._schedule_check(group.group_id, member_id, live, moment.now + PROPOSAL_RETRY_SECONDS)
         assert self._image.groups is not None
         epoch = self._image.groups.partition_of(group.group_id).leader_epoch
         away = away and state.instance is not None
@@ -308,7 +312,7 @@ class GroupCoordinator:
 
     # -- responses ------------------------------------------------------------------------------------------
 
-    def _answer(
+    def _respond(
         self,
         token: Token,
         request: GroupHeartbeatRequest,
@@ -322,40 +326,40 @@ class GroupCoordinator:
         The coordinator counts the session from now, and the member from when it sent the heartbeat. The member
         therefore sees the session expire first (O3).
         """
-        if live.going:
-            self._refuse(token, request, FencedMember(f"member {request.member.hex()} is being removed"))
+        if live.is_departing:
+            self._respond_error(token, request, FencedMember(f"member {request.member.hex()} is being removed"))
             return
         if not moment.lease:
-            self._refuse(token, request, LeaseExpired("the coordinator's lease has expired; retry"))
+            self._respond_error(token, request, LeaseExpired("the coordinator's lease has expired; retry"))
             return
-        live.until = moment.now + state.session_ms / 1000
-        told = group.told(state, live)
-        live.sent(told)
-        if live.holds(state) - told:
-            if live.release_by is None:
-                live.release_by = moment.now + state.rebalance_timeout_ms / 1000
-                self._plan(group.group_id, state.member_id, live, live.release_by)
+        live.expires_at = moment.now + state.session_ms / 1000
+        assignment = group.assignment_to_send(state, live)
+        live.sent(assignment)
+        if live.assumed_owned(state) - assignment:
+            if live.release_deadline is None:
+                live.release_deadline = moment.now + state.rebalance_timeout_ms / 1000
+                self._schedule_check(group.group_id, state.member_id, live, live.release_deadline)
         else:
-            live.release_by = None
+            live.release_deadline = None
         interval = number_of(group.state.configs, HEARTBEAT_MS)
-        if group.pending(state, live):
+        if group.has_pending_change(state, live):
             interval = min(interval, EAGER_MS)
         response = GroupHeartbeatResponse(
-            epoch=state.epoch, assigned=sorted(told), session_ms=state.session_ms, heartbeat_ms=interval
+            epoch=state.epoch, assigned=sorted(assignment), session_ms=state.session_ms, heartbeat_ms=interval
         )
         response.progress = group.progress(state)
-        self._reply(token, request, response)
+        self._queue_response(token, request, response)
 
-    def _answer_waiting(self, live: ActiveMember, error: FlyqError) -> None:
-        if live.waiting is not None:
-            (token, request), live.waiting = live.waiting, None
-            self._refuse(token, request, error)
+    def _fail_pending_leave(self, live: ActiveMember, error: FlyqError) -> None:
+        if live.pending_leave is not None:
+            (token, request), live.pending_leave = live.pending_leave, None
+            self._respond_error(token, request, error)
 
-    def _refuse(self, token: Token, request: GroupHeartbeatRequest, error: FlyqError) -> None:
+    def _respond_error(self, token: Token, request: GroupHeartbeatRequest, error: FlyqError) -> None:
         response = GroupHeartbeatResponse(error=error.code, message=error.message, details=error.details or None)
-        self._reply(token, request, response)
+        self._queue_response(token, request, response)
 
-    def _reply(self, token: Token, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse) -> None:
+    def _queue_response(self, token: Token, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse) -> None:
         groups = self._image.groups
         response.seq = request.seq
         response.leader_epoch = groups.partition_of(request.group).leader_epoch if groups is not None else 0
@@ -372,7 +376,7 @@ class GroupCoordinator:
             group = self._groups.get(request.group)
             state = group.state.members.get(request.member) if group is not None else None
             if group is None or state is None:
-                self._unknown(token, request, moment, printable(client_id), printable(host))
+                self._handle_unknown_member(token, request, moment, printable(client_id), printable(host))
                 return
             live = group.live[request.member]
             if isinstance(request, KafkaHeartbeat) != (state.kafka is not None):
@@ -381,11 +385,11 @@ class GroupCoordinator:
             if request.epoch in (LEAVE, LEAVE_STATIC):
                 self._leave(token, request, group, live, moment)
             elif isinstance(request, KafkaHeartbeat):
-                self._kafka_beat(token, request, group, state, live, moment)
+                self._handle_kafka_heartbeat(token, request, group, state, live, moment)
             else:
-                self._beat(token, request, group, state, live, moment)
+                self._handle_heartbeat(token, request, group, state, live, moment)
         except FlyqError as error:
-            self._refuse(token, request, error)
+            self._respond_error(token, request, error)
 
     def _check(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
         groups = self._image.groups
@@ -394,7 +398,7 @@ class GroupCoordinator:
         partition = groups.partition_of(request.group)
         if request.leader_epoch > partition.leader_epoch:
             raise NotReady("the request's coordinator epoch is newer than this broker's; retry")
-        if partition.number not in self._led:
+        if partition.number not in self._leader_epochs:
             raise NotCoordinator(
                 f"broker {partition.coordinator} coordinates the group",
                 {"coordinator": partition.coordinator, "leader_epoch": partition.leader_epoch},
@@ -416,10 +420,12 @@ class GroupCoordinator:
         if holder != request.member:
             raise FencedInstance("another member has taken over this instance id")
 
-    def _unknown(self, token: Token, request: GroupHeartbeatRequest, moment: Moment, client_id: str, host: str) -> None:
+    def _handle_unknown_member(
+        self, token: Token, request: GroupHeartbeatRequest, moment: Moment, client_id: str, host: str
+    ) -> None:
         """Handle a heartbeat from a member that is not in the metadata."""
-        known = (request.group, request.member)
-        joining = self._joining.get(known)
+        key = (request.group, request.member)
+        joining = self._joining.get(key)
         if request.epoch != JOIN:
             if joining is not None and request.epoch < 0:
                 joining.abandoned = True
@@ -427,19 +433,19 @@ class GroupCoordinator:
             raise UnknownMember(f"the group has no member {request.member.hex()}")
         if joining is not None:
             if joining.token is not None:
-                self._refuse(joining.token, joining.request, NotReady("superseded by a newer heartbeat"))
+                self._respond_error(joining.token, joining.request, NotReady("superseded by a newer heartbeat"))
             joining.token, joining.request = token, request
-            if moment.now - joining.proposed_at >= AGAIN_SECONDS:
+            if moment.now - joining.proposed_at >= PROPOSAL_RETRY_SECONDS:
                 joining.proposed_at = moment.now
                 self._propose_join(request, client_id, host)
             return
         self._check_join(request, moment)
         self._release_instance(request, moment)
-        self._joining[known] = PendingMember(token, request, moment.now)
+        self._joining[key] = PendingMember(token, request, moment.now)
         self._propose_join(request, client_id, host)
 
     def _release_instance(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
-        """Free the instance id that a joining member asks for, if the lease of its current holder has expired (O4).
+        """Free the instance id that a joining member requests, if the lease of its current holder has expired (O4).
 
         The holder is marked as temporarily absent, so that the joining member can inherit its partitions.
         """
@@ -448,13 +454,13 @@ class GroupCoordinator:
         if group is None or holder is None or not holder.startswith(STATIC_PREFIX):
             return
         state, live = group.state.members[holder], group.live[holder]
-        last_response = live.until - state.session_ms / 1000
+        last_response = live.expires_at - state.session_ms / 1000
         if state.kafka is None and not live.leaving and moment.now >= last_response + STATIC_LEASE_SECONDS:
-            live.leaving = live.comes_back = True
+            live.leaving = live.leaves_temporarily = True
             self._remove(group, holder, live, moment, away=True)
 
     def _check_join(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
-        if len(self._joining) >= MOST_JOINING or not self._join_limiter.may_join(request.group, moment.now):
+        if len(self._joining) >= MAX_PENDING_JOINS or not self._join_limiter.may_join(request.group, moment.now):
             raise BrokerBusy("too many members are joining; retry with backoff")
         if not request.topics and not isinstance(request, KafkaHeartbeat):
             raise InvalidRequest("a member must subscribe to at least one topic")
@@ -494,16 +500,16 @@ class GroupCoordinator:
         if live.away and isinstance(request, KafkaHeartbeat) and request.epoch == LEAVE:
             self._evict(request.group, request.member, moment)
         elif live.away:
-            self._reply(token, request, GroupHeartbeatResponse(epoch=request.epoch))
+            self._queue_response(token, request, GroupHeartbeatResponse(epoch=request.epoch))
             return
-        if live.waiting is not None:
-            self._refuse(*live.waiting, NotReady("superseded by a newer heartbeat"))
-        live.waiting = (token, request)
+        if live.pending_leave is not None:
+            self._respond_error(*live.pending_leave, NotReady("superseded by a newer heartbeat"))
+        live.pending_leave = (token, request)
         live.leaving = True
-        live.comes_back = request.epoch == LEAVE_STATIC
-        self._remove(group, request.member, live, moment, away=live.comes_back)
+        live.leaves_temporarily = request.epoch == LEAVE_STATIC
+        self._remove(group, request.member, live, moment, away=live.leaves_temporarily)
 
-    def _kafka_beat(
+    def _handle_kafka_heartbeat(
         self,
         token: Token,
         request: KafkaHeartbeat,
@@ -512,20 +518,20 @@ class GroupCoordinator:
         live: ActiveMember,
         moment: Moment,
     ) -> None:
-        if request.epoch == JOIN and live.going:
-            self._evict(request.group, request.member, moment)  # a rejoining member has given up all its partitions
+        if request.epoch == JOIN and live.is_departing:
+            self._evict(request.group, request.member, moment)  # a rejoining member has released all its partitions
             raise NotReady("the previous membership under this id is being removed; retry")
         epoch = JOIN if request.epoch == JOIN else state.resolve_epoch(request.epoch)
         if epoch is None:
             raise FencedMember(f"the member never had epoch {request.epoch}; release all partitions and rejoin")
         topics = state.topics if live.topics is None else live.topics
-        wanted = topics if request.topics is None else tuple(sorted(set(request.topics)))
-        if wanted != topics or request.subscription != self.subscription(request.group, request.member):
-            live.topics, live.subscription = wanted, request.subscription
-            group.disturb(moment.now)
-        self._beat(token, replace(request, epoch=epoch, topics=None), group, state, live, moment)
+        requested_topics = topics if request.topics is None else tuple(sorted(set(request.topics)))
+        if requested_topics != topics or request.subscription != self.subscription(request.group, request.member):
+            live.topics, live.subscription = requested_topics, request.subscription
+            group.schedule_rebalance(moment.now)
+        self._handle_heartbeat(token, replace(request, epoch=epoch, topics=None), group, state, live, moment)
 
-    def _beat(
+    def _handle_heartbeat(
         self,
         token: Token,
         request: GroupHeartbeatRequest,
@@ -534,37 +540,37 @@ class GroupCoordinator:
         live: ActiveMember,
         moment: Moment,
     ) -> None:
-        if live.going:
+        if live.is_departing:
             raise FencedMember(f"member {request.member.hex()} is being removed")
         if request.epoch > state.epoch:
             raise NotReady("the request's member epoch is newer than this broker's; retry")
-        if live.heard(state, request):
-            group.unsettle((state.member_id,))
-            self._steps(group, (state.member_id,), moment)
+        if live.record_heartbeat(state, request):
+            group.mark_for_reconcile((state.member_id,))
+            self._reconcile(group, (state.member_id,), moment)
         if request.topics is not None and request.epoch != JOIN:
             topics = tuple(sorted(set(request.topics)))
             if topics != (state.topics if live.topics is None else live.topics) and topics:
                 for topic in topics:
                     check_topic_name(topic)
                 live.topics = topics
-                group.disturb(moment.now)
-        self._answer(token, request, group, state, live, moment)
+                group.schedule_rebalance(moment.now)
+        self._respond(token, request, group, state, live, moment)
 
     # -- time -----------------------------------------------------------------------------------------------
 
     def tick(self, moment: Moment) -> None:
         """Apply timeouts and advance rebalances. Call it about every 0.1 s, and after each batch of inputs."""
         self._expire(moment)
-        self._forget_joining(moment.now)
-        for group_id in sorted(self._restless):
+        self._expire_pending_joins(moment.now)
+        for group_id in sorted(self._pending_groups):
             group = self._groups.get(group_id)
-            if group is None or group.is_calm:
-                self._restless.discard(group_id)
+            if group is None or group.is_idle:
+                self._pending_groups.discard(group_id)
                 continue
-            if group.dirty_at is not None and moment.now >= group.dirty_at:
-                self.rebalances[group_id] += group.retarget(self._image)
-            if group.unsettled:
-                self._steps(group, group.unsettled, moment)
+            if group.rebalance_at is not None and moment.now >= group.rebalance_at:
+                self.rebalances[group_id] += group.recompute_target(self._image)
+            if group.to_reconcile:
+                self._reconcile(group, group.to_reconcile, moment)
 
     def _expire(self, moment: Moment) -> None:
         """Handle expired sessions, overdue releases, and removals that must be proposed again."""
@@ -572,34 +578,34 @@ class GroupCoordinator:
             due, group_id, member_id = heappop(self._deadlines)
             group = self._groups.get(group_id)
             live = group.live.get(member_id) if group is not None else None
-            if group is not None and live is not None and live.planned == due:
-                live.planned = NEVER
+            if group is not None and live is not None and live.next_check_at == due:
+                live.next_check_at = NEVER
                 self._check_member(group, member_id, live, moment)
-                self._plan(group_id, member_id, live, max(live.next_due(), moment.now + 0.01))
+                self._schedule_check(group_id, member_id, live, max(live.next_due(), moment.now + 0.01))
 
     def _check_member(self, group: ActiveGroup, member_id: bytes, live: ActiveMember, moment: Moment) -> None:
-        if live.release_by is not None and moment.now >= live.release_by and not live.going:
+        if live.release_deadline is not None and moment.now >= live.release_deadline and not live.is_departing:
             live.fenced = True
-            group.disturb(moment.now)
-        if moment.now >= live.until:
-            live.leaving, live.comes_back = True, False
-            group.disturb(moment.now)
-        if live.leaving and (moment.now >= live.until or not live.away):
-            self._remove(group, member_id, live, moment, away=live.comes_back)
+            group.schedule_rebalance(moment.now)
+        if moment.now >= live.expires_at:
+            live.leaving, live.leaves_temporarily = True, False
+            group.schedule_rebalance(moment.now)
+        if live.leaving and (moment.now >= live.expires_at or not live.away):
+            self._remove(group, member_id, live, moment, away=live.leaves_temporarily)
 
-    def _forget_joining(self, now: float) -> None:
-        for known in [k for k, joining in self._joining.items() if now - joining.proposed_at > JOINING_SECONDS]:
-            joining = self._joining.pop(known)
+    def _expire_pending_joins(self, now: float) -> None:
+        for key in [k for k, joining in self._joining.items() if now - joining.proposed_at > JOIN_TIMEOUT_SECONDS]:
+            joining = self._joining.pop(key)
             if joining.token is not None:
-                self._refuse(joining.token, joining.request, NotReady("joining the group timed out; retry"))
+                self._respond_error(joining.token, joining.request, NotReady("joining the group timed out; retry"))
 
     def _evict(self, group_id: bytes, member_id: bytes, moment: Moment) -> None:
         """End a member's session now."""
         group = self._groups[group_id]
         live = group.live[member_id]
-        live.until = moment.now
+        live.expires_at = moment.now
         self._check_member(group, member_id, live, moment)
-        self._plan(group_id, member_id, live, moment.now)
+        self._schedule_check(group_id, member_id, live, moment.now)
 
     def fence(self, group_id: bytes, member_id: bytes, moment: Moment) -> bool:
         """Fence a member at an operator's request. Return False if this coordinator has no such member.
@@ -611,5 +617,5 @@ class GroupCoordinator:
         if group is None or live is None:
             return False
         live.fenced = True
-        group.disturb(moment.now)
+        group.schedule_rebalance(moment.now)
         return True

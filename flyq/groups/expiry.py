@@ -31,13 +31,17 @@ def expired(
     by_retention: dict[int, list[tuple[bytes, int, int]]] = {}
     for group_id, group in partition.groups.items():
         if not len(group.members) or len(group.deleted_topics):
-            keep = int(group.configs.get(RETENTION_MS, retention_ms))
-            by_retention.setdefault(keep, []).extend(_old(group_id, group, wall_ms - keep))
-    for keep, entries in sorted(by_retention.items()):
+            group_retention_ms = int(group.configs.get(RETENTION_MS, retention_ms))
+            by_retention.setdefault(group_retention_ms, []).extend(
+                _expired_offsets(group_id, group, wall_ms - group_retention_ms)
+            )
+    for group_retention_ms, entries in sorted(by_retention.items()):
         entries.sort()
-        for at in range(0, len(entries), MAX_COMMIT_ENTRIES):
-            some = entries[at : at + MAX_COMMIT_ENTRIES]
-            yield ExpireOffsets(partition.leader_epoch, partition.number, wall_ms, max(0, wall_ms - keep), some)
+        for start in range(0, len(entries), MAX_COMMIT_ENTRIES):
+            chunk = entries[start : start + MAX_COMMIT_ENTRIES]
+            yield ExpireOffsets(
+                partition.leader_epoch, partition.number, wall_ms, max(0, wall_ms - group_retention_ms), chunk
+            )
     yield from _unused_groups(partition, wall_ms, retention_ms)
     below = 0
     for tombstone in partition.tombstones:
@@ -51,8 +55,8 @@ def expired(
 def _unused_groups(partition: OffsetsPartition, wall_ms: int, retention_ms: int) -> Iterator[ExpireOffsets]:
     by_cutoff: dict[int, list[bytes]] = {}
     for group_id, group in partition.groups.items():
-        keep = int(group.configs.get(RETENTION_MS, retention_ms))
-        before_ms = wall_ms - (keep if group.configs else min(keep, UNUSED_GROUP_MS))
+        group_retention_ms = int(group.configs.get(RETENTION_MS, retention_ms))
+        before_ms = wall_ms - (group_retention_ms if group.configs else min(group_retention_ms, UNUSED_GROUP_MS))
         if group.is_unused and group.emptied_ms < before_ms:
             by_cutoff.setdefault(before_ms, []).append(group_id)
     for before_ms, ids in sorted(by_cutoff.items()):
@@ -62,7 +66,7 @@ def _unused_groups(partition: OffsetsPartition, wall_ms: int, retention_ms: int)
             yield ExpireOffsets(partition.leader_epoch, partition.number, wall_ms, before_ms, groups=part)
 
 
-def _old(group_id: bytes, group: GroupState, before_ms: int) -> Iterator[tuple[bytes, int, int]]:
+def _expired_offsets(group_id: bytes, group: GroupState, before_ms: int) -> Iterator[tuple[bytes, int, int]]:
     for topic_id in group.expired_topics(before_ms):
         yield group_id, topic_id, 0
     if len(group.members) or group.emptied_ms >= before_ms:

@@ -13,7 +13,7 @@ from flyq.model.messages.group import JOIN, GroupHeartbeatRequest, Subscription
 
 NEW_COORDINATOR_SECONDS = 1.5
 """A new coordinator extends sessions by this much, because its predecessor may have responded until it was fenced."""
-AGAIN_SECONDS = 1.0
+PROPOSAL_RETRY_SECONDS = 1.0
 """A proposal is repeated if the metadata does not show it after this long."""
 
 NEVER = float("inf")
@@ -84,49 +84,51 @@ class PendingMember:
 class ActiveMember:
     """A member that is in the metadata.
 
-    `until` is the end of its session. `owned` is the set of partitions that it has reported in its current epoch, or
-    None before the first report. The set only shrinks within an epoch.
+    `expires_at` is the end of its session. `owned` is the set of partitions that it has reported in its current
+    epoch, or None before the first report. The set only shrinks within an epoch. `away` means that a static member has
+    left temporarily, and `leaves_temporarily` that it is about to. `topics` and `subscription` are set when a heartbeat
+    changes them, and override the stored values.
     """
 
     __slots__ = (
         "away",
-        "comes_back",
+        "expires_at",
         "fenced",
+        "leaves_temporarily",
         "leaving",
+        "next_check_at",
         "owned",
-        "planned",
+        "pending_leave",
         "proposed_at",
-        "release_by",
-        "removed_at",
+        "release_deadline",
+        "removal_proposed_at",
         "seq",
         "subscription",
         "topics",
-        "until",
-        "waiting",
     )
 
-    def __init__(self, until: float) -> None:
-        self.until = until
-        self.planned = NEVER
+    def __init__(self, expires_at: float) -> None:
+        self.expires_at = expires_at
+        self.next_check_at = NEVER
         self.owned: frozenset[PartitionKey] | None = None
         self.seq = -1
         self.subscription: Subscription | None = None
         self.topics: tuple[str, ...] | None = None
         self.proposed_at = float("-inf")
-        self.removed_at = float("-inf")
-        self.release_by: float | None = None
+        self.removal_proposed_at = float("-inf")
+        self.release_deadline: float | None = None
         self.fenced = False
         self.leaving = False
-        self.comes_back = False
+        self.leaves_temporarily = False
         self.away = False
-        self.waiting: tuple[Token, GroupHeartbeatRequest] | None = None
+        self.pending_leave: tuple[Token, GroupHeartbeatRequest] | None = None
 
     @property
-    def going(self) -> bool:
+    def is_departing(self) -> bool:
         """Whether the member is fenced or leaving, so that it gets no new partitions or session extensions."""
         return self.fenced or self.leaving
 
-    def heard(self, state: MemberState, request: GroupHeartbeatRequest) -> bool:
+    def record_heartbeat(self, state: MemberState, request: GroupHeartbeatRequest) -> bool:
         """Record the owned partitions from a heartbeat. Return True for an epoch's first report or a release."""
         if request.epoch != state.epoch or request.seq <= self.seq:
             return False
@@ -142,17 +144,17 @@ class ActiveMember:
         """Return the assigned partitions that the member no longer owns, whether or not they were revoked (O4)."""
         return frozenset() if self.owned is None else frozenset(state.assigned.keys() - self.owned)
 
-    def holds(self, state: MemberState) -> Set[PartitionKey]:
+    def assumed_owned(self, state: MemberState) -> Set[PartitionKey]:
         """Return the partitions that the member must be assumed to own."""
         return state.assigned.keys() if self.owned is None else self.owned
 
     def next_due(self) -> float:
         """Return the member's next deadline."""
-        due = self.until
-        if self.release_by is not None and not self.going:
-            due = min(due, self.release_by)
+        due = self.expires_at
+        if self.release_deadline is not None and not self.is_departing:
+            due = min(due, self.release_deadline)
         if self.leaving and not self.away:
-            due = min(due, self.removed_at + AGAIN_SECONDS)
+            due = min(due, self.removal_proposed_at + PROPOSAL_RETRY_SECONDS)
         return due
 
     def next_epoch(self) -> None:
@@ -171,14 +173,14 @@ class ActiveKafkaMember(ActiveMember):
 
     __slots__ = ("_last_sent", "_may_own", "_newest_epoch")
 
-    def __init__(self, until: float, state: MemberState) -> None:
-        super().__init__(until)
+    def __init__(self, expires_at: float, state: MemberState) -> None:
+        super().__init__(expires_at)
         self._last_sent = frozenset(state.assigned)
         self._may_own = self._last_sent
         """The partitions that the member last reported as owned, plus all that were sent to it since."""
         self._newest_epoch = 0
 
-    def heard(self, state: MemberState, request: GroupHeartbeatRequest) -> bool:
+    def record_heartbeat(self, state: MemberState, request: GroupHeartbeatRequest) -> bool:
         """Release the revoked partitions that the member no longer reports. Return whether any were released."""
         assert isinstance(request, KafkaHeartbeat)
         if request.epoch == JOIN:
@@ -189,7 +191,7 @@ class ActiveKafkaMember(ActiveMember):
                 self._may_own = frozenset(request.owned)
         if request.epoch != state.epoch:
             return False
-        before = self.holds(state)
+        before = self.assumed_owned(state)
         self.owned = (self._may_own | self._last_sent).intersection(before)
         return self.owned != before
 

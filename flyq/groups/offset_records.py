@@ -31,16 +31,16 @@ class OffsetRecord(msgspec.Struct, frozen=True):
 
     def as_dict(self, topic: str | None = None) -> dict[str, Any]:
         """Return the record for display, with bytes as text. `topic` is the topic's name, if known."""
-        shown: dict[str, Any] = {
+        fields: dict[str, Any] = {
             "group": _text(self.group),
             "topic": topic,
             "topic_id": self.topic_id,
             "partition": self.partition,
         }
         if self.entry is None:
-            return shown | {"offset": None}
+            return fields | {"offset": None}
         e = self.entry
-        return shown | {
+        return fields | {
             "offset": e.offset,
             "leader_epoch": e.leader_epoch,
             "metadata": _text(e.metadata),

@@ -65,13 +65,13 @@ def rebuilt(partition: OffsetsPartition) -> Iterator[bytearray]:
     Live entries and tombstones keep their offsets and leader epochs. Hole batches, which have no records, fill gaps.
     """
     rows = _rows(partition)
-    at = 0
+    index = 0
     for (epoch, start), (_, end) in pairwise((*partition.epochs, (0, partition.next_offset))):
-        last = at
+        last = index
         while last < len(rows) and rows[last][0] < end:
             last += 1
-        yield from _run(rows[at:last], epoch, start, end)
-        at = last
+        yield from _epoch_batches(rows[index:last], epoch, start, end)
+        index = last
 
 
 def _rows(partition: OffsetsPartition) -> list[Row]:
@@ -90,22 +90,22 @@ def _log_offset(row: Row) -> int:
     return row[0]
 
 
-def _run(rows: list[Row], epoch: int, start: int, end: int) -> Iterator[bytearray]:
+def _epoch_batches(rows: list[Row], epoch: int, start: int, end: int) -> Iterator[bytearray]:
     """Yield the batches of one leader epoch, covering offsets `start` to `end`."""
-    at = 0
-    while at < len(rows):
-        yield from _holes(start, min(rows[at][0], end), epoch)
-        first, size, last = rows[at][0], 0, at
+    index = 0
+    while index < len(rows):
+        yield from _holes(start, min(rows[index][0], end), epoch)
+        first, size, last = rows[index][0], 0, index
         while (
             last < len(rows)
-            and last - at < MOST_RECORDS
-            and (last == at or size + _size(rows[last]) <= MOST_BYTES)
+            and last - index < MOST_RECORDS
+            and (last == index or size + _size(rows[last]) <= MOST_BYTES)
             and rows[last][0] - first < LONGEST
         ):
             size += _size(rows[last])
             last += 1
-        yield _sparse(rows[at:last], epoch)
-        start, at = rows[last - 1][0] + 1, last
+        yield _sparse_batch(rows[index:last], epoch)
+        start, index = rows[last - 1][0] + 1, last
     yield from _holes(start, end, epoch)
 
 
@@ -113,18 +113,18 @@ def _size(row: Row) -> int:
     return len(row[2]) + len(row[3] or b"")
 
 
-def _sparse(rows: list[Row], epoch: int) -> bytearray:
+def _sparse_batch(rows: list[Row], epoch: int) -> bytearray:
     """Encode records at their original offsets, in a batch like those that compaction leaves."""
     first, last = rows[0][0], rows[-1][0]
-    dense = last - first + 1 == len(rows)
+    contiguous = last - first + 1 == len(rows)
     return encode_batch(
         [row[1] for row in rows],
         [row[2] for row in rows],
         [row[3] for row in rows],
         base_offset=first,
         leader_epoch=epoch,
-        offset_deltas=None if dense else [row[0] - first for row in rows],
-        last_offset_delta=None if dense else last - first,
+        offset_deltas=None if contiguous else [row[0] - first for row in rows],
+        last_offset_delta=None if contiguous else last - first,
     )
 
 

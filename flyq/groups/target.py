@@ -22,7 +22,7 @@ def compute_target(
         Candidate(member.member_id, member.instance or member.member_id, topic_ids[names], member.assigned)
         for member, names in subscribers
     ]
-    counts = {topic_id: count for found in topics.values() for topic_id, count in found.items()}
+    counts = {topic_id: count for topic_counts in topics.values() for topic_id, count in topic_counts.items()}
     target = ASSIGNORS.get(assignor_of(configs))(candidates, counts)
     return {member: _bounded(keys) for member, keys in target.items()}
 
@@ -34,8 +34,8 @@ def stored_target(image: MetadataImage, group: GroupState) -> Assignment:
 
 def partition_counts(image: MetadataImage, names: Iterable[str]) -> dict[int, int]:
     """Return the number of partitions by topic id, for the topics that exist."""
-    found = (image.topic(name) for name in names)
-    return {topic.topic_id: len(topic.partitions) for topic in found if topic is not None}
+    topics = (image.topic(name) for name in names)
+    return {topic.topic_id: len(topic.partitions) for topic in topics if topic is not None}
 
 
 def assignor_of(configs: Mapping[str, str]) -> str:

@@ -39,14 +39,14 @@ class PartitionDirectory:
         """
         partition = self.online.get(partition_id)
         if partition is None or not partition.leads:
-            self._refuse(partition_id, partition)
+            self._raise_unavailable(partition_id, partition)
         return partition
 
     def local(self, partition_id: PartitionId) -> Partition:
         """Return a partition that this broker leads or follows. Raises the same errors as `get`."""
         partition = self.online.get(partition_id)
         if partition is None:
-            self._refuse(partition_id, None)
+            self._raise_unavailable(partition_id, None)
         return partition
 
     def follower_lag(self, partition_id: PartitionId) -> dict[int, tuple[int, int, float]]:
@@ -63,7 +63,7 @@ class PartitionDirectory:
         """Return the log start offsets of the partitions that this broker leads, by topic and partition number."""
         return {(p.topic, p.id.partition): p.log_start_offset for p in self.online.values() if p.leads}
 
-    def _refuse(self, partition_id: PartitionId, partition: Partition | None) -> NoReturn:
+    def _raise_unavailable(self, partition_id: PartitionId, partition: Partition | None) -> NoReturn:
         if self._stopping:
             raise BrokerShuttingDown
         topic = self.image.topic_by_id(partition_id.topic_id)

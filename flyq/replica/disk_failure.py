@@ -2,7 +2,7 @@
 
 After a failed flush, the page cache may hold records that never reach the disk, even if a later flush succeeds. A
 process restarted without a reboot would count them as flushed and join the ISR. Such replicas are marked damaged, to be
-set aside and replicated again. A partition's only replica is marked lossy instead.
+set aside and replicated again. A partition's only replica is instead marked lossy: it may have lost records.
 """
 
 from __future__ import annotations
@@ -28,32 +28,34 @@ class Markers(Protocol):
 
 
 def mark_untrusted_replicas(
-    logs: Mapping[PartitionId, Log], replicas: Mapping[PartitionId, Replica], marks: Markers
+    logs: Mapping[PartitionId, Log], replicas: Mapping[PartitionId, Replica], markers: Markers
 ) -> None:
     """Mark the replicas that have unflushed data. Runs in a worker; a failure to mark them is only logged."""
     unflushed = [partition for partition, log in logs.items() if log.flushed_offset < log.log_end_offset]
-    alone = {partition for partition, replica in replicas.items() if len(replica.state.replicas) == 1}
-    _say(unflushed, alone, marks)
+    unreplicated = {partition for partition, replica in replicas.items() if len(replica.state.replicas) == 1}
+    _write_markers(unflushed, unreplicated, markers)
 
 
-def mark_all_untrusted(owned: Iterable[PartitionId], image: MetadataImage, marks: Markers) -> None:
+def mark_all_untrusted(owned: Iterable[PartitionId], image: MetadataImage, markers: Markers) -> None:
     """Mark every replica after the first flush following a crash has failed.
 
     That flush covers all logs, and none of them is open yet.
     """
     states = {partition: image.partition(partition) for partition in owned}
-    _say(states, {p for p, state in states.items() if state is not None and len(state.replicas) == 1}, marks)
+    _write_markers(
+        states, {p for p, state in states.items() if state is not None and len(state.replicas) == 1}, markers
+    )
 
 
-def _say(doubtful: Collection[PartitionId], alone: Container[PartitionId], marks: Markers) -> None:
+def _write_markers(untrusted: Collection[PartitionId], unreplicated: Container[PartitionId], markers: Markers) -> None:
     try:
-        marks.mark_damaged([partition for partition in doubtful if partition not in alone])
-        marks.mark_lossy(doubtful)
+        markers.mark_damaged([partition for partition in untrusted if partition not in unreplicated])
+        markers.mark_lossy(untrusted)
     except EngineError as error:
         _log.error("cannot mark replicas with unflushed data after the disk failure: %s", error.message)
 
 
-def flush_rest(logs: Iterable[Log]) -> StorageFailed | None:
+def flush_all(logs: Iterable[Log]) -> StorageFailed | None:
     """Flush all logs for a clean shutdown and return the first failure, if any.
 
     Runs in a worker before any log is closed, so that a failure can still be recorded.

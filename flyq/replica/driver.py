@@ -49,36 +49,36 @@ class Pending:
     """Holds a write's outcome if it arrives immediately, and otherwise a future for it.
 
     The outcome refers back to this object, and the garbage collector does not track outcomes. The outcome and the
-    future must therefore be cleared here once handed on, or the reference cycle leaks.
+    future must therefore be cleared once they are returned or resolved, or the reference cycle leaks.
     """
 
-    __slots__ = ("answer", "future")
+    __slots__ = ("future", "outcome")
 
     def __init__(self) -> None:
-        self.answer: WriteOutcome | None = None
+        self.outcome: WriteOutcome | None = None
         self.future: EagerFuture[WriteOutcome] | None = None
 
-    def settle(self, answer: WriteOutcome) -> None:
+    def complete(self, outcome: WriteOutcome) -> None:
         """Resolve the future, or store the outcome if `result` has not been called yet."""
         future, self.future = self.future, None
         if future is None:
-            self.answer = answer
+            self.outcome = outcome
         elif not future.done():
-            if answer.error is None:
-                future.settle(answer)
+            if outcome.error is None:
+                future.settle(outcome)
             else:
-                future.fail(answer.error)
+                future.fail(outcome.error)
 
     def result(self) -> WriteOutcome | asyncio.Future[WriteOutcome]:
         """Return the outcome, or a future if it has not arrived. Raise the outcome's error, if any."""
-        answer, self.answer = self.answer, None
-        if answer is None:
+        outcome, self.outcome = self.outcome, None
+        if outcome is None:
             self.future = EagerFuture(loop=asyncio.get_running_loop())
             return self.future
-        error = answer.error
+        error = outcome.error
         if error is None:
-            return answer
-        del answer  # break the reference cycle: error, traceback, this frame, outcome
+            return outcome
+        del outcome  # break the reference cycle: error, traceback, this frame, outcome
         raise error
 
 
@@ -108,12 +108,12 @@ class ReplicationDriver:
         self._loop = asyncio.get_running_loop()
         self.shared = shared
         self.engine = ReplicationEngine(shared, self.now())
-        self.runner = StepRunner(context, self._log_of, lambda *done: self._or_end(self._step_done, *done))
+        self.runner = StepRunner(context, self._log_of, lambda *done: self._run_or_stop_broker(self._step_done, *done))
         self.isr_changes = IsrChanges(shared.me)
         self.flushes = FlushWatch()
         self._scheduled = self._stopped = False
         self._timer: asyncio.TimerHandle | None = None
-        self._arm()
+        self._schedule_tick()
 
     def now(self) -> Now:
         """Return the current time in the form that the state machines take."""
@@ -181,9 +181,9 @@ class ReplicationDriver:
             return
         if out.answers:
             answers, out.answers = out.answers, []
-            for answer in answers:
-                if answer.request is not None:
-                    answer.request.settle(answer)
+            for outcome in answers:
+                if outcome.request is not None:
+                    outcome.request.complete(outcome)
         if out.steps:
             steps, out.steps = out.steps, []
             for partition, step in steps:
@@ -194,9 +194,9 @@ class ReplicationDriver:
                 self._on_advanced(partition)
         if not self._scheduled and out:
             self._scheduled = True
-            self._loop.call_soon(self._or_end, self._end_of_pass)
+            self._loop.call_soon(self._run_or_stop_broker, self._flush_outputs)
 
-    def _end_of_pass(self) -> None:
+    def _flush_outputs(self) -> None:
         self._scheduled = False
         if self._context.failed:
             return
@@ -208,9 +208,9 @@ class ReplicationDriver:
             self._send(peer, frame)
         for command in outputs.commands:
             self._propose(command)
-        for answer in outputs.answers:
-            if answer.request is not None:
-                answer.request.settle(answer)
+        for outcome in outputs.answers:
+            if outcome.request is not None:
+                outcome.request.complete(outcome)
         for partition, step in outputs.steps:
             self.runner.start(partition, step)
         for partition in outputs.advanced:
@@ -224,37 +224,37 @@ class ReplicationDriver:
         except FrameTooLarge as error:
             _log.error("cannot send to broker %d; dropping %d pushes: %s", peer, len(frame.pushes), error.message)
 
-    def _or_end(self, part: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
+    def _run_or_stop_broker(self, function: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
         """Run background work, and stop the broker if it raises.
 
         No caller would see the error, and half-finished work would lose steps and heartbeats permanently. Stopping
-        lets other brokers take over.
+        lets other brokers become the leaders.
         """
         try:
-            part(*args, **kwargs)
+            function(*args, **kwargs)
         except Exception as error:
             if self._stopped:
                 return  # the logs may be closed
             if not isinstance(error, FlyqError):
-                _log.exception("replication")
+                _log.exception("replication failed unexpectedly; stopping the broker")
                 error = FlyqError(f"replication failed with {type(error).__name__}: {error}")
             self._context.on_fatal(error)
 
     # -- time ---------------------------------------------------------------------------------------------
 
-    def _arm(self) -> None:
+    def _schedule_tick(self) -> None:
         busy = not self.engine.at_rest
         self._timer = self._loop.call_later(BUSY_TICK_SECONDS if busy else IDLE_TICK_SECONDS, self._tick)
 
     def _tick(self) -> None:
-        self._or_end(self._pass_time)
-        self._arm()
+        self._run_or_stop_broker(self._run_timers)
+        self._schedule_tick()
 
-    def _pass_time(self) -> None:
+    def _run_timers(self) -> None:
         self.engine.tick(self.now())
         self.act()
         if not self._scheduled:
-            self._end_of_pass()  # heartbeats may be due even without other output
+            self._flush_outputs()  # heartbeats may be due even without other output
 
     # -- shutdown -----------------------------------------------------------------------------------------
 
@@ -268,6 +268,8 @@ class ReplicationDriver:
             if replica.role is not None:
                 replica.role.end()
         answers, self._out.answers = self._out.answers, []
-        for answer in answers:
-            if answer.request is not None:
-                answer.request.settle(WriteOutcome(answer.request, error=error) if answer.error is not None else answer)
+        for outcome in answers:
+            if outcome.request is not None:
+                outcome.request.complete(
+                    WriteOutcome(outcome.request, error=error) if outcome.error is not None else outcome
+                )

@@ -30,15 +30,15 @@ from flyq.storage.log.log import Log
 
 _log = logging.getLogger("flyq.replica")
 
-NOTHING_WHOLE = (CorruptLog, CorruptState, ForeignFolder, PartitionOffline)
-Wanted = Sequence[tuple[PartitionIdentity, TopicConfig]]
+NO_INTACT_RECORDS_ERRORS = (CorruptLog, CorruptState, ForeignFolder, PartitionOffline)
+LogSpecs = Sequence[tuple[PartitionIdentity, TopicConfig]]
 
 
-CREATED_AT_ONCE = 64
+CREATE_BATCH_SIZE = 64
 """Batch size for creating directories. A batch shares its durable writes and fails as a whole."""
 
 
-def halves(partitions: Sequence[PartitionId]) -> tuple[Sequence[PartitionId], Sequence[PartitionId]]:
+def split_in_half(partitions: Sequence[PartitionId]) -> tuple[Sequence[PartitionId], Sequence[PartitionId]]:
     """Split a batch that failed, so that one bad directory does not affect the other partitions."""
     middle = len(partitions) // 2
     return partitions[:middle], partitions[middle:]
@@ -59,7 +59,7 @@ class LogDirectories:
         """Why directories of deleted partitions are still on disk."""
         return list(dict.fromkeys(filter(None, (*self._to_remove.values(), self._purge_error))))
 
-    def _failed(self, error: FlyqError) -> FlyqError:
+    def _handle_error(self, error: FlyqError) -> FlyqError:
         """Stop the broker if the disk has failed. Return the error to report for the partition."""
         if is_disk_failure(error):
             self._context.on_fatal(error)
@@ -74,18 +74,18 @@ class LogDirectories:
         except FlyqError as error:
             if is_disk_failure(error):
                 raise
-            return self._failed(error)
+            return self._handle_error(error)
         return None
 
-    async def create(self, wanted: Wanted) -> Mapping[PartitionId, Log] | FlyqError:
+    async def create(self, specs: LogSpecs) -> Mapping[PartitionId, Log] | FlyqError:
         """Create empty logs, all or none. Return the logs or the error."""
         logs = self._context.logs
         try:
-            made = await self._context.run(logs.create_many, wanted)
-            created = {log.identity.partition_id: log for log in made}
+            created_logs = await self._context.run(logs.create_many, specs)
+            created = {log.identity.partition_id: log for log in created_logs}
             await self.mark_unflushed(created)
         except FlyqError as error:
-            return self._failed(error)
+            return self._handle_error(error)
         return created
 
     async def mark_unflushed(self, opened: Mapping[PartitionId, Log]) -> None:
@@ -113,10 +113,10 @@ class LogDirectories:
             if is_disk_failure(error):
                 raise
             if len(partitions) > 1 and not isinstance(error, StorageFull):
-                for half in halves(partitions):
+                for half in split_in_half(partitions):
                     await self.remove(half)
                 return
-            reason = f"partition {partitions[0]}: {self._failed(error).message}"
+            reason = f"partition {partitions[0]}: {self._handle_error(error).message}"
             if partitions[0] not in self._to_remove:
                 _log.warning("cannot delete %s", reason)
             self._to_remove.update(dict.fromkeys(partitions, reason))
@@ -144,8 +144,8 @@ class LogDirectories:
             _log.warning("cannot move partition directories to quarantine/: %s", error.message)
         try:
             self.quarantined = await self._context.run(logs.quarantined)
-        except OSError as unreadable:
-            self.quarantined = [str(unreadable)]
+        except OSError as list_error:
+            self.quarantined = [str(list_error)]
 
     async def retry(self) -> None:
         """Retry what has failed, and notice when an operator has emptied `quarantine/`. Raises `StorageFailed`."""
@@ -163,7 +163,7 @@ class LogDirectories:
     async def accept_loss(self, partition: PartitionId, topic: str, config: TopicConfig) -> Log | FlyqError:
         """Open the intact prefix of a damaged replica for unclean recovery (M5). Return the log or the error.
 
-        An error in `NOTHING_WHOLE` means that nothing is intact. After any other error, the caller must retry.
+        An error in `NO_INTACT_RECORDS_ERRORS` is final. After any other error, the caller must retry.
         """
         try:
             log = await self._context.run(self._context.logs.accept_loss, partition, topic, config)
@@ -180,11 +180,11 @@ class LogDirectories:
         return log
 
     async def set_aside(self, partition: PartitionId) -> bool:
-        """Set aside a damaged replica that the partition no longer depends on (S4). Return False to ask for a retry."""
+        """Set aside a damaged replica that the partition no longer depends on (S4). Return False if that failed."""
         try:
             moved_to = await self._context.run(self._context.logs.set_aside, partition)
         except FlyqError as error:
-            _log.warning("partition %s cannot be set aside yet: %s", partition, self._failed(error).message)
+            _log.warning("partition %s cannot be set aside yet: %s", partition, self._handle_error(error).message)
             return False
         self._context.damaged_copies += 1
         _log.warning(
@@ -194,15 +194,15 @@ class LogDirectories:
 
 
 class DirectoryChangeQueue:
-    """Passes metadata deltas to `carry_out` in order, merged where possible, and calls `on_done` after each."""
+    """Passes metadata deltas to `apply_delta` in order, merged where possible, and calls `on_done` after each."""
 
     def __init__(
         self,
-        carry_out: Callable[[Delta], Awaitable[None]],
+        apply_delta: Callable[[Delta], Awaitable[None]],
         on_done: Callable[[], None],
         on_fatal: Callable[[FlyqError], None],
     ) -> None:
-        self._carry_out = carry_out
+        self._apply_delta = apply_delta
         self._on_done = on_done
         self._on_fatal = on_fatal
         self._queue: asyncio.Queue[Delta] = asyncio.Queue()
@@ -221,16 +221,16 @@ class DirectoryChangeQueue:
             deltas = [await self._queue.get()]
             while not self._queue.empty():
                 deltas.append(self._queue.get_nowait())
-            for delta in joined(deltas, CREATED_AT_ONCE):
-                await self._one(delta)
+            for delta in joined(deltas, CREATE_BATCH_SIZE):
+                await self._try_apply(delta)
                 self._on_done()
             for _ in deltas:
                 self._queue.task_done()
             self._on_done()
 
-    async def _one(self, delta: Delta) -> None:
+    async def _try_apply(self, delta: Delta) -> None:
         try:
-            await self._carry_out(delta)
+            await self._apply_delta(delta)
         except StorageFailed as error:
             self._on_fatal(error)
         except FlyqError as error:

@@ -33,9 +33,9 @@ from flyq.replica.core.lease import EndlessLease, Lease
 from flyq.replica.core.messages import PeerFrame
 from flyq.replica.core.state import Limits, ReplicationState
 from flyq.replica.directory import PartitionDirectory
-from flyq.replica.disk_failure import flush_rest, mark_all_untrusted, mark_untrusted_replicas
+from flyq.replica.disk_failure import flush_all, mark_all_untrusted, mark_untrusted_replicas
 from flyq.replica.driver import FrameSender, ReplicationDriver
-from flyq.replica.log_directories import NOTHING_WHOLE, DirectoryChangeQueue, LogDirectories, halves
+from flyq.replica.log_directories import NO_INTACT_RECORDS_ERRORS, DirectoryChangeQueue, LogDirectories, split_in_half
 from flyq.replica.maintenance.compactor import DEFAULTS, CompactionSettings, Compactor
 from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, maintain_logs, run_housekeeping
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
@@ -101,16 +101,16 @@ class PartitionManager:
         self._logs = logs
         self._cluster_id = cluster_id
         self._log_dirs = LogDirectories(self.context)
-        self._found: list[PartitionIdentity] = []
+        self._found_on_disk: list[PartitionIdentity] = []
         self._ahead_of_metadata: set[PartitionId] = set()
         """Offline partitions whose log has a newer leader epoch than the metadata."""
-        self._uncreated: set[PartitionId] = set()
+        self._creation_failed: set[PartitionId] = set()
         """Offline partitions whose creation failed and is retried."""
         self._moved_away: set[PartitionId] = set()
         """Partitions whose log is queued for deletion after a reassignment (A7)."""
         self._unrecorded_index = 0
         """Metadata index of the latest change to any partition, or 0 once `_record_index` has written it to disk."""
-        self._changes = DirectoryChangeQueue(self._carry_out, self.directory.notify, self.context.on_fatal)
+        self._changes = DirectoryChangeQueue(self._apply_delta, self.directory.notify, self.context.on_fatal)
         self._tasks: list[asyncio.Task[None]] = []
         self._housekeeping_seconds = housekeeping_seconds
         self._topic_defaults = topic_defaults
@@ -167,8 +167,10 @@ class PartitionManager:
         Directories are reconciled and served later, by `settle`.
         """
         self.directory.image = image
-        found = self._found = await self.context.run(self._logs.identities)
-        wanted = {identity.partition_id: (identity.topic, TopicConfig()) for identity in found} | self._wanted(image)
+        found = self._found_on_disk = await self.context.run(self._logs.identities)
+        wanted = {
+            identity.partition_id: (identity.topic, TopicConfig()) for identity in found
+        } | self._assigned_partitions(image)
         try:
             self.report = await self.context.run_freeing(partial(self._logs.open_logs, wanted), self.context.run)
         except StorageFailed:
@@ -194,9 +196,9 @@ class PartitionManager:
         shared.admit = self.context.admit
         shared.lease = lease or EndlessLease(shared.incarnation)
         self.driver = ReplicationDriver(
-            self.context, shared, self._peers, self._propose, self._advanced, self.directory.notify
+            self.context, shared, self._peers, self._propose, self._on_watermark_advanced, self.directory.notify
         )
-        wanted = self._wanted(image)
+        wanted = self._assigned_partitions(image)
         await self._reconcile(image, wanted, deleted)
         opened = {p: log for p, log in self.report.logs.items() if p in wanted and p not in self.offline}
         await self._log_dirs.mark_unflushed(opened)
@@ -207,17 +209,17 @@ class PartitionManager:
             await self._replace_damaged(partition_id)
         await self._create([p for p in wanted if p not in self.directory.online and p not in self.offline])
         self.indexer.start(lambda: self.partitions)
-        house = run_housekeeping(self.context, self._housekeeping_seconds, self.housekeeping)
+        housekeeping_loop = run_housekeeping(self.context, self._housekeeping_seconds, self.housekeeping)
         self._tasks = [
             self._loop.create_task(self._changes.run(), name="flyq-deltas"),
-            self._loop.create_task(house, name="flyq-housekeeping"),
+            self._loop.create_task(housekeeping_loop, name="flyq-housekeeping"),
             self._loop.create_task(self.scrubber.run(lambda: self.partitions), name="flyq-scrub"),
         ]
 
     async def _reconcile(self, image: MetadataImage, wanted: Wanted, deleted: Mapping[int, TopicState]) -> None:
-        plan = reconcile(self._found, self.report.logs, image, deleted, self._broker_id)
+        plan = reconcile(self._found_on_disk, self.report.logs, image, deleted, self._broker_id)
         self.directory.offline = {p: error for p, error in self.offline.items() if p in wanted}
-        for identity in self._found:
+        for identity in self._found_on_disk:
             if reason := plan.quarantine.get(identity.partition_id):
                 _log.error("quarantining %s (topic id %d): %s", identity.topic_partition, identity.topic_id, reason)
                 self.report.logs.pop(identity.partition_id, None)
@@ -238,7 +240,7 @@ class PartitionManager:
         offsets_topic = image.groups.topic_id if image.groups is not None else None
         self.internal_logs = {p: log for p, log in self.report.logs.items() if p.topic_id == offsets_topic}
 
-    def _wanted(self, image: MetadataImage) -> dict[PartitionId, tuple[str, TopicConfig]]:
+    def _assigned_partitions(self, image: MetadataImage) -> dict[PartitionId, tuple[str, TopicConfig]]:
         wanted = {}
         for topic in image.topics_by_id.values():
             config = self._config(topic)
@@ -273,7 +275,7 @@ class PartitionManager:
         partition = Partition(topic.name, replica, self.driver, self.context, damage)
         self.directory.online[partition_id] = partition
         self.offline.pop(partition_id, None)
-        self._uncreated.discard(partition_id)
+        self._creation_failed.discard(partition_id)
         self.directory.notify()
 
     async def _create(self, partition_ids: Iterable[PartitionId]) -> None:
@@ -281,7 +283,7 @@ class PartitionManager:
         assigned = [p for p in partition_ids if self._is_assigned(p)]
         # Retrying the deletion of an earlier log would delete the new one.
         blocked = {p for p in assigned if self._log_dirs.removal_pending(p)}
-        self._uncreated.update(blocked)
+        self._creation_failed.update(blocked)
         self.offline.update(dict.fromkeys(blocked, PartitionOffline("its previous directory is not deleted yet")))
         wanted = [
             (
@@ -294,21 +296,21 @@ class PartitionManager:
         if not wanted:
             return
         full = self.context.disk_full  # S7: new directories must not use the space that is kept for metadata
-        made = StorageFull(full) if full else await self._log_dirs.create(wanted)
-        if not isinstance(made, FlyqError):
-            for log in made.values():
+        created = StorageFull(full) if full else await self._log_dirs.create(wanted)
+        if not isinstance(created, FlyqError):
+            for log in created.values():
                 self._serve(log)
             return
         failed = [i.partition_id for i, _ in wanted if self._is_assigned(i.partition_id)]
         opened = any(p in self._logs.logs for p in failed)  # only the unflushed marker is missing
-        if len(failed) > 1 and not opened and not isinstance(made, StorageFull | StorageFailed):
-            for half in halves(failed):
+        if len(failed) > 1 and not opened and not isinstance(created, StorageFull | StorageFailed):
+            for half in split_in_half(failed):
                 await self._create(half)
             return
-        if not self._uncreated.issuperset(failed):
-            _log.error("cannot create %d partitions, starting with %s: %s", len(failed), failed[0], made.message)
-        self._uncreated.update(failed)
-        self.offline.update(dict.fromkeys(failed, made))
+        if not self._creation_failed.issuperset(failed):
+            _log.error("cannot create %d partitions, starting with %s: %s", len(failed), failed[0], created.message)
+        self._creation_failed.update(failed)
+        self.offline.update(dict.fromkeys(failed, created))
         self.directory.notify()
 
     async def _replace_damaged(self, partition_id: PartitionId) -> None:
@@ -320,13 +322,18 @@ class PartitionManager:
             self.directory.image.partition(partition_id),
             self.directory.image.topic_by_id(partition_id.topic_id),
         )
-        if state is None or topic is None or partition_id in self._uncreated or partition_id in self._ahead_of_metadata:
+        if (
+            state is None
+            or topic is None
+            or partition_id in self._creation_failed
+            or partition_id in self._ahead_of_metadata
+        ):
             return
         if state.leader == self._broker_id and state.recovery_epoch == state.leader_epoch:
             opened = await self._log_dirs.accept_loss(partition_id, topic.name, self._config(topic))
             if isinstance(opened, Log):
                 self._serve(opened)
-            if not isinstance(opened, NOTHING_WHOLE):
+            if not isinstance(opened, NO_INTACT_RECORDS_ERRORS):
                 return
         elif state.is_sole_replica(self._broker_id) or self._broker_id in state.isr or self._broker_id in state.elr:
             return
@@ -339,25 +346,25 @@ class PartitionManager:
     def apply(self, image: MetadataImage, delta: Delta) -> None:
         """Apply a metadata change to the replicas immediately, and queue the directory changes."""
         self.directory.image = image
-        here = delta.on_broker(self._broker_id)
-        for placed in here.vanished:
+        local_delta = delta.on_broker(self._broker_id)
+        for placed in local_delta.vanished:
             self._close(placed.partition.id, f"topic {placed.topic.name} was deleted")
         if self.driver is not None:
             # A7: before `settle` the metadata may be stale, and the partition may have moved back since.
-            for moved in here.moved:
+            for moved in local_delta.moved:
                 if self._broker_id not in moved.after.replicas:
                     self._moved_away.add(moved.after.id)
                     self._close(moved.after.id, f"{moved.topic.name}-{moved.after.partition} moved to other brokers")
-            self.driver.apply(image, here)
-            for topic in here.reconfigured:
+            self.driver.apply(image, local_delta)
+            for topic in local_delta.reconfigured:
                 for state in topic.partitions:
                     self.driver.configure(state.id, self._config(topic))
-        for moved in here.moved:
+        for moved in local_delta.moved:
             partition = self.directory.online.get(moved.after.id)
             if partition is not None and moved.after.leader_epoch != moved.before.leader_epoch:
-                partition.moved()
-        if here.appeared or here.vanished or here.moved:
-            self._changes.put(here)
+                partition.on_leader_epoch_changed()
+        if local_delta.appeared or local_delta.vanished or local_delta.moved:
+            self._changes.put(local_delta)
         # The stored index detects at startup that the metadata was rolled back. Changes to other brokers' partitions
         # count too: a broker that registers on rolled-back metadata advances the metadata index, which could otherwise
         # hide the rollback from this broker.
@@ -368,13 +375,13 @@ class PartitionManager:
     def _close(self, partition_id: PartitionId, reason: str) -> None:
         """Stop serving a partition."""
         self._ahead_of_metadata.discard(partition_id)
-        self._uncreated.discard(partition_id)
+        self._creation_failed.discard(partition_id)
         self.offline.pop(partition_id, None)
         partition = self.directory.online.pop(partition_id, None)
         if partition is not None:
             partition.close(reason)
 
-    def _advanced(self, partition_id: PartitionId) -> None:
+    def _on_watermark_advanced(self, partition_id: PartitionId) -> None:
         partition = self.directory.online.get(partition_id)
         if partition is not None:
             partition.advanced()
@@ -400,17 +407,17 @@ class PartitionManager:
         except TimeoutError:
             raise RequestTimedOut("the change was accepted, but is not fully applied yet") from None
 
-    async def _carry_out(self, delta: Delta) -> None:
+    async def _apply_delta(self, delta: Delta) -> None:
         vanished = [placed.partition.id for placed in delta.vanished]
-        away = sorted(self._moved_away)
-        vanished += [p for p in away if not self._log_dirs.removal_pending(p)]
+        moved_away = sorted(self._moved_away)
+        vanished += [p for p in moved_away if not self._log_dirs.removal_pending(p)]
         for partition_id in vanished:
             if self.driver is not None:
                 await self.driver.runner.idle(partition_id)
                 self.driver.runner.forget_flush(partition_id)
         if vanished:
             await self._log_dirs.remove(vanished)
-        self._moved_away.difference_update(away)
+        self._moved_away.difference_update(moved_away)
         added = [placed.partition.id for placed in delta.appeared]
         added += [moved.after.id for moved in delta.moved if self._broker_id not in moved.before.replicas]
         await self._create(p for p in dict.fromkeys(added) if p not in self.directory.online and p not in self.offline)
@@ -421,10 +428,10 @@ class PartitionManager:
     async def housekeeping(self) -> None:
         """Run one round of log maintenance, and retry failed directory changes."""
         await maintain_logs(self.directory.online.values(), self.context)
-        self.compactor.consider(self.directory.online.values())
+        self.compactor.maybe_start_round(self.directory.online.values())
         try:
             await self._log_dirs.retry()
-            await self._try_again(sorted(self._uncreated))
+            await self._retry_creation(sorted(self._creation_failed))
         except StorageFailed as error:
             self.context.on_fatal(error)
         await self._record_index()
@@ -440,12 +447,12 @@ class PartitionManager:
         try:
             await self.context.run(self._logs.record_metadata_index, index)
         except FlyqError as error:
-            _log.debug("%s", error.message)
+            _log.debug("cannot store the metadata index: %s", error.message)
         else:
             if self._unrecorded_index == index:
                 self._unrecorded_index = 0
 
-    async def _try_again(self, wanted: Sequence[PartitionId]) -> None:
+    async def _retry_creation(self, wanted: Sequence[PartitionId]) -> None:
         """Retry failed creations. A log may already be open, with only its `unflushed` marker missing."""
         opened = {p: self._logs.logs[p] for p in wanted if p in self._logs.logs}
         try:
@@ -464,18 +471,18 @@ class PartitionManager:
         """Resign every partition that has other replicas, and wait up to `timeout` for new leaders (B4)."""
         if (driver := self.driver) is None:
             return
-        mine = [r for r in driver.engine.replicas.values() if not r.state.is_sole_replica(self._broker_id)]
-        for replica in mine:
+        replicated = [r for r in driver.engine.replicas.values() if not r.state.is_sole_replica(self._broker_id)]
+        for replica in replicated:
             if isinstance(replica.role, Leader):
                 replica.role.resign(driver.now())
         driver.act()
         try:
             async with asyncio.timeout(timeout):
                 await self.directory.until(
-                    lambda: all(r.state.leader != self._broker_id or driver.replica(r.id) is not r for r in mine)
+                    lambda: all(r.state.leader != self._broker_id or driver.replica(r.id) is not r for r in replicated)
                 )
         except TimeoutError:
-            _log.warning("this broker still leads some partitions: no other replica could take over")
+            _log.warning("this broker still leads some partitions: no other replica could become the leader in time")
 
     async def stop(self, clean: bool) -> None:
         """Stop serving, then flush and close all logs (B4). After `StorageFailed`, the stop counts as a crash."""
@@ -497,7 +504,7 @@ class PartitionManager:
             failure = self.context.flusher.failure
             if clean and failure is None:
                 await self._record_index()
-                failure = await self.context.run(flush_rest, list(self._logs.logs.values()))
+                failure = await self.context.run(flush_all, list(self._logs.logs.values()))
             if failure is not None:
                 await self.record_disk_failure()
             await self.context.run(self._logs.close_all, clean and failure is None)

@@ -34,24 +34,24 @@ class FlushWatch:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def add(self, partition: PartitionId, end: int, told: Callable[[], None]) -> Callable[[], None]:
-        """Call `told` once all offsets below `end` are flushed.
+    def add(self, partition: PartitionId, end: int, callback: Callable[[], None]) -> Callable[[], None]:
+        """Call `callback` once all offsets below `end` are flushed.
 
         The caller must call the returned function when it stops waiting, because the flush may never come if the
         partition is removed.
         """
         self._number += 1
         number = self._number
-        self._waiting[number] = (partition, end, told)
+        self._waiting[number] = (partition, end, callback)
 
-        def leave() -> None:
+        def cancel() -> None:
             self._waiting.pop(number, None)
 
-        return leave
+        return cancel
 
     def flushed(self, partition: PartitionId, end: int) -> None:
         """Notify the partition's watchers that wait for an offset of at most `end`."""
-        for number, (wanted, least, told) in list(self._waiting.items()):
-            if wanted == partition and least <= end:
+        for number, (awaited_partition, awaited_offset, callback) in list(self._waiting.items()):
+            if awaited_partition == partition and awaited_offset <= end:
                 del self._waiting[number]
-                told()
+                callback()

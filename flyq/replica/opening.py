@@ -13,11 +13,13 @@ from flyq.storage.manager import OpenReport, Wanted
 _log = logging.getLogger("flyq.replica")
 
 
-def why_offline(report: OpenReport, wanted: Wanted, told: Iterable[PartitionId]) -> dict[PartitionId, FlyqError]:
+def why_offline(
+    report: OpenReport, wanted: Wanted, marked_damaged: Iterable[PartitionId]
+) -> dict[PartitionId, FlyqError]:
     """Return the partitions whose local replica is unusable, each with its error.
 
-    `told` lists the replicas that an earlier incarnation marked as damaged. Those may open without error: recovery
-    does not read the whole log, and the page cache may still hold data that the disk has lost (S3, S5).
+    `marked_damaged` lists the replicas that an earlier incarnation marked as damaged. Those may open without error:
+    recovery does not read the whole log, and the page cache may still hold data that the disk has lost (S3, S5).
     """
     offline: dict[PartitionId, FlyqError] = {
         partition: PartitionOffline(
@@ -25,7 +27,7 @@ def why_offline(report: OpenReport, wanted: Wanted, told: Iterable[PartitionId])
             " earlier run; it will be replicated from another broker; if there is none, run `flyq admin partitions "
             "recover` to serve its intact records"
         )
-        for partition in told
+        for partition in marked_damaged
         if partition in report.logs and partition in wanted
     }
     offline.update(report.damaged)
@@ -42,8 +44,8 @@ def log_open_report(report: OpenReport) -> None:
     """Log everything unusual that recovery found."""
     for partition, error in report.damaged.items():
         _log.error("partition %s is damaged: %s", partition, error.message)
-    for found in report.foreign:
-        _log.error("%s was not loaded: %s; moved to %s", found.directory, found.reason, found.moved_to)
+    for rejected in report.foreign:
+        _log.error("%s was not loaded: %s; moved to %s", rejected.directory, rejected.reason, rejected.moved_to)
     _log_truncations(report.logs)
     for note in report.notes:
         _log.warning("%s", note)

@@ -69,7 +69,7 @@ class Partition:
         """A description of the replica's corruption; empty if none was found or replication has repaired it."""
         if self.replica.damage is not None:
             return self.replica.damage.message
-        if self._damage and self.replica.is_in_sync_with_another:
+        if self._damage and self.replica.is_in_sync_follower:
             self._damage = ""
         return self._damage
 
@@ -131,7 +131,7 @@ class Partition:
         try:
             return await self._context.run(self.log.verify_indexes, offset, max_bytes)
         except CorruptLog as error:
-            self.met_damage(error)
+            self.report_corruption(error)
             raise
         except StorageFailed as error:
             self._context.on_fatal(error)
@@ -153,12 +153,12 @@ class Partition:
         if not isinstance(role, Leader):
             return {}
         now, start, end = self._context.clock.monotonic(), self.log_start_offset, self.log_end_offset
-        found = {}
+        lags = {}
         for broker, progress in role.pusher.followers.items():
             matched = progress.matched
             lag = -1 if matched < 0 else max(0, end - max(matched, start))
-            found[broker] = (matched, lag, 0.0 if lag == 0 else max(0.0, now - progress.caught_up_at))
-        return found
+            lags[broker] = (matched, lag, 0.0 if lag == 0 else max(0.0, now - progress.caught_up_at))
+        return lags
 
     def copies(self) -> dict[int, str]:
         """On the leader, map each new replica outside the ISR to the reason why it is stuck, or to an empty string."""
@@ -172,8 +172,8 @@ class Partition:
         }
 
     @property
-    def is_being_copied(self) -> bool:
-        """Whether a replica that a reassignment is adding is making progress in copying this log (A8)."""
+    def is_replicating_to_new_replica(self) -> bool:
+        """Whether a replica that a reassignment is adding is making progress in replicating this log (A8)."""
         return not all(self.copies().values())
 
     @property
@@ -240,7 +240,7 @@ class Partition:
         try:
             result = self.log.read(offset, max_bytes, watermark, cached_only=True)
         except CorruptLog as error:
-            self.met_damage(error)
+            self.report_corruption(error)
             raise
         except StorageFailed as error:
             self._context.on_fatal(error)
@@ -258,7 +258,7 @@ class Partition:
         try:
             return await self._context.run(read, offset, max_bytes, watermark)
         except CorruptLog as error:
-            self.met_damage(error)
+            self.report_corruption(error)
             raise
         except StorageFailed as error:
             self._context.on_fatal(error)
@@ -277,14 +277,14 @@ class Partition:
         """
         if self._closed is not None or not self.leads or self.high_watermark > offset:
             self._loop.call_soon(wake)
-            return _nothing
+            return _no_op
         return self._readers.add(offset, wake)
 
     def advanced(self) -> None:
         """Wake the readers whose offsets are now below the high watermark."""
         self._readers.advanced(self.replica.store.log.high_watermark)
 
-    def moved(self) -> None:
+    def on_leader_epoch_changed(self) -> None:
         """Wake all readers after a change of leader epoch."""
         self._readers.wake_all()
 
@@ -313,8 +313,8 @@ class Partition:
         self._driver.engine.leader(self.id).delete_records(pending, before_offset, self._driver.now())
         self._driver.act()
         result = pending.result()
-        answer = result if isinstance(result, WriteOutcome) else await result
-        return answer.base_offset
+        outcome = result if isinstance(result, WriteOutcome) else await result
+        return outcome.base_offset
 
     async def housekeeping(self) -> bool:
         """Apply retention (on the leader, L10), roll by age, unlink deleted segments and reindex.
@@ -325,14 +325,14 @@ class Partition:
         if self.replica.damage is not None:
             return False
         start = log.log_start_offset
-        more = await self._retain(now.wall_ms)  # first, because a roll needs disk space
+        more = await self._apply_retention(now.wall_ms)  # first, because a roll needs disk space
         if self.replica.store.busy is None and self._closed is None:
             log.expire_producers()
             if log.roll_due(now.wall_ms, disk_low=context.disk_low):
                 self.replica.roll()
                 self._driver.act()
                 await self._driver.runner.idle(self.id)
-                more = await self._retain(now.wall_ms)
+                more = await self._apply_retention(now.wall_ms)
         if log.has_deleted and not log.closed:
             await context.run(log.purge_deleted, now.wall_ms, at_once=context.disk_low)
         until = context.clock.monotonic() + REINDEX_SECONDS
@@ -342,7 +342,7 @@ class Partition:
                 break
         return more and log.log_start_offset > start
 
-    async def _retain(self, wall_ms: int) -> bool:
+    async def _apply_retention(self, wall_ms: int) -> bool:
         """Run one retention step. Segments are selected first, so that appends pause only if there is work."""
         log = self.log
         if self._closed is not None or not self.leads or self.replica.store.busy is not None or len(log.segments) < 2:
@@ -409,19 +409,20 @@ class Partition:
             raise LogClosed(self._closed)
         if self.replica.store.log.config.restoring and not restore:
             self.check_restored()
-        own = self.replica.state.leader_epoch
-        if leader_epoch >= 0 and leader_epoch != own:
-            details: dict[str, Any] = {"leader_epoch": own, "leader": self.replica.state.leader}
-            if leader_epoch < own:
+        current_epoch = self.replica.state.leader_epoch
+        if leader_epoch >= 0 and leader_epoch != current_epoch:
+            details: dict[str, Any] = {"leader_epoch": current_epoch, "leader": self.replica.state.leader}
+            if leader_epoch < current_epoch:
                 raise FencedLeaderEpoch(
-                    f"request leader epoch {leader_epoch} is older than the partition's epoch {own}; refresh metadata",
+                    f"request leader epoch {leader_epoch} is older than the partition's epoch {current_epoch}; "
+                    "refresh metadata",
                     details,
                 )
             raise NotReady(
-                f"request leader epoch {leader_epoch} is newer than this broker's epoch {own}; retry", details
+                f"request leader epoch {leader_epoch} is newer than this broker's epoch {current_epoch}; retry", details
             )
 
-    def met_damage(self, error: CorruptLog) -> None:
+    def report_corruption(self, error: CorruptLog) -> None:
         """Handle corruption found by a read (S5).
 
         A sole replica keeps serving its readable records, because no other broker has them.
@@ -433,5 +434,5 @@ class Partition:
             self._readers.wake_all()
 
 
-def _nothing() -> None:
+def _no_op() -> None:
     """Do nothing: the cancel function of a wait that is already over."""

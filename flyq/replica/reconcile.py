@@ -45,9 +45,9 @@ def reconcile(
     for identity in found:
         partition = identity.partition_id
         log, state = logs.get(partition), image.partition(partition)
-        gone = deleted.get(identity.topic_id)
-        topic = image.topic_by_id(identity.topic_id) or gone
-        if _is_replica_of(identity, gone, broker_id) or _was_removed(identity, log, topic, broker_id):
+        deleted_topic = deleted.get(identity.topic_id)
+        topic = image.topic_by_id(identity.topic_id) or deleted_topic
+        if _is_replica_of(identity, deleted_topic, broker_id) or _was_removed(identity, log, topic, broker_id):
             result.delete.append(partition)
         elif reason := _mismatch(identity, log, image, broker_id):
             result.quarantine[partition] = reason
@@ -92,9 +92,9 @@ def _mismatch(identity: PartitionIdentity, log: Log | None, image: MetadataImage
     """Return why the directory does not match the metadata, or an empty string if it does."""
     groups = image.groups
     if groups is not None and (identity.topic, identity.topic_id) == (OFFSETS_TOPIC, groups.topic_id):
-        known = groups.partitions
-        if identity.partition >= len(known) or (
-            log is not None and log.log_end_offset > known[identity.partition].next_offset
+        partitions = groups.partitions
+        if identity.partition >= len(partitions) or (
+            log is not None and log.log_end_offset > partitions[identity.partition].next_offset
         ):
             return "it holds committed offsets that the metadata lacks"
         return ""

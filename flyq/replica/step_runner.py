@@ -21,7 +21,7 @@ from flyq.storage.log.log import Log
 
 _log = logging.getLogger("flyq.replica")
 
-_CUTS = MoveStart | Roll | Truncate | Reset
+_SPACE_FREEING_STEPS = MoveStart | Roll | Truncate | Reset
 
 StepDone = Callable[[PartitionId, Step, Any], None]
 
@@ -44,8 +44,8 @@ class StepRunner:
         self._loop = asyncio.get_running_loop()
         self._queues: dict[PartitionId, deque[Step]] = {}
         self._flushes: dict[PartitionId, _Flush] = {}
-        self._began: dict[int, float] = {}
-        self._idle: dict[PartitionId, list[asyncio.Future[None]]] = {}
+        self._started_at: dict[int, float] = {}
+        self._idle_waiters: dict[PartitionId, list[asyncio.Future[None]]] = {}
         self._stopped = False
 
     def start(self, partition: PartitionId, step: Step) -> None:
@@ -68,13 +68,13 @@ class StepRunner:
         Queue time does not count: a failover of thousands of partitions causes long queues on a healthy disk.
         """
         now = self._context.clock.monotonic()
-        return now - min(list(self._began.values()) + self._context.flusher.running_since(), default=now)
+        return now - min(list(self._started_at.values()) + self._context.flusher.running_since(), default=now)
 
     async def idle(self, partition: PartitionId) -> None:
         """Wait until no step of this partition is running or queued."""
         if partition in self._queues:
             future: asyncio.Future[None] = self._loop.create_future()
-            self._idle.setdefault(partition, []).append(future)
+            self._idle_waiters.setdefault(partition, []).append(future)
             await future
 
     async def stop(self) -> None:
@@ -90,17 +90,17 @@ class StepRunner:
     def _begin(self, partition: PartitionId, step: Step) -> None:
         log = self._log_of(partition)
         if log is None:  # the partition was removed while the step was queued
-            self._next(partition)
+            self._start_next(partition)
             return
-        task = self._loop.create_task(self._context.run(self._timed, log, step))
-        task.add_done_callback(partial(self._performed, partition, step))
+        task = self._loop.create_task(self._context.run(self._perform_timed, log, step))
+        task.add_done_callback(partial(self._on_step_done, partition, step))
 
-    def _timed(self, log: Log, step: Step) -> Any:
-        self._began[id(log)] = self._context.clock.monotonic()
+    def _perform_timed(self, log: Log, step: Step) -> Any:
+        self._started_at[id(log)] = self._context.clock.monotonic()
         try:
             return self._perform(log, step)
         finally:
-            del self._began[id(log)]
+            del self._started_at[id(log)]
 
     def _perform(self, log: Log, step: Step) -> Any:
         """Run a step in a worker.
@@ -108,38 +108,43 @@ class StepRunner:
         If a truncation, reset, roll or log start move finds the disk full, release the disk reserve and retry once
         (S7).
         """
-        marks, wall_ms = self._context.logs, self._context.clock.wall_ms()
-        result = perform(log, marks, step, wall_ms)
+        markers, wall_ms = self._context.logs, self._context.clock.wall_ms()
+        result = perform(log, markers, step, wall_ms)
         room = self._context.room
-        if isinstance(result, StorageFull) and isinstance(step, _CUTS) and room is not None and room.make_room():
-            result = perform(log, marks, step, wall_ms)
+        if (
+            isinstance(result, StorageFull)
+            and isinstance(step, _SPACE_FREEING_STEPS)
+            and room is not None
+            and room.make_room()
+        ):
+            result = perform(log, markers, step, wall_ms)
         return result
 
-    def _performed(self, partition: PartitionId, step: Step, task: asyncio.Task[Any]) -> None:
+    def _on_step_done(self, partition: PartitionId, step: Step, task: asyncio.Task[Any]) -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None:
-            self._context.on_fatal(_defect(partition, step, error))
+            self._context.on_fatal(_unexpected_failure(partition, step, error))
             return
         result = None if task.cancelled() else task.result()
         if isinstance(step, MoveStart | Roll) and isinstance(result, int):
             self._context.segments_deleted(result)
         if isinstance(step, MarkDamaged):
             self._context.damaged_copies += 1
-            _log.error("the replica of partition %s is damaged; another replica must take over", partition)
+            _log.error("the replica of partition %s is damaged and no longer serves requests", partition)
         if isinstance(step, SetAside):
             self.forget_flush(partition)
             _log.warning("the replica of partition %s was set aside and will be replicated again", partition)
         if not isinstance(result, LogClosed):  # a removed partition needs no result
             self._done(partition, step, result)
-        self._next(partition)
+        self._start_next(partition)
 
-    def _next(self, partition: PartitionId) -> None:
+    def _start_next(self, partition: PartitionId) -> None:
         queue = self._queues[partition]
         if queue:
             self._begin(partition, queue.popleft())
             return
         del self._queues[partition]
-        for future in self._idle.pop(partition, ()):
+        for future in self._idle_waiters.pop(partition, ()):
             if not future.done():
                 future.set_result(None)
 
@@ -168,7 +173,7 @@ class StepRunner:
             self._done(partition, flush.step, 0)
 
 
-def _defect(partition: PartitionId, step: Step, error: BaseException) -> StorageFailed:
+def _unexpected_failure(partition: PartitionId, step: Step, error: BaseException) -> StorageFailed:
     failure = StorageFailed(
         f"{type(step).__name__} of partition {partition} failed with {type(error).__name__}: {error}; the state of the"
         " log is unknown"

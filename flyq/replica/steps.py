@@ -41,26 +41,26 @@ class MarkerStore(Protocol):
     def create(self, identity: PartitionIdentity, config: TopicConfig) -> Log: ...
 
 
-def perform(log: Log, marks: MarkerStore, step: Step, wall_ms: int) -> Any:
+def perform(log: Log, markers: MarkerStore, step: Step, wall_ms: int) -> Any:
     """Execute `step` and return its result, or the `FlyqError` that it raised."""
     try:
-        return _DO[type(step)](log, marks, step, wall_ms)
+        return _HANDLERS[type(step)](log, markers, step, wall_ms)
     except FlyqError as error:
         return error
 
 
-def _read_ahead(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> tuple[Any, Any]:
+def _read_ahead(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> tuple[Any, Any]:
     """Read batches to push, with the producer state before them if they begin at the log start (F6).
 
     Check the first batch's base offset, not the requested offset, because that batch may begin before the offset.
     """
-    found = log.read(step.offset, step.max_bytes, log.log_end_offset)
-    if found is None or not 0 < found.start_offset <= log.log_start_offset:
-        return found, None
-    return found, log.producer_rows(found.start_offset)
+    batches = log.read(step.offset, step.max_bytes, log.log_end_offset)
+    if batches is None or not 0 < batches.start_offset <= log.log_start_offset:
+        return batches, None
+    return batches, log.producer_rows(batches.start_offset)
 
 
-def _truncate(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> None:
+def _truncate(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
     """Truncate the log (F5).
 
     The follower never requests a truncation below the high watermark. If a batch seems to span the high watermark, its
@@ -75,7 +75,7 @@ def _truncate(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> None:
         raise
 
 
-def _reset(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> None:
+def _reset(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
     log.reset_to(
         step.offset,
         previous_epoch=step.previous_epoch,
@@ -86,18 +86,18 @@ def _reset(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> None:
     )
 
 
-def _move_start(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
+def _move_start(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> int:
     log.advance_log_start(step.offset, step.learned_in)
     return log.delete_segments(log.deletable_segments()).count
 
 
-def _roll(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
+def _roll(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> int:
     """Roll, then delete segments: a follower's log start offset may already be past its active segment."""
     log.roll()
     return log.delete_segments(log.deletable_segments()).count
 
 
-def _swap(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> bool:
+def _swap(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> bool:
     """Swap in a compacted segment (S8). On a full disk nothing changes, and the next pass retries."""
     try:
         return log.swap(step.prepared)
@@ -105,7 +105,7 @@ def _swap(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> bool:
         return False
 
 
-def _apply_config(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
+def _apply_config(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> int:
     """Apply a topic configuration and flush the log.
 
     The partition is added to the `unflushed` marker file before unflushed records can be acknowledged. It is removed
@@ -113,35 +113,35 @@ def _apply_config(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> int:
     """
     before, after = is_marked_unflushed(log.config.flush_policy), is_marked_unflushed(step.config.flush_policy)
     if after and not before:
-        marks.mark_unflushed([log.identity.partition_id])
+        markers.mark_unflushed([log.identity.partition_id])
     log.apply_config(step.config)
     log.renew_active()
     end = log.sync()
     if before and not after:
-        marks.unmark_unflushed([log.identity.partition_id])
+        markers.unmark_unflushed([log.identity.partition_id])
     return end
 
 
-def _set_aside(log: Log, marks: MarkerStore, step: Any, wall_ms: int) -> Log:
+def _set_aside(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> Log:
     """Set the log aside and create an empty one (F5, S5).
 
     A crash in between looks as if the partition had never been here. On a full disk the step is retried.
     """
     identity, config = log.identity, log.config
-    marks.set_aside(identity.partition_id)
-    return marks.create(identity, config)
+    markers.set_aside(identity.partition_id)
+    return markers.create(identity, config)
 
 
-_DO: dict[type[Step], Callable[[Log, MarkerStore, Any, int], Any]] = {
-    Sync: lambda log, marks, step, wall_ms: log.sync(),
-    FlushAll: lambda log, marks, step, wall_ms: log.sync(),
+_HANDLERS: dict[type[Step], Callable[[Log, MarkerStore, Any, int], Any]] = {
+    Sync: lambda log, markers, step, wall_ms: log.sync(),
+    FlushAll: lambda log, markers, step, wall_ms: log.sync(),
     ReadAhead: _read_ahead,
-    MarkUnflushed: lambda log, marks, step, wall_ms: marks.mark_unflushed([log.identity.partition_id]),
-    MarkDamaged: lambda log, marks, step, wall_ms: marks.mark_damaged([log.identity.partition_id]),
+    MarkUnflushed: lambda log, markers, step, wall_ms: markers.mark_unflushed([log.identity.partition_id]),
+    MarkDamaged: lambda log, markers, step, wall_ms: markers.mark_damaged([log.identity.partition_id]),
     Roll: _roll,
-    Prepare: lambda log, marks, step, wall_ms: log.prepare_append(step.size, wall_ms),
-    BeginEpoch: lambda log, marks, step, wall_ms: log.begin_epoch(step.epoch, step.start),
-    ForgetEpochs: lambda log, marks, step, wall_ms: log.forget_unused_epochs(),
+    Prepare: lambda log, markers, step, wall_ms: log.prepare_append(step.size, wall_ms),
+    BeginEpoch: lambda log, markers, step, wall_ms: log.begin_epoch(step.epoch, step.start),
+    ForgetEpochs: lambda log, markers, step, wall_ms: log.forget_unused_epochs(),
     Truncate: _truncate,
     Reset: _reset,
     MoveStart: _move_start,

@@ -24,13 +24,13 @@ class ReadWaiters:
         self._wake[number] = wake
         heapq.heappush(self._heap, (offset, number))
 
-        def leave() -> None:
+        def cancel() -> None:
             self._wake.pop(number, None)
             if len(self._heap) > 2 * len(self._wake) + 64:  # cancelled entries must not accumulate
                 self._heap = [entry for entry in self._heap if entry[1] in self._wake]
                 heapq.heapify(self._heap)
 
-        return leave
+        return cancel
 
     def advanced(self, end: int) -> None:
         """Wake the waiters for offsets below `end`."""

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 
 from flyq.groups.classic.checkpoint import Baseline, Checkpoint, restore
 from flyq.groups.classic.group import ClassicGroup, HeldResponse
-from flyq.groups.coordinator import MOST_JOINING, JoinRateLimiter
-from flyq.groups.members import AGAIN_SECONDS, MemberResponse, Moment, Output, Propose, Token, printable
+from flyq.groups.coordinator import MAX_PENDING_JOINS, JoinRateLimiter
+from flyq.groups.members import PROPOSAL_RETRY_SECONDS, MemberResponse, Moment, Output, Propose, Token, printable
 from flyq.metadata.commands.group_commands import SetClassicGroup, StoredMember
 from flyq.metadata.image.delta import GroupsDelta
 from flyq.metadata.image.group_configs import MAX_MEMBERS, number_of
@@ -167,7 +167,7 @@ class ClassicCoordinator:
             raise FencedInstance
 
     def _reserve(self, group_id: bytes, size: int) -> None:
-        if len(self._unstored) >= MOST_JOINING or self._unstored.total() > MAX_UNSTORED_BYTES:
+        if len(self._unstored) >= MAX_PENDING_JOINS or self._unstored.total() > MAX_UNSTORED_BYTES:
             raise BrokerBusy("too many group changes are waiting to be stored; retry with backoff")
         self._unstored[group_id] += size
 
@@ -262,7 +262,7 @@ class ClassicCoordinator:
             command = checkpoint.next_command(entry.group_id, state, entry.leader_epoch, moment.wall_ms)
             if command is not None and command.generation.number != (state.classic.number if state.classic else 0):
                 self.rebalances[entry.group_id] += 1
-        elif moment.now - checkpoint.proposed_at < AGAIN_SECONDS:
+        elif moment.now - checkpoint.proposed_at < PROPOSAL_RETRY_SECONDS:
             return False
         if command is not None:
             checkpoint.in_flight, checkpoint.proposed_at = command, moment.now

@@ -117,9 +117,9 @@ class ClassicGroup:
         elif request.member == generation.leader:
             assignments = dict(request.assignments)
             self.generation = replace(generation, phase="stable")
-            for member_id, each in self.members.items():
-                each.stored = replace(each.stored, assignment=assignments.get(member_id, b""))
-                self._respond(each, SyncGroupResponse(self.generation, each.stored.assignment), now)
+            for member_id, other in self.members.items():
+                other.stored = replace(other.stored, assignment=assignments.get(member_id, b""))
+                self._respond(other, SyncGroupResponse(self.generation, other.stored.assignment), now)
             self.snapshot = PersistentMap((member_id, m.stored) for member_id, m in self.members.items())
 
     def heartbeat(self, request: ClassicHeartbeatRequest, now: float) -> None:

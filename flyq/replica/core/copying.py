@@ -11,31 +11,31 @@ from flyq.model.limits import KIB
 from flyq.model.token_bucket import Throttle
 
 STALLED_SECONDS = 60.0
-"""A copy is reported as stuck when no new replica has reduced its lag for this long."""
+"""A new replica is reported as stuck when none of the new replicas has reduced its lag for this long."""
 BURST_SECONDS = 0.06
 """A throttle accumulates unused rate for at most this long, which covers the time between two attempts to push."""
 THROTTLED_PUSH_BYTES = 128 * KIB
 """Small pushes keep the event loop and the peer connection free for producers."""
 
 
-class Copying:
+class NewReplicaTracker:
     """The throttles and progress shared by all new replicas that this broker pushes to.
 
     Progress is not tracked per partition, because one may wait long for its share of a throttle or connection.
     """
 
     def __init__(self) -> None:
-        self.gained_at = float("-inf")
+        self.last_progress_at = float("-inf")
         """When a new replica last reached its lowest lag so far."""
         self._throttles: WeakValueDictionary[tuple[object, int], Throttle] = WeakValueDictionary()
         self._rates: dict[tuple[PartitionId, int], Rates] = {}
-        self._inputs: tuple[object, object] = None, None
+        self._last_inputs: tuple[object, object] = None, None
 
     def update(self, image: MetadataImage, me: int) -> bool:
         """Apply newer metadata, and return whether the Kafka-style replication throttles of this broker changed."""
-        if image.topics_by_id is self._inputs[0] and image.broker_configs is self._inputs[1]:
+        if image.topics_by_id is self._last_inputs[0] and image.broker_configs is self._last_inputs[1]:
             return False
-        self._inputs = image.topics_by_id, image.broker_configs
+        self._last_inputs = image.topics_by_id, image.broker_configs
         before, self._rates = self._rates, throttled_replicas(image, me)
         return before != self._rates
 
@@ -45,36 +45,36 @@ class Copying:
         `rate` is the reassignment's own throttle. If it is 0, the Kafka-style replication throttles apply instead.
         """
         if rate:
-            return (self._shared("reassignment", rate),)
+            return (self._shared_throttle("reassignment", rate),)
         rates = self._rates.get((partition, follower), ())
         owners = zip(("leader", follower), rates, strict=False)
-        return tuple(self._shared(owner, limit) for owner, limit in owners if limit is not None)
+        return tuple(self._shared_throttle(owner, limit) for owner, limit in owners if limit is not None)
 
-    def _shared(self, owner: object, rate: int) -> Throttle:
+    def _shared_throttle(self, owner: object, rate: int) -> Throttle:
         return self._throttles.setdefault((owner, rate), Throttle(rate, int(rate * BURST_SECONDS)))
 
 
-class Copy:
+class NewReplica:
     """The leader's state for one new replica, in addition to its `Progress`."""
 
-    def __init__(self, shared: Copying, log_end: int, now: float) -> None:
+    def __init__(self, tracker: NewReplicaTracker, log_end: int, now: float) -> None:
         self.flush_target = log_end
-        """A3: the offset that the replica must have flushed before it joins the ISR."""
+        """The offset that the replica must have flushed before it joins the ISR (A3)."""
         self.throttled = False
         self.error = ""
-        """A9: why the leader cannot read what the replica needs next."""
-        self._shared = shared
+        """Why the leader cannot read the batches that the replica needs next (A9)."""
+        self._tracker = tracker
         self._started_at = now
         self._lowest_lag = float("inf")
 
     def acknowledged(self, lag: int, now: float) -> None:
         """Record the lag of a replica that is outside the quorum."""
         if lag < self._lowest_lag:
-            self._lowest_lag, self._shared.gained_at = lag, now
+            self._lowest_lag, self._tracker.last_progress_at = lag, now
 
     def problem(self, now: float) -> str:
-        """Return why the copy is stuck, or an empty string."""
-        seconds = now - max(self._started_at, self._shared.gained_at)
+        """Return why the replica is stuck, or an empty string."""
+        seconds = now - max(self._started_at, self._tracker.last_progress_at)
         if self.error or seconds < STALLED_SECONDS:
             return self.error
         hint = "; the throttle may be below the produce rate" if self.throttled else ""

@@ -13,55 +13,56 @@ from flyq.records.header import BatchHeader
 from flyq.storage.producers.sequence_check import NEW
 
 
-class Repeated(NamedTuple):
+class DuplicateBatches(NamedTuple):
     """The batches of a request that contains duplicates.
 
-    For each batch, `judged` has its base offset in the log, or `NEW`. `end` is the offset after the last duplicate.
+    For each batch, `log_offsets` has its base offset in the log, or `NEW`.
+    `end` is the offset after the last duplicate.
     """
 
     batches: Sequence[tuple[int, BatchHeader]]
-    judged: Sequence[int]
+    log_offsets: Sequence[int]
     end: int
 
     @property
-    def fresh(self) -> bool:
+    def has_new(self) -> bool:
         """Whether any batch is new and must be appended."""
-        return NEW in self.judged
+        return NEW in self.log_offsets
 
-    def cut_out(self, data: memoryview) -> tuple[memoryview, list[tuple[int, BatchHeader]]]:
+    def extract_new(self, data: memoryview) -> tuple[memoryview, list[tuple[int, BatchHeader]]]:
         """Return the new batches as one buffer, with their positions and headers."""
-        fresh = [batch for batch, offset in zip(self.batches, self.judged, strict=True) if offset == NEW]
-        first, last = fresh[0], fresh[-1]
-        if last[0] + last[1].size - first[0] == sum(header.size for _, header in fresh):
+        new_batches = [batch for batch, offset in zip(self.batches, self.log_offsets, strict=True) if offset == NEW]
+        first, last = new_batches[0], new_batches[-1]
+        if last[0] + last[1].size - first[0] == sum(header.size for _, header in new_batches):
             piece = data[first[0] : last[0] + last[1].size]
-            return piece, [(at - first[0], header) for at, header in fresh]
-        joined, found = bytearray(), []
-        for at, header in fresh:
-            found.append((len(joined), header))
-            joined += data[at : at + header.size]
-        return memoryview(joined), found
+            return piece, [(position - first[0], header) for position, header in new_batches]
+        joined, headers = bytearray(), []
+        for position, header in new_batches:
+            headers.append((len(joined), header))
+            joined += data[position : position + header.size]
+        return memoryview(joined), headers
 
-    def places(self, base: int) -> tuple[int, int, tuple[int, ...]]:
+    def response_offsets(self, base: int) -> tuple[int, int, tuple[int, ...]]:
         """Return the request's (base offset, next offset, batch offsets), with new batches appended from `base`.
 
         The batch offsets are empty if the batches are contiguous.
         """
         offsets: list[int] = []
-        dense, following = True, -1
-        for (_, header), offset in zip(self.batches, self.judged, strict=True):
+        contiguous, next_offset = True, -1
+        for (_, header), offset in zip(self.batches, self.log_offsets, strict=True):
             if offset == NEW:
                 offset, base = base, base + header.last_offset_delta + 1
-            dense = dense and (not offsets or offset == following)
+            contiguous = contiguous and (not offsets or offset == next_offset)
             offsets.append(offset)
-            following = offset + header.last_offset_delta + 1
-        return offsets[0], following, () if dense else tuple(offsets)
+            next_offset = offset + header.last_offset_delta + 1
+        return offsets[0], next_offset, () if contiguous else tuple(offsets)
 
 
-def repeated(batches: Sequence[tuple[int, BatchHeader]], judged: Sequence[int]) -> Repeated:
+def find_duplicates(batches: Sequence[tuple[int, BatchHeader]], log_offsets: Sequence[int]) -> DuplicateBatches:
     """Combine batches with the result of their sequence check, which must have found a duplicate."""
     ends = [
         offset + header.last_offset_delta + 1
-        for (_, header), offset in zip(batches, judged, strict=True)
+        for (_, header), offset in zip(batches, log_offsets, strict=True)
         if offset != NEW
     ]
-    return Repeated(batches, judged, max(ends))
+    return DuplicateBatches(batches, log_offsets, max(ends))

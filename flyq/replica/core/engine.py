@@ -20,7 +20,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.links import HEARTBEAT_SECONDS, Link
-from flyq.replica.core.messages import PartitionPush, PeerFrame, asks_only
+from flyq.replica.core.messages import PartitionPush, PeerFrame, copy_if_empty
 from flyq.replica.core.outputs import Now, Outbox, Step, WriteOutcome
 from flyq.replica.core.produce import Batches
 from flyq.replica.core.replica import Replica
@@ -32,7 +32,7 @@ SWEEP_SECONDS = 5.0
 """The interval at which every replica's deadlines are checked, even without input."""
 MAX_EARLY = 10_000
 """The most pushes kept for logs that are not open yet."""
-_AT_ONCE = float("-inf")
+_IMMEDIATELY = float("-inf")
 
 
 class Outputs(msgspec.Struct, frozen=True):
@@ -46,7 +46,7 @@ class Outputs(msgspec.Struct, frozen=True):
     fatal: FlyqError | None
 
 
-_NOTHING = Outputs([], [], [], [], [], None)
+_NO_OUTPUTS = Outputs([], [], [], [], [], None)
 
 
 class ReplicationEngine:
@@ -56,12 +56,12 @@ class ReplicationEngine:
         self.replicas: dict[PartitionId, Replica] = {}
         self.shared = shared
         self._links = shared.links
-        self._early: dict[PartitionId, tuple[int, PartitionPush]] = {}
+        self._early_pushes: dict[PartitionId, tuple[int, PartitionPush]] = {}
         """The sender and latest empty push for each partition whose log is not open yet. Dropping it would delay a new
         topic by the leader's 0.5 s retry. A stale push is harmless, because its leader epoch is still checked (F1)."""
-        self._active: dict[PartitionId, float] = {}
+        self._due_at: dict[PartitionId, float] = {}
         """When `tick` must next check each replica. An input makes its replica due at once; idle ones are removed."""
-        self._heartbeats_at = self._looked_at = self._swept_at = now.seconds
+        self._heartbeats_at = self._reachability_checked_at = self._swept_at = now.seconds
         self._update_links(now)
 
     # -- metadata -----------------------------------------------------------------------------------------------
@@ -75,26 +75,26 @@ class ReplicationEngine:
             for broker in delta.brokers:
                 if broker in self._links:
                     self._links[broker].noted(now.seconds)
-        seen = set()
+        updated = set()
         for moved in delta.moved:
             replica = self.replicas.get(moved.after.id)
             if self.shared.me not in moved.after.replicas:
                 self.remove(moved.after.id)
             elif replica is not None:
-                seen.add(moved.after.id)
-                self._active[moved.after.id] = _AT_ONCE
+                updated.add(moved.after.id)
+                self._due_at[moved.after.id] = _IMMEDIATELY
                 replica.apply(moved.after, image.min_insync(moved.after), now)
         for topic in delta.reconfigured:
             for state in topic.partitions:
                 replica, min_insync = self.replicas.get(state.id), image.min_insync(state)
                 if replica is not None and (replica.min_insync != min_insync or state.reassignment is not None):
-                    self._active[state.id] = _AT_ONCE
+                    self._due_at[state.id] = _IMMEDIATELY
                     replica.apply(state, min_insync, now)
         if delta.brokers or rates_changed:
             for partition, replica in self.replicas.items():
-                if partition not in seen:
+                if partition not in updated:
                     replica.refresh(now)
-            self._active.update(dict.fromkeys(self.replicas, _AT_ONCE))
+            self._due_at.update(dict.fromkeys(self.replicas, _IMMEDIATELY))
 
     def _update_links(self, now: Now) -> None:
         for broker in self._links.keys() & self.shared.image.roster.removed:
@@ -105,10 +105,10 @@ class ReplicationEngine:
 
     def add(self, log: ReplicaLog, state: PartitionState, min_insync: int, now: Now) -> Replica:
         """Start replicating an opened log, in the role that the metadata assigns."""
-        self._active[state.id] = _AT_ONCE
+        self._due_at[state.id] = _IMMEDIATELY
         replica = self.replicas[state.id] = Replica(self.shared, log, state, min_insync, now)
-        if state.id in self._early:
-            replica.pushed(*self._early.pop(state.id), now)
+        if state.id in self._early_pushes:
+            replica.pushed(*self._early_pushes.pop(state.id), now)
         return replica
 
     def remove(self, partition: PartitionId) -> None:
@@ -119,36 +119,36 @@ class ReplicationEngine:
 
     def configure(self, partition: PartitionId, config: TopicConfig, now: Now) -> None:
         """Apply a changed topic configuration to a partition."""
-        replica = self._touched(partition)
+        replica = self._mark_due(partition)
         if replica is not None:
             replica.configure(config, now)
 
-    def _touched(self, partition: PartitionId) -> Replica | None:
+    def _mark_due(self, partition: PartitionId) -> Replica | None:
         """Return the replica, if there is one, and have the next tick check it."""
         replica = self.replicas.get(partition)
         if replica is not None:
-            self._active[partition] = _AT_ONCE
+            self._due_at[partition] = _IMMEDIATELY
         return replica
 
     # -- requests -----------------------------------------------------------------------------------------------
 
     def leader(self, partition: PartitionId) -> Leader:
         """Return a partition's leader role. Raises `NotLeader` or `PartitionOffline`."""
-        return self.known(partition).leader
+        return self.require_replica(partition).leader
 
-    def known(self, partition: PartitionId) -> Replica:
+    def require_replica(self, partition: PartitionId) -> Replica:
         """Return the replica and have the next tick check it. Raises `NotLeader` if this broker has none."""
         replica = self.replicas.get(partition)
         if replica is None:
             raise NotLeader(f"broker {self.shared.me} has no replica of partition {partition}")
-        self._active[partition] = _AT_ONCE
+        self._due_at[partition] = _IMMEDIATELY
         return replica
 
     def produce(
         self, partition: PartitionId, request: Any, data: memoryview, batches: Batches, acks: int, now: Now
     ) -> None:
         """See `Leader.produce`."""
-        self.known(partition).produce(request, data, batches, acks, now)
+        self.require_replica(partition).produce(request, data, batches, acks, now)
 
     # -- messages, steps, time ----------------------------------------------------------------------------------
 
@@ -157,19 +157,21 @@ class ReplicationEngine:
         link = self._links.get(frame.sender)
         if link is None:
             return
-        is_new_life = frame.incarnation > link.heard_incarnation
+        is_new_incarnation = frame.incarnation > link.peer_incarnation
         if not link.heard(frame):
             return
-        if is_new_life:
+        if is_new_incarnation:
             self.peer_lost(frame.sender, now)  # the peer dropped the frames sent before it registered (B1)
         for push in frame.pushes:
-            replica = self._touched(push.id)
+            replica = self._mark_due(push.id)
             if replica is not None:
                 replica.pushed(frame.sender, push, now)
-            elif (len(self._early) < MAX_EARLY or push.id in self._early) and (early := asks_only(push)) is not None:
-                self._early[push.id] = frame.sender, early
+            elif (len(self._early_pushes) < MAX_EARLY or push.id in self._early_pushes) and (
+                early := copy_if_empty(push)
+            ) is not None:
+                self._early_pushes[push.id] = frame.sender, early
         for ack in frame.acks:
-            replica = self._touched(ack.id)
+            replica = self._mark_due(ack.id)
             if replica is not None:
                 replica.acknowledged(frame.sender, frame.incarnation, ack, now)
 
@@ -179,11 +181,11 @@ class ReplicationEngine:
             self._links[peer].lost()
         for replica in self.replicas.values():
             replica.peer_lost(peer, now)
-        self._active.update(dict.fromkeys(self.replicas, _AT_ONCE))
+        self._due_at.update(dict.fromkeys(self.replicas, _IMMEDIATELY))
 
     def step_done(self, partition: PartitionId, step: Step, result: Any, now: Now) -> None:
         """See `Replica.step_done`."""
-        replica = self._touched(partition)
+        replica = self._mark_due(partition)
         if replica is not None:
             replica.step_done(step, result, now)
 
@@ -191,46 +193,46 @@ class ReplicationEngine:
         """Run the timers that are due."""
         if now.seconds - self._swept_at >= SWEEP_SECONDS:
             self._swept_at = now.seconds
-            self._active.update(dict.fromkeys(self.replicas, _AT_ONCE))
-            self._early.clear()
-        for partition in [partition for partition, due in self._active.items() if due <= now.seconds]:
+            self._due_at.update(dict.fromkeys(self.replicas, _IMMEDIATELY))
+            self._early_pushes.clear()
+        for partition in [partition for partition, due in self._due_at.items() if due <= now.seconds]:
             replica = self.replicas.get(partition)
             due = FOREVER if replica is None else replica.next_due()
             if replica is not None and due <= now.seconds:
                 replica.tick(now)
             elif due == FOREVER:
-                del self._active[partition]
+                del self._due_at[partition]
             else:
-                self._active[partition] = due
-        if now.seconds >= self._looked_at + HEARTBEAT_SECONDS:
-            self._looked_at = now.seconds
-            self._look_around(now)
+                self._due_at[partition] = due
+        if now.seconds >= self._reachability_checked_at + HEARTBEAT_SECONDS:
+            self._reachability_checked_at = now.seconds
+            self._resign_if_isolated(now)
 
-    def _look_around(self, now: Now) -> None:
+    def _resign_if_isolated(self, now: Now) -> None:
         """Resign partitions with too few reachable followers, if the lease shows the controller is reachable (L8)."""
         if not self.shared.lease.held(now.seconds):
             return
-        reached = {peer for peer, link in self._links.items() if link.is_reached(now.seconds)}
+        reachable = {peer for peer, link in self._links.items() if link.is_reached(now.seconds)}
         live = set(self._links) - self.shared.image.fenced
-        if live <= reached:
+        if live <= reachable:
             return
         for replica in self.replicas.values():
             if isinstance(replica.role, Leader) and len(replica.state.replicas) > 1:
                 others = live.intersection(replica.state.replicas)
                 # Fenced followers do not count: another leader could not use them either.
-                if len(others & reached) < min(replica.min_insync - 1, len(others)):
+                if len(others & reachable) < min(replica.min_insync - 1, len(others)):
                     replica.role.resign(now)
 
     @property
     def at_rest(self) -> bool:
         """Whether no replica has a pending deadline."""
-        return not self._active
+        return not self._due_at
 
     def take(self, now: Now) -> Outputs:
         """Return and clear the outputs collected since the last call."""
         out, frames = self.shared.out, []
         if not out and now.seconds < self._heartbeats_at:
-            return _NOTHING
+            return _NO_OUTPUTS
         while out.pumps:
             pumps, out.pumps = out.pumps, {}
             for partition in pumps:
@@ -254,7 +256,7 @@ class ReplicationEngine:
         if not (alter or resign or drop):
             return []
         return [
-            *(AlterIsr(me, alter[at : at + size]) for at in range(0, len(alter), size)),
-            *(Resign(me, resign[at : at + size]) for at in range(0, len(resign), size)),
-            *(DropReplica(me, incarnation, drop[at : at + size]) for at in range(0, len(drop), size)),
+            *(AlterIsr(me, alter[start : start + size]) for start in range(0, len(alter), size)),
+            *(Resign(me, resign[start : start + size]) for start in range(0, len(resign), size)),
+            *(DropReplica(me, incarnation, drop[start : start + size]) for start in range(0, len(drop), size)),
         ]

@@ -36,8 +36,8 @@ from flyq.replica.core.messages import (
     OK,
     PartitionAck,
     PartitionPush,
+    copy_if_small_slice,
     pushed_batches,
-    to_keep,
 )
 from flyq.replica.core.outputs import BeginEpoch, ForgetEpochs, MoveStart, Now, Prepare, Reset, SetAside, Step, Truncate
 from flyq.replica.core.state import ReplicationState
@@ -46,7 +46,7 @@ from flyq.storage.producers.snapshot import decode_snapshot
 from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.epochs import LeaderEpochCache
 
-_FROM_YOUR_START: Final = 0
+_FROM_LEADER_START: Final = 0
 """A GAP at 0 asks the leader to resume from its log start offset."""
 
 Batches = list[tuple[int, BatchHeader]]
@@ -66,16 +66,16 @@ class Follower:
         self._recovery_epoch = state.recovery_epoch
         self._shared = shared
         self._store = store
-        self._held: deque[tuple[PartitionPush, Batches]] = deque()
-        self._held_bytes = 0
+        self._queue: deque[tuple[PartitionPush, Batches]] = deque()
+        self._queued_bytes = 0
         self._round = 0
-        self._start_wanted = NONE
+        self._leader_log_start = NONE
         self._last_ack: tuple[int, int, int, int] | None = None
 
     def end(self) -> None:
         """End the role and drop the pushes that were not yet applied (I10)."""
-        self._held.clear()
-        self._held_bytes = 0
+        self._queue.clear()
+        self._queued_bytes = 0
 
     # -- receiving pushes ---------------------------------------------------------------------------------------
 
@@ -90,18 +90,23 @@ class Follower:
         except (CorruptBatch, InvalidBatch):
             return  # corrupted in transit or invalid; the leader will resend it
         limits = self._shared.limits
-        if self._held and (len(self._held) >= limits.held_pushes or self._held_bytes + push.size > limits.held_bytes):
+        if self._queue and (
+            len(self._queue) >= limits.held_pushes or self._queued_bytes + push.size > limits.held_bytes
+        ):
             return  # the queue is full; the leader will detect the gap
-        self._held.append((push, batches))
-        self._held_bytes += push.size
-        self.work(now)
-        if self._held and self._held[-1][0] is push:  # still queued: copy its data so that the frame can be freed
-            self._held[-1] = replace(push, data=to_keep(push.data), producers=to_keep(push.producers)), batches
+        self._queue.append((push, batches))
+        self._queued_bytes += push.size
+        self._apply_queued(now)
+        if self._queue and self._queue[-1][0] is push:  # still queued: copy its data so that the frame can be freed
+            self._queue[-1] = (
+                replace(push, data=copy_if_small_slice(push.data), producers=copy_if_small_slice(push.producers)),
+                batches,
+            )
 
-    def work(self, now: Now) -> None:
+    def _apply_queued(self, now: Now) -> None:
         """Apply queued pushes until one needs a step or none is left. Raises `CorruptLog` (S5)."""
-        while self._held and self._store.busy is None:
-            push, batches = self._held[0]
+        while self._queue and self._store.busy is None:
+            push, batches = self._queue[0]
             try:
                 done = self._validate_push(push, batches, now)
             except CorruptLog:
@@ -112,44 +117,44 @@ class Follower:
             except FlyqError:
                 done = True  # the disk is full or the log rejected the push; nothing was written and the leader retries
             if done:
-                self._held.popleft()
-                self._held_bytes -= push.size
-        if not self._held and self._store.busy is None:
-            self._follow_start()
+                self._queue.popleft()
+                self._queued_bytes -= push.size
+        if not self._queue and self._store.busy is None:
+            self._advance_log_start()
 
     def _validate_push(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
         """Validate and apply a push. Returns True when it is finished, or False if a step must run first."""
         log = self._store.log
-        if self._start_is_void(push):
+        if self._log_start_is_stale(push):
             return self._set_aside()
         start = batches[0][1].base_offset if batches else push.prev_offset + 1
-        if self._must_restart(push, start):
-            return self._restart(push, start)
-        strays = self._strays(push)
-        if strays != NONE:
-            return self._truncate(strays)
+        if self._must_reset(push, start):
+            return self._reset(push, start)
+        stale_offset = self._stale_tail_offset(push)
+        if stale_offset != NONE:
+            return self._truncate(stale_offset)
         if push.prev_offset >= log.log_end_offset:
             return self._nack(self._leader(), push, GAP, log.log_end_offset)
-        if not self._agrees_before(push, batches):
-            return self._diverged(push, start)
-        return self._take(push, batches, now)
+        if not self._previous_record_matches(push, batches):
+            return self._handle_divergence(push, start)
+        return self._apply_batches(push, batches, now)
 
-    def _strays(self, push: PartitionPush) -> int:
+    def _stale_tail_offset(self, push: PartitionPush) -> int:
         """Return the offset of a stale tail that must be truncated, or `NONE` (F2).
 
-        Every record at or after the leader epoch start offset (`first_own`) must have the leader's epoch.
+        Every record at or after the leader epoch start offset must have the leader's epoch.
         """
         log = self._store.log
-        z = max(push.first_own, log.log_start_offset)
-        stray = log.log_end_offset > z and self._store.epoch_of(z) < push.leader_epoch
-        return z if stray else NONE
+        offset = max(push.first_own, log.log_start_offset)
+        is_stale = log.log_end_offset > offset and self._store.epoch_of(offset) < push.leader_epoch
+        return offset if is_stale else NONE
 
-    def _start_is_void(self, push: PartitionPush) -> bool:
+    def _log_start_is_stale(self, push: PartitionPush) -> bool:
         """Return whether the local log start exceeds the leader's and was set before an unclean recovery (F5)."""
         log = self._store.log
         return log.log_start_offset > push.log_start and log.start_learned < self._recovery_epoch
 
-    def _must_restart(self, push: PartitionPush, start: int) -> bool:
+    def _must_reset(self, push: PartitionPush, start: int) -> bool:
         """Return whether the log must be discarded and replicated again from the leader's log start (F6).
 
         That is the case if the log ends below the leader's log start offset. The exception is a log that is empty and
@@ -163,19 +168,19 @@ class Follower:
             return True
         return log.log_end_offset < push.horizon and log.restarted_for != (push.leader_epoch, push.generation)
 
-    def _restart(self, push: PartitionPush, start: int) -> bool:
+    def _reset(self, push: PartitionPush, start: int) -> bool:
         """Discard the log and restart at the leader's log start (F6).
 
         The push must begin at or below that offset. If the leader has committed records, the push must also contain a
         batch: the leader's log start may lie inside that batch, and the log must restart at the batch's base (L10).
         """
         if start > push.log_start or (not push.data and push.high_watermark > start):
-            return self._nack(self._leader(), push, GAP, _FROM_YOUR_START)
+            return self._nack(self._leader(), push, GAP, _FROM_LEADER_START)
         log = self._store.log
         # A log that ends below the leader's start or horizon may be discarded even if `start` is below its high
         # watermark: the batch that holds the leader's start may be a compaction hole that begins far earlier.
         if start < log.high_watermark and log.log_end_offset >= max(push.horizon, push.log_start):
-            return self._below_watermark(start)
+            return self._handle_truncation_below_watermark(start)
         try:
             producers = decode_snapshot(bytes(push.producers), "a push", start) if len(push.producers) else ()
             ProducerTable().load(producers, 0)
@@ -186,7 +191,7 @@ class Follower:
         )
         return False
 
-    def _agrees_before(self, push: PartitionPush, batches: Batches) -> bool:
+    def _previous_record_matches(self, push: PartitionPush, batches: Batches) -> bool:
         """Return whether the record before the push matches the leader's (F3).
 
         Offsets below the local log start count as matching. If the leader does not know that record's epoch, because it
@@ -204,51 +209,51 @@ class Follower:
             self._store.epoch_of(first.base_offset) == first.leader_epoch
         )
 
-    def _diverged(self, push: PartitionPush, start: int) -> bool:
+    def _handle_divergence(self, push: PartitionPush, start: int) -> bool:
         """Report the diverging epoch and its start (F3), or reset if the leader cannot rewind any further (L10)."""
         if start <= push.log_start:
-            return self._restart(push, start)
+            return self._reset(push, start)
         epochs = self._store.log.leader_epochs
-        at = max(epochs.run_start(push.prev_offset), self._store.log.log_start_offset)
-        return self._nack(self._leader(), push, DIVERGED, at, epochs.epoch_at(push.prev_offset))
+        run_start = max(epochs.run_start(push.prev_offset), self._store.log.log_start_offset)
+        return self._nack(self._leader(), push, DIVERGED, run_start, epochs.epoch_at(push.prev_offset))
 
     # -- the log ------------------------------------------------------------------------------------------------
 
-    def _take(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
+    def _apply_batches(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
         """Skip batches that the log has with the same epoch, truncate at a mismatch, and append the rest (F4)."""
         log = self._store.log
         log_start, log_end = log.log_start_offset, log.log_end_offset
         first_new = len(batches)
-        for number, (_, header) in enumerate(batches):
+        for index, (_, header) in enumerate(batches):
             if header.next_offset <= log_start:
                 continue
             present = max(header.base_offset, log_start)
             if present >= log_end:
-                first_new = number
+                first_new = index
                 break
-            stray = first_stray(log.leader_epochs, header, present, log_end)
-            if stray != NONE:
-                return self._truncate(stray)
+            mismatch = first_epoch_mismatch(log.leader_epochs, header, present, log_end)
+            if mismatch != NONE:
+                return self._truncate(mismatch)
             if header.next_offset > log_end:
                 if not header.is_hole:
                     return self._truncate(header.base_offset)
-                first_new = number
+                first_new = index
                 break
         if first_new < len(batches):
             begin = max(log_end, log_start)
-            data, fresh = clipped(memoryview(push.data), batches[first_new:], begin)
+            data, new_batches = clip_to_offset(memoryview(push.data), batches[first_new:], begin)
             if not self._shared.admit(len(data)):
-                return self._refuse_records(push)
+                return self._drop_records(push)
             try:
-                if not self._append(data, fresh, now):
+                if not self._append(data, new_batches, now):
                     return False
             except StorageFull:
-                return self._refuse_records(push)
+                return self._drop_records(push)
         end = batches[-1][1].next_offset if batches else push.prev_offset + 1
-        self._matched(push, max(end, log_start), now)
+        self._advance_matched(push, max(end, log_start), now)
         return True
 
-    def _refuse_records(self, push: PartitionPush) -> bool:
+    def _drop_records(self, push: PartitionPush) -> bool:
         """Drop the batches for lack of space, but still follow the leader's log start, which frees space (S7).
 
         The whole local log matches the leader's. No ack is sent, because the leader would resend the batches at once.
@@ -256,7 +261,7 @@ class Follower:
         log = self._store.log
         self.matched = max(self.matched, log.log_end_offset)
         log.raise_high_watermark(min(push.high_watermark, self.matched), self.leader_epoch)
-        self._start_wanted = max(self._start_wanted, push.log_start)
+        self._leader_log_start = max(self._leader_log_start, push.log_start)
         return True
 
     def _append(self, data: memoryview, batches: Batches, now: Now) -> bool:
@@ -272,8 +277,8 @@ class Follower:
             store.exclusive(BeginEpoch(*missing[0]))
             return False
         if missing:  # each epoch is begun only when the log has reached its start offset
-            cut = next(i for i, (_, header) in enumerate(batches) if header.base_offset == missing[0][1])
-            batches, data = batches[:cut], data[: batches[cut][0]]
+            count = next(i for i, (_, header) in enumerate(batches) if header.base_offset == missing[0][1])
+            batches, data = batches[:count], data[: batches[count][0]]
         if not log.ready_to_append(len(data), now.wall_ms):
             store.exclusive(Prepare(len(data)))
             return False
@@ -283,11 +288,11 @@ class Follower:
     def _truncate(self, offset: int) -> bool:
         """Request a truncation (F5), unless it is below the high watermark (I8)."""
         if offset < self._store.log.high_watermark:
-            return self._below_watermark(offset)
+            return self._handle_truncation_below_watermark(offset)
         self._store.exclusive(Truncate(offset))
         return False
 
-    def _below_watermark(self, offset: int) -> bool:
+    def _handle_truncation_below_watermark(self, offset: int) -> bool:
         """Set the log aside if its high watermark predates an unclean recovery, or else stop the broker (F5)."""
         log = self._store.log
         if log.high_watermark_epoch < self._recovery_epoch:
@@ -308,13 +313,13 @@ class Follower:
 
     # -- sending acks -------------------------------------------------------------------------------------------
 
-    def _matched(self, push: PartitionPush, end: int, now: Now) -> None:
+    def _advance_matched(self, push: PartitionPush, end: int, now: Now) -> None:
         """Advance `matched` to `end`, follow the leader's high watermark and log start, and acknowledge (F6)."""
         log = self._store.log
         self.matched = max(self.matched, end)
         log.raise_high_watermark(min(push.high_watermark, self.matched), self.leader_epoch)
         self._round = push.round
-        self._start_wanted = max(self._start_wanted, push.log_start)
+        self._leader_log_start = max(self._leader_log_start, push.log_start)
         self._store.flush_if_due(now)
         # With flush.policy `group`, unflushed records are acknowledged when their flush completes.
         self._acknowledge(always=self._store.policy != "group" or log.flushed_offset >= self.matched)
@@ -329,21 +334,21 @@ class Follower:
             return
         flushed = min(self.matched, log.flushed_offset)
         matched = flushed if self._store.policy == "group" else self.matched
-        news = (matched, flushed, log.log_start_offset, log.high_watermark)
-        if not always and news == self._last_ack:
+        offsets = (matched, flushed, log.log_start_offset, log.high_watermark)
+        if not always and offsets == self._last_ack:
             return
-        self._last_ack = news
-        ack = PartitionAck(*self._store.id, self.leader_epoch, self._round, OK, *news)
+        self._last_ack = offsets
+        ack = PartitionAck(*self._store.id, self.leader_epoch, self._round, OK, *offsets)
         self._store.out.ack(self.leader, ack)
 
-    def _nack(self, sender: int, push: PartitionPush, code: int, at: int, epoch: int = NONE) -> bool:
+    def _nack(self, sender: int, push: PartitionPush, code: int, hint: int, epoch: int = NONE) -> bool:
         ack = PartitionAck(
             push.topic_id,
             push.partition,
             push.leader_epoch,
             push.round,
             code,
-            at=at,
+            at=hint,
             epoch=epoch,
             asked=push.prev_offset,
         )
@@ -354,9 +359,9 @@ class Follower:
         assert self.leader is not None, "an accepted push implies a leader"
         return self.leader
 
-    def _follow_start(self) -> None:
+    def _advance_log_start(self) -> None:
         """Advance the log start offset to the lower of the leader's and `matched` (L10)."""
-        target = min(self._start_wanted, self.matched)
+        target = min(self._leader_log_start, self.matched)
         if target > self._store.log.log_start_offset:
             self._store.exclusive(MoveStart(target, self.leader_epoch))
 
@@ -366,43 +371,43 @@ class Follower:
         """Continue after an exclusive step has completed."""
         if isinstance(step, Reset):
             self.matched = self._store.log.log_end_offset
-        self.work(now)
+        self._apply_queued(now)
         if isinstance(step, MoveStart):
             self._acknowledge()
 
     def step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
         """Drop the push or log start move whose step found the disk full. The leader will retry."""
-        if self._held and not isinstance(step, MoveStart):
-            push, _ = self._held.popleft()
-            self._held_bytes -= push.size
-        self._start_wanted = NONE
-        self.work(now)
+        if self._queue and not isinstance(step, MoveStart):
+            push, _ = self._queue.popleft()
+            self._queued_bytes -= push.size
+        self._leader_log_start = NONE
+        self._apply_queued(now)
 
     def flushed(self, now: Now) -> None:
         """Acknowledge after the flushed offset has advanced."""
         self._acknowledge()
 
 
-def first_stray(epochs: LeaderEpochCache, header: BatchHeader, start: int, end: int) -> int:
+def first_epoch_mismatch(epochs: LeaderEpochCache, header: BatchHeader, start: int, end: int) -> int:
     """Return the batch's first offset in [start, end) that has a different epoch locally, or `NONE`."""
-    at, end = start, min(end, header.next_offset)
-    while at < end:
-        epoch, following = epochs.span(at)
+    offset, end = start, min(end, header.next_offset)
+    while offset < end:
+        epoch, next_offset = epochs.span(offset)
         if epoch != header.leader_epoch:
-            return at
-        at = following
+            return offset
+        offset = next_offset
     return NONE
 
 
-def clipped(data: memoryview, batches: Batches, begin: int) -> tuple[memoryview, Batches]:
+def clip_to_offset(data: memoryview, batches: Batches, begin: int) -> tuple[memoryview, Batches]:
     """Return the data and batches to append at offset `begin`. A hole that starts earlier is shortened (F3, F4)."""
-    at, header = batches[0]
+    position, header = batches[0]
     if header.is_hole and header.base_offset < begin:
         hole = clip_hole(header, begin)
-        rest = data[at + header.size :]
-        shift = len(hole) - at - header.size
-        moved = [(position + shift, other) for position, other in batches[1:]]
+        rest = data[position + header.size :]
+        shift = len(hole) - position - header.size
+        moved = [(start + shift, other) for start, other in batches[1:]]
         return memoryview(bytes(hole) + bytes(rest)), [(0, parse_header(hole)), *moved]
-    if not at:
+    if not position:
         return data, batches
-    return data[at:], [(position - at, other) for position, other in batches]
+    return data[position:], [(start - position, other) for start, other in batches]

@@ -15,7 +15,7 @@ from flyq.replica.core.progress import Progress
 
 LAG_SECONDS = 5.0
 """Like replica.lag.time.max.ms: the leader proposes to remove a member that has not been caught up for this long."""
-PROPOSE_AGAIN_SECONDS = 1.0
+PROPOSAL_RETRY_SECONDS = 1.0
 NEARLY_CAUGHT_UP_SECONDS = 0.25
 """A new replica at most this far behind may be proposed for the ISR before it reaches the high watermark (A10)."""
 HOLD_SECONDS = 1.0
@@ -23,25 +23,30 @@ HOLD_SECONDS = 1.0
 
 
 def quorum(isr: Iterable[int], proposed: Iterable[int] | None) -> frozenset[int]:
-    """Return the quorum (Q): the ISR plus the members of an unresolved proposal, which may already be committed."""
+    """Return the quorum: the ISR plus the members of an unresolved proposal, which may already be committed."""
     return frozenset(isr) | frozenset(proposed or ())
 
 
-def least(own: int, me: int, members: Collection[int], position: Callable[[int], int]) -> int:
-    """Return the minimum of `own` and the other members' positions, or `NONE` if one of them has no position."""
-    lowest = own
+def min_position(leader_position: int, me: int, members: Collection[int], position: Callable[[int], int]) -> int:
+    """Return the lowest position among the leader and `members`, or `NONE` if a member has no position."""
+    lowest = leader_position
     for member in members:
         if member != me:
-            there = position(member)
-            if there < lowest:
-                if there == NONE:
+            member_position = position(member)
+            if member_position < lowest:
+                if member_position == NONE:
                     return NONE
-                lowest = there
+                lowest = member_position
     return lowest
 
 
 def new_high_watermark(
-    own: int, me: int, isr: Collection[int], members: Collection[int], min_insync: int, position: Callable[[int], int]
+    leader_position: int,
+    me: int,
+    isr: Collection[int],
+    members: Collection[int],
+    min_insync: int,
+    position: Callable[[int], int],
 ) -> int:
     """Return the offset to which the high watermark may advance (L5).
 
@@ -49,7 +54,7 @@ def new_high_watermark(
     """
     if len(isr) < min_insync:
         return NONE
-    return least(own, me, members, position)
+    return min_position(leader_position, me, members, position)
 
 
 class IsrProposer:
@@ -101,7 +106,7 @@ class IsrProposer:
 
     def due(self, now: float) -> IsrProposal | None:
         """Return the proposal if it must be sent or resent now."""
-        if self.proposal is None or self.held_until is not None or now - self._sent_at < PROPOSE_AGAIN_SECONDS:
+        if self.proposal is None or self.held_until is not None or now - self._sent_at < PROPOSAL_RETRY_SECONDS:
             return None
         self._sent_at = now
         return self.proposal
@@ -110,7 +115,7 @@ class IsrProposer:
         """Return when the proposal must next be sent, or when its hold expires."""
         if self.held_until is not None:
             return self.held_until
-        return self._sent_at + PROPOSE_AGAIN_SECONDS if self.proposal is not None else float("inf")
+        return self._sent_at + PROPOSAL_RETRY_SECONDS if self.proposal is not None else float("inf")
 
 
 def may_join(
@@ -118,8 +123,8 @@ def may_join(
 ) -> bool:
     """Return whether a follower may join the ISR (L7, A3).
 
-    It must be unfenced, have reached the high watermark and the leader epoch start offset (`first_own`), and have
-    adopted the leader's log start offset.
+    It must be unfenced, have reached the high watermark and the leader epoch start offset, and have adopted the
+    leader's log start offset.
     """
     if fenced or position == NONE or progress.must_flush:
         return False

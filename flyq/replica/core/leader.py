@@ -27,8 +27,8 @@ from flyq.replica.core.isr import (
     LAG_SECONDS,
     NEARLY_CAUGHT_UP_SECONDS,
     IsrProposer,
-    least,
     may_join,
+    min_position,
     must_leave,
     new_high_watermark,
     quorum,
@@ -36,7 +36,7 @@ from flyq.replica.core.isr import (
 )
 from flyq.replica.core.messages import NONE, PartitionAck
 from flyq.replica.core.outputs import FlushAll, MoveStart, Now, ReadAhead, Step, WriteOutcome
-from flyq.replica.core.produce import ACKS_ALL, ACKS_LEADER, Batches, Produce
+from flyq.replica.core.produce import ACKS_ALL, ACKS_LEADER, Batches, ProduceQueue
 from flyq.replica.core.push import Pusher
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, Store
@@ -58,14 +58,14 @@ class Leader:
         self.min_insync = min_insync
         self.first_own = store.log.log_end_offset
         self.serving = False
-        self.in_sync = IsrProposer()
+        self.isr_proposer = IsrProposer()
         self.pusher = Pusher(shared, store, state, self.first_own, now)
-        self.produce_queue = Produce(shared, store, state.leader_epoch, self.pusher.appended)
+        self.produce_queue = ProduceQueue(shared, store, state.leader_epoch, self.pusher.appended)
         self._shared = shared
         self._store = store
         self._members = quorum(state.isr, None)
-        self._starts: list[tuple[int, Any]] = []
-        self._wanted_start = NONE
+        self._pending_deletes: list[tuple[int, Any]] = []
+        self._target_log_start = NONE
         self._resigned_at = float("-inf")
 
     # -- the epoch --------------------------------------------------------------------------------------------
@@ -80,27 +80,27 @@ class Leader:
     def _serve(self, now: Now) -> None:
         self.serving = True
         self._store.flush_if_due(now)
-        self.moved(now)
-        self._pump()
+        self.reevaluate(now)
+        self._schedule_push()
 
     def update(self, state: PartitionState, min_insync: int, now: Now) -> None:
         """Apply a change within the leader epoch: the ISR, min.insync.replicas, incarnations or a resolved proposal."""
         self.state, self.min_insync = state, min_insync
-        self.in_sync.resolved_by(state)
-        self._members = quorum(state.isr, self.in_sync.proposed)
+        self.isr_proposer.resolved_by(state)
+        self._members = quorum(state.isr, self.isr_proposer.proposed)
         self.pusher.update(state, self._members, now)
         if self.serving:
-            self.moved(now)
-            self._pump()
+            self.reevaluate(now)
+            self._schedule_push()
 
     def end(self) -> None:
         """End the role and fail its pending requests (L1)."""
         self.serving = False
         self.pusher.tail.clear()
         self.produce_queue.fail()
-        for _, request in self._starts:
+        for _, request in self._pending_deletes:
             self._store.out.answers.append(WriteOutcome(request, error=_not_leader(self._store)))
-        self._starts.clear()
+        self._pending_deletes.clear()
 
     # -- produce ----------------------------------------------------------------------------------------------
 
@@ -113,7 +113,7 @@ class Leader:
         if not self.serving:
             raise NotReady(f"this broker is still becoming the leader of partition {self._store.id}; retry shortly")
         if acks == ACKS_ALL and self._shared.image.impaired:
-            self._check_room()
+            self._check_isr_disk_space()
         if acks == ACKS_ALL and len(self.state.isr) < self.min_insync:
             raise NotEnoughReplicas(
                 f"partition {self._store.id} has {len(self.state.isr)} in-sync replicas, but {self.min_insync} are "
@@ -121,17 +121,17 @@ class Leader:
             )
         if acks == ACKS_LEADER and not self._shared.lease.held(now.seconds):
             raise LeaseExpired
-        full = self.produce_queue.full_since
-        if full is not None and now.seconds - full < FULL_SECONDS:
+        full_since = self.produce_queue.full_since
+        if full_since is not None and now.seconds - full_since < FULL_SECONDS:
             raise StorageFull
         if self.produce_queue.offer(request, data, batches, acks, now):
             self._appended(now)
         else:  # a duplicate may be acknowledged at once (P3)
-            self.produce_queue.reached(self._written(self._store.own), self._acknowledgeable())
-        if self.produce_queue.full_since != full:
+            self.produce_queue.reached(self._acks_leader_offset(self._store.position), self._acks_all_offset())
+        if self.produce_queue.full_since != full_since:
             self.resign(now)
 
-    def _check_room(self) -> None:
+    def _check_isr_disk_space(self) -> None:
         """Reject a write if too few ISR members have disk space: it would only push them out of the ISR (L2)."""
         image = self._shared.image
         live = image.impaired.intersection(self.state.replicas) - image.fenced
@@ -143,14 +143,14 @@ class Leader:
             )
 
     def _appended(self, now: Now) -> None:
-        self._pump()
+        self._schedule_push()
         if self._store.policy != "group":
             if len(self._members) == 1:
-                self.moved(now)
+                self.reevaluate(now)
             else:  # the followers' positions are unchanged, so only acks=1 can complete
-                self.produce_queue.reached(self._written(self._store.own), NONE)
+                self.produce_queue.reached(self._acks_leader_offset(self._store.position), NONE)
 
-    def _pump(self) -> None:
+    def _schedule_push(self) -> None:
         if self.pusher.followers:
             self._store.out.pumps[self._store.id] = None
 
@@ -161,30 +161,30 @@ class Leader:
 
     # -- high watermark, acknowledgements, ISR ------------------------------------------------------------------
 
-    def moved(self, now: Now) -> bool:
+    def reevaluate(self, now: Now) -> bool:
         """Re-evaluate the high watermark, pending responses and the ISR (L5, L6, L7).
 
         Returns True if the high watermark advanced, which is then pushed to the followers.
         """
         log, pusher = self._store.log, self.pusher
-        own = self._store.own
+        position = self._store.position
         target = new_high_watermark(
-            own, self._shared.me, self.state.isr, self._members, self.min_insync, pusher.position
+            position, self._shared.me, self.state.isr, self._members, self.min_insync, pusher.position
         )
-        rose = target > log.high_watermark
-        if rose:
+        advanced = target > log.high_watermark
+        if advanced:
             log.raise_high_watermark(target, self.leader_epoch)
             self._store.out.advanced.append(self._store.id)
-        self.produce_queue.reached(self._written(own), self._acknowledgeable())
-        if self._starts:
-            self._answer_starts()
+        self.produce_queue.reached(self._acks_leader_offset(position), self._acks_all_offset())
+        if self._pending_deletes:
+            self._complete_deletes()
         if pusher.followers:
-            self._consider_isr(now)
-            if rose:
-                self._pump()
-        return rose
+            self._maybe_propose_isr(now)
+            if advanced:
+                self._schedule_push()
+        return advanced
 
-    def _acknowledgeable(self) -> int:
+    def _acks_all_offset(self) -> int:
         """Return the offset below which acks=all succeeds (L6), or `NONE`.
 
         With flush.policy `group`, the quorum must also have flushed, because the high watermark may have advanced under
@@ -195,17 +195,19 @@ class Leader:
             return NONE
         if self._store.policy != "group":
             return log.high_watermark
-        return min(log.high_watermark, least(log.flushed_offset, self._shared.me, self._members, self.pusher.flushed))
+        return min(
+            log.high_watermark, min_position(log.flushed_offset, self._shared.me, self._members, self.pusher.flushed)
+        )
 
-    def _written(self, own: int) -> int:
+    def _acks_leader_offset(self, position: int) -> int:
         """Return the offset below which acks=1 succeeds.
 
-        This is normally `own`, the leader's position. While an ISR proposal may complete a reassignment and so change
-        the leader, the whole quorum must have the records (A10).
+        This is normally the leader's `position`. While an ISR proposal may complete a reassignment and so change the
+        leader, the whole quorum must have the records (A10).
         """
-        if self.in_sync.barrier == NONE:
-            return own
-        return least(own, self._shared.me, self._members, self.pusher.position)
+        if self.isr_proposer.barrier == NONE:
+            return position
+        return min_position(position, self._shared.me, self._members, self.pusher.position)
 
     def _may_join(self, broker: int, high_watermark: int) -> bool:
         return may_join(
@@ -226,7 +228,7 @@ class Leader:
         return (
             progress.copy is not None
             and now.seconds - progress.caught_up_at <= NEARLY_CAUGHT_UP_SECONDS
-            and now.seconds - self.in_sync.withdrawn_at > LAG_SECONDS
+            and now.seconds - self.isr_proposer.withdrawn_at > LAG_SECONDS
             and self._may_join(broker, 0)
         )
 
@@ -235,51 +237,52 @@ class Leader:
 
         It is released only if every added member may join the ISR (L7). If not, it is withdrawn on expiry.
         """
-        in_sync, watermark = self.in_sync, self._store.log.high_watermark
+        isr_proposer, watermark = self.isr_proposer, self._store.log.high_watermark
         if (
             not expired
-            and least(in_sync.barrier, self._shared.me, in_sync.proposed, self.pusher.position) < in_sync.barrier
+            and min_position(isr_proposer.barrier, self._shared.me, isr_proposer.proposed, self.pusher.position)
+            < isr_proposer.barrier
         ):
             return
-        if all(self._may_join(broker, watermark) for broker in in_sync.proposed if broker not in self.state.isr):
-            in_sync.release()
+        if all(self._may_join(broker, watermark) for broker in isr_proposer.proposed if broker not in self.state.isr):
+            isr_proposer.release()
         elif expired:
-            in_sync.withdraw(now.seconds)
+            isr_proposer.withdraw(now.seconds)
             self.update(self.state, self.min_insync, now)
 
-    def _consider_isr(self, now: Now) -> None:
+    def _maybe_propose_isr(self, now: Now) -> None:
         """Propose an ISR change if one is needed and none is open, and send the open proposal when due (L7)."""
-        if self.in_sync.proposal is None:
+        if self.isr_proposer.proposal is None:
             isr, log = self.state.isr, self._store.log
-            wanted: set[int] | None = None
+            new_isr: set[int] | None = None
             for broker, progress in self.pusher.followers.items():
                 # A lagging follower must not join either, or it would flap in and out of the ISR.
                 if must_leave(progress, log.log_end_offset, now.seconds):
                     if broker in isr:
-                        wanted = set(isr) if wanted is None else wanted
-                        wanted.discard(broker)
+                        new_isr = set(isr) if new_isr is None else new_isr
+                        new_isr.discard(broker)
                 elif broker not in isr and (
                     self._may_join(broker, log.high_watermark) or self._is_nearly_in_sync(broker, now)
                 ):
-                    wanted = set(isr) if wanted is None else wanted
-                    wanted.add(broker)
+                    new_isr = set(isr) if new_isr is None else new_isr
+                    new_isr.add(broker)
             if impaired := self._shared.image.impaired:
-                wanted = without_impaired(wanted or isr, self._shared.me, impaired, self.min_insync)
-                wanted = None if wanted == set(isr) else wanted
-            if wanted is None and self.state.reassignment is not None and can_complete(self._shared.image, self.state):
-                wanted = set(isr)  # A4
-            if wanted is not None:
+                new_isr = without_impaired(new_isr or isr, self._shared.me, impaired, self.min_insync)
+                new_isr = None if new_isr == set(isr) else new_isr
+            if new_isr is None and self.state.reassignment is not None and can_complete(self._shared.image, self.state):
+                new_isr = set(isr)  # A4
+            if new_isr is not None:
                 incarnations = {broker: p.incarnation for broker, p in self.pusher.followers.items()}
                 incarnations[self._shared.me] = self._shared.incarnation
-                self.in_sync.propose(self.state, wanted, incarnations)
-                if self.state.reassignment is not None and not wanted < set(isr):
-                    self.in_sync.hold(log.log_end_offset, now.seconds)
-                self._members = quorum(self.state.isr, self.in_sync.proposed)
+                self.isr_proposer.propose(self.state, new_isr, incarnations)
+                if self.state.reassignment is not None and not new_isr < set(isr):
+                    self.isr_proposer.hold(log.log_end_offset, now.seconds)
+                self._members = quorum(self.state.isr, self.isr_proposer.proposed)
                 self.pusher.update(self.state, self._members, now)
-                self._pump()
-        if self.in_sync.held_until is not None:
-            self._review_held_proposal(now.seconds >= self.in_sync.held_until, now)
-        proposal = self.in_sync.due(now.seconds)
+                self._schedule_push()
+        if self.isr_proposer.held_until is not None:
+            self._review_held_proposal(now.seconds >= self.isr_proposer.held_until, now)
+        proposal = self.isr_proposer.due(now.seconds)
         if proposal is not None:
             self._store.out.isr_proposals.append(proposal)
 
@@ -290,15 +293,15 @@ class Leader:
         if ack.leader_epoch != self.leader_epoch or not self.serving:
             return
         if self.pusher.acknowledged(sender, incarnation, ack, now):
-            self.moved(now)
-        self._pump()
+            self.reevaluate(now)
+        self._schedule_push()
 
     def flushed(self, now: Now) -> None:
         """Continue after the flushed offset has advanced."""
         if self.serving:
             if self.produce_queue.drain(now):
-                self._pump()
-            self.moved(now)
+                self._schedule_push()
+            self.reevaluate(now)
 
     def resume(self, step: Step | None, now: Now) -> None:
         """Continue after an exclusive step has completed."""
@@ -309,21 +312,21 @@ class Leader:
             return
         self._move_start()
         if self.produce_queue.drain(now):
-            self._pump()
-        self.moved(now)
-        self._pump()
+            self._schedule_push()
+        self.reevaluate(now)
+        self._schedule_push()
 
     def step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
         """Handle a step that found the disk full."""
         if isinstance(step, FlushAll):
             return
         if isinstance(step, MoveStart):
-            starts, self._starts = self._starts, []
-            self._wanted_start = NONE
-            for _, request in starts:
+            deletes, self._pending_deletes = self._pending_deletes, []
+            self._target_log_start = NONE
+            for _, request in deletes:
                 self._store.out.answers.append(WriteOutcome(request, error=error))
             return
-        self.produce_queue.refuse_first(error)
+        self.produce_queue.reject_first(error)
         self.produce_queue.full_since = now.seconds
         self.resign(now)
 
@@ -338,14 +341,14 @@ class Leader:
             return
         self.pusher.tick(now)
         if self.produce_queue.drain(now):
-            self._pump()
-        self.moved(now)
+            self._schedule_push()
+        self.reevaluate(now)
 
     def next_due(self) -> float:
         """Return when `tick` must next be called."""
         if not self.serving:
             return FOREVER
-        return min(self.pusher.next_due(), self.in_sync.next_due())
+        return min(self.pusher.next_due(), self.isr_proposer.next_due())
 
     def resign(self, now: Now) -> None:
         """Ask the controller to elect another leader if it can, at most once a second (M4, L2, L8)."""
@@ -375,17 +378,17 @@ class Leader:
                 {"start": self._store.log.log_start_offset, "end": watermark},
             )
         if request is not None:
-            self._starts.append((target, request))
-        self._wanted_start = max(self._wanted_start, target)
+            self._pending_deletes.append((target, request))
+        self._target_log_start = max(self._target_log_start, target)
         self._move_start()
         if self._store.busy is None:
-            self.moved(now)
+            self.reevaluate(now)
 
     def _move_start(self) -> None:
-        if self._store.busy is None and self._wanted_start > self._store.log.log_start_offset:
-            self._store.exclusive(MoveStart(self._wanted_start, self.leader_epoch))
+        if self._store.busy is None and self._target_log_start > self._store.log.log_start_offset:
+            self._store.exclusive(MoveStart(self._target_log_start, self.leader_epoch))
 
-    def _answer_starts(self) -> None:
+    def _complete_deletes(self) -> None:
         """Complete the DeleteRecords requests whose log start offset every electable replica has stored (L10).
 
         The ISR and ELR together must have at least min.insync.replicas members.
@@ -394,9 +397,9 @@ class Leader:
             return
         eligible = self._members.union(self.state.elr)
         start = self._store.log.log_start_offset
-        reached = least(start, self._shared.me, eligible, lambda b: self.pusher.followers[b].log_start)
-        for entry in [entry for entry in self._starts if entry[0] <= reached]:
-            self._starts.remove(entry)
+        stored_start = min_position(start, self._shared.me, eligible, lambda b: self.pusher.followers[b].log_start)
+        for entry in [entry for entry in self._pending_deletes if entry[0] <= stored_start]:
+            self._pending_deletes.remove(entry)
             self._store.out.answers.append(WriteOutcome(entry[1], start, start))
 
     # -- reads --------------------------------------------------------------------------------------------------

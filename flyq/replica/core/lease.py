@@ -11,7 +11,7 @@ from typing import NamedTuple
 BEAT_SECONDS = 0.3
 LEASE_SECONDS = 1.0
 """Shorter than a session (1.5 s), so that a broker loses its lease before its session expires."""
-MAX_OPEN = 16
+MAX_UNACKNOWLEDGED = 16
 """The most unacknowledged heartbeats that are remembered."""
 
 
@@ -29,35 +29,35 @@ class Lease:
     def __init__(self, incarnation: int) -> None:
         self._incarnation = incarnation
         self._number = 0
-        self._sent: dict[int, float] = {}
-        self._newest_answered = float("-inf")
-        self._next = float("-inf")
+        self._sent_at: dict[int, float] = {}
+        self._last_acknowledged_sent_at = float("-inf")
+        self._next_heartbeat_at = float("-inf")
 
     def beat(self, now: float, applied_index: int) -> BrokerHeartbeat | None:
         """Return a heartbeat if one is due."""
-        if now < self._next:
+        if now < self._next_heartbeat_at:
             return None
-        self._next = now + BEAT_SECONDS
+        self._next_heartbeat_at = now + BEAT_SECONDS
         self._number += 1
-        self._sent[self._number] = now
-        if len(self._sent) > MAX_OPEN:
-            del self._sent[next(iter(self._sent))]
+        self._sent_at[self._number] = now
+        if len(self._sent_at) > MAX_UNACKNOWLEDGED:
+            del self._sent_at[next(iter(self._sent_at))]
         return BrokerHeartbeat(self._number, self._incarnation, applied_index)
 
     def answered(self, number: int) -> None:
         """Renew the lease after the Raft leader has acknowledged heartbeat `number`."""
-        sent = self._sent.pop(number, None)
+        sent = self._sent_at.pop(number, None)
         if sent is not None:
-            self._newest_answered = max(self._newest_answered, sent)
+            self._last_acknowledged_sent_at = max(self._last_acknowledged_sent_at, sent)
 
     def held(self, now: float) -> bool:
         """Return whether the lease is valid, so that the broker may treat its metadata as current."""
-        return now - self._newest_answered < LEASE_SECONDS
+        return now - self._last_acknowledged_sent_at < LEASE_SECONDS
 
     @property
     def next_due(self) -> float:
         """When the next heartbeat is due."""
-        return self._next
+        return self._next_heartbeat_at
 
 
 class EndlessLease(Lease):

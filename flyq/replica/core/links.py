@@ -25,20 +25,20 @@ ROOM_SECONDS = 0.02
 """The minimum wait before a partition tries again to push to a backlogged peer."""
 TURN_SECONDS = 0.0005
 """Spaces the retries of partitions that wait for one peer: there may be thousands, and it may never respond."""
-_REMEMBERED = 4_096
+_MAX_TRACKED_FRAMES = 4_096
 """The most in-flight frames tracked per peer. Covers 3 s (L8) at a thousand frames a second."""
 
 
-class _Sent(msgspec.Struct, frozen=True, gc=False):
+class _SentFrame(msgspec.Struct, frozen=True, gc=False):
     """A frame in flight.
 
-    When the peer echoes `seq`, it has received everything sent up to the time `at`. `pushed` is the running total of
-    catch-up bytes sent up to and including this frame.
+    When the peer echoes `seq`, it has received everything sent up to the time `sent_at`. `catch_up_bytes` is the
+    running total of catch-up bytes sent up to and including this frame.
     """
 
     seq: int
-    at: float
-    pushed: int
+    sent_at: float
+    catch_up_bytes: int
 
 
 class Link:
@@ -47,14 +47,14 @@ class Link:
     def __init__(self, me: int, incarnation: int, now: float) -> None:
         self.reached_at = now
         """The send time of the newest frame that the peer has confirmed."""
-        self.heard_incarnation = 0
+        self.peer_incarnation = 0
         self._me = me
         self._incarnation = incarnation
         self._seq = 0
-        self._sent: deque[_Sent] = deque()
-        self._sent_at = self._seen_at = self._turn = float("-inf")
-        self._heard_seq = 0
-        self._pushed = self._framed = self._seen = 0
+        self._sent: deque[_SentFrame] = deque()
+        self._sent_at = self._confirmed_at = self._last_retry_at = float("-inf")
+        self._received_seq = 0
+        self._queued_bytes = self._framed_bytes = self._confirmed_bytes = 0
         """Running totals of catch-up bytes: queued, packed into frames, and confirmed by the peer."""
 
     @property
@@ -69,69 +69,70 @@ class Link:
     def frames(self, pushes: list[PartitionPush], acks: list[PartitionAck], now: float) -> list[PeerFrame]:
         """Pack pushes and acks into as few frames as the limits allow, but at least one."""
         result: list[PeerFrame] = []
-        before, self._sent_at = self._sent_at, now
-        if len(pushes) <= 1 and len(acks) <= MAX_ENTRIES and self._framed == self._pushed:
+        previous_sent_at, self._sent_at = self._sent_at, now
+        if len(pushes) <= 1 and len(acks) <= MAX_ENTRIES and self._framed_bytes == self._queued_bytes:
             return [self._frame(tuple(pushes), tuple(acks), now)]
         while pushes or acks or not result:
-            taken, size = 0, 0
+            count, size = 0, 0
             for push in pushes[:MAX_ENTRIES]:
-                if taken and size + push.size > FRAME_BYTES:
+                if count and size + push.size > FRAME_BYTES:
                     break
                 size += push.size
-                taken += 1
-            self._framed = min(self._framed + size, self._pushed)  # counted as if catch-up pushes came first
-            first, pushes = tuple(pushes[:taken]), pushes[taken:]
-            some, acks = tuple(acks[:MAX_ENTRIES]), acks[MAX_ENTRIES:]
+                count += 1
+            # Counted as if catch-up pushes came first.
+            self._framed_bytes = min(self._framed_bytes + size, self._queued_bytes)
+            frame_pushes, pushes = tuple(pushes[:count]), pushes[count:]
+            frame_acks, acks = tuple(acks[:MAX_ENTRIES]), acks[MAX_ENTRIES:]
             # Only the echo of the last frame confirms everything sent up to now.
-            result.append(self._frame(first, some, before if pushes or acks else now))
+            result.append(self._frame(frame_pushes, frame_acks, previous_sent_at if pushes or acks else now))
         return result
 
-    def _frame(self, pushes: tuple[PartitionPush, ...], acks: tuple[PartitionAck, ...], at: float) -> PeerFrame:
+    def _frame(self, pushes: tuple[PartitionPush, ...], acks: tuple[PartitionAck, ...], sent_at: float) -> PeerFrame:
         self._seq += 1
-        if len(self._sent) == _REMEMBERED:
+        if len(self._sent) == _MAX_TRACKED_FRAMES:
             self._sent.pop()  # keep the oldest entries, or the echoes of a lagging peer would never match one
-        self._sent.append(_Sent(self._seq, at, self._framed))
-        return PeerFrame(self._me, self._incarnation, self._seq, self._heard_seq, pushes, acks)
+        self._sent.append(_SentFrame(self._seq, sent_at, self._framed_bytes))
+        return PeerFrame(self._me, self._incarnation, self._seq, self._received_seq, pushes, acks)
 
     def heard(self, frame: PeerFrame) -> bool:
         """Record a received frame. Returns False if it is from an outdated incarnation and must be dropped."""
-        if frame.incarnation < self.heard_incarnation:
+        if frame.incarnation < self.peer_incarnation:
             return False
-        if frame.incarnation > self.heard_incarnation:
-            self.heard_incarnation, self._heard_seq = frame.incarnation, 0
-        self._heard_seq = max(self._heard_seq, frame.seq)
+        if frame.incarnation > self.peer_incarnation:
+            self.peer_incarnation, self._received_seq = frame.incarnation, 0
+        self._received_seq = max(self._received_seq, frame.seq)
         # An echo above `_seq` refers to this broker's previous incarnation.
         while self._sent and self._sent[0].seq <= frame.echo <= self._seq:
             sent = self._sent.popleft()
-            self._seen_at = sent.at
-            if sent.at > self.reached_at:
-                self.reached_at = sent.at
-            if sent.pushed > self._seen:
-                self._seen = sent.pushed
+            self._confirmed_at = sent.sent_at
+            if sent.sent_at > self.reached_at:
+                self.reached_at = sent.sent_at
+            if sent.catch_up_bytes > self._confirmed_bytes:
+                self._confirmed_bytes = sent.catch_up_bytes
         return True
 
     def pushed(self, size: int) -> None:
         """Account for a catch-up push of `size` bytes that is queued for the next frames."""
-        self._pushed += size
+        self._queued_bytes += size
 
     def has_room(self) -> bool:
         """Return whether another catch-up push may be sent."""
-        return self._pushed - self._seen < CATCH_UP_BYTES
+        return self._queued_bytes - self._confirmed_bytes < CATCH_UP_BYTES
 
     def next_turn(self, now: float) -> float:
         """Return a retry time for a partition that is waiting for the peer, staggered after the previous one."""
-        self._turn = max(now + ROOM_SECONDS, self._turn + TURN_SECONDS)
-        return self._turn
+        self._last_retry_at = max(now + ROOM_SECONDS, self._last_retry_at + TURN_SECONDS)
+        return self._last_retry_at
 
-    def has_seen(self, at: float) -> bool:
-        """Return whether the peer has processed everything sent up to the time `at`."""
-        return self._seen_at >= at
+    def has_seen(self, sent_at: float) -> bool:
+        """Return whether the peer has processed everything sent up to the time `sent_at`."""
+        return self._confirmed_at >= sent_at
 
     def lost(self) -> None:
         """Forget the frames in flight and the retry schedule, because the connection broke."""
         self._sent.clear()
-        self._seen = self._pushed
-        self._turn = float("-inf")
+        self._confirmed_bytes = self._queued_bytes
+        self._last_retry_at = float("-inf")
 
     def noted(self, now: float) -> None:
         """Restart the reachability timeout, because the peer's metadata has changed."""

@@ -28,7 +28,7 @@ MAX_BATCHES_PER_PUSH = 100_000
 """Bounds the number of batch headers that a follower parses for one push."""
 NONE: Final = -1
 """An absent or unknown offset or epoch."""
-_TOP = 2**62
+_MAX_VALUE = 2**62
 
 OK, GAP, DIVERGED, FENCED, NOT_READY = range(5)
 """Ack codes (F1, F3). Every code except `OK` is a rejection (nack)."""
@@ -125,13 +125,13 @@ class _Range(NamedTuple):
         return "i" if self.high < 2**31 else "q"
 
 
-class _Form:
+class _Layout:
     """A fixed layout of range-checked integers."""
 
-    def __init__(self, what: str, *fields: _Range) -> None:
+    def __init__(self, name: str, *fields: _Range) -> None:
         self.packed = struct.Struct(">" + "".join(field.code for field in fields))
         self.size = self.packed.size
-        self._what = what
+        self._name = name
         self._fields = fields
         self._low = tuple(field.low for field in fields)
         self._high = tuple(field.high for field in fields)
@@ -142,60 +142,60 @@ class _Form:
             return values
         for number, (name, low, high) in zip(values, self._fields, strict=True):
             if not low <= number <= high:
-                raise InvalidRequest(f"{name} of a {self._what} must be from {low} to {high}, not {number}")
+                raise InvalidRequest(f"field {name} of a {self._name} must be from {low} to {high}, not {number}")
         raise AssertionError("a field is out of range")
 
 
-_PARTITION = (_Range("topic_id", 1, _TOP), _Range("partition", 0, MAX_PARTITIONS_PER_TOPIC - 1))
+_PARTITION = (_Range("topic_id", 1, _MAX_VALUE), _Range("partition", 0, MAX_PARTITIONS_PER_TOPIC - 1))
 _EPOCH_MAX = 2**31 - 1
-_PUSH = _Form(
-    "push",
+_PUSH = _Layout(
+    "replication push",
     *_PARTITION,
     _Range("leader_epoch", 0, _EPOCH_MAX),
-    _Range("first_own", 0, _TOP),
-    _Range("prev_offset", NONE, _TOP),
+    _Range("first_own", 0, _MAX_VALUE),
+    _Range("prev_offset", NONE, _MAX_VALUE),
     _Range("prev_epoch", NONE, _EPOCH_MAX),
-    _Range("high_watermark", 0, _TOP),
-    _Range("log_start", 0, _TOP),
-    _Range("horizon", 0, _TOP),
-    _Range("generation", 0, _TOP),
-    _Range("round", 0, _TOP),
+    _Range("high_watermark", 0, _MAX_VALUE),
+    _Range("log_start", 0, _MAX_VALUE),
+    _Range("horizon", 0, _MAX_VALUE),
+    _Range("generation", 0, _MAX_VALUE),
+    _Range("round", 0, _MAX_VALUE),
     _Range("size", 0, MAX_PAYLOAD),
     _Range("producers", 0, MAX_PAYLOAD),
 )
-_ACK = _Form(
-    "ack",
+_ACK = _Layout(
+    "replication ack",
     *_PARTITION,
     _Range("leader_epoch", 0, _EPOCH_MAX),
-    _Range("round", 0, _TOP),
+    _Range("round", 0, _MAX_VALUE),
     _Range("code", OK, NOT_READY),
-    _Range("matched", NONE, _TOP),
-    _Range("flushed", NONE, _TOP),
-    _Range("log_start", NONE, _TOP),
-    _Range("high_watermark", NONE, _TOP),
-    _Range("at", NONE, _TOP),
+    _Range("matched", NONE, _MAX_VALUE),
+    _Range("flushed", NONE, _MAX_VALUE),
+    _Range("log_start", NONE, _MAX_VALUE),
+    _Range("high_watermark", NONE, _MAX_VALUE),
+    _Range("at", NONE, _MAX_VALUE),
     _Range("epoch", NONE, _EPOCH_MAX),
-    _Range("asked", NONE, _TOP),
+    _Range("asked", NONE, _MAX_VALUE),
 )
 _FIXED = struct.Struct(">BiqqqHH")
-_HEAD = _Form(
+_HEAD = _Layout(
     "replication frame",
     _Range("version", VERSION, VERSION),
     _Range("sender", 0, 2**31 - 1),
-    _Range("incarnation", 1, _TOP),
-    _Range("seq", 1, _TOP),
-    _Range("echo", 0, _TOP),
+    _Range("incarnation", 1, _MAX_VALUE),
+    _Range("seq", 1, _MAX_VALUE),
+    _Range("echo", 0, _MAX_VALUE),
     _Range("pushes", 0, MAX_ENTRIES),
     _Range("acks", 0, MAX_ENTRIES),
 )
 
 
-def to_keep(data: Buffer) -> Buffer:
+def copy_if_small_slice(data: Buffer) -> Buffer:
     """Return `data` for long-term use, copying it if it is a small slice that would keep a large buffer alive."""
     return data if len(data) * 2 >= memoryview(memoryview(data).obj).nbytes else bytes(data)
 
 
-def asks_only(push: PartitionPush) -> PartitionPush | None:
+def copy_if_empty(push: PartitionPush) -> PartitionPush | None:
     """Return a copy of an empty push to keep for later, or None if the push has a payload.
 
     The copy drops the empty slices, which would keep the frame's whole payload alive.
@@ -228,27 +228,27 @@ def decode_frame(head: Buffer, payload: Buffer) -> PeerFrame:
         raise InvalidRequest(
             f"invalid replication frame size: head of {len(head)} bytes, payload of {len(payload)} bytes"
         )
-    _, sender, incarnation, seq, echo, pushed, acked = _HEAD.checked(_FIXED.unpack_from(head))
-    at = _FIXED.size
-    if len(head) != at + pushed * _PUSH.size + acked * _ACK.size:
-        raise InvalidRequest(f"{pushed} pushes and {acked} acks do not match a head of {len(head)} bytes")
+    _, sender, incarnation, seq, echo, push_count, ack_count = _HEAD.checked(_FIXED.unpack_from(head))
+    position = _FIXED.size
+    if len(head) != position + push_count * _PUSH.size + ack_count * _ACK.size:
+        raise InvalidRequest(f"{push_count} pushes and {ack_count} acks do not match a head of {len(head)} bytes")
     view, begin = memoryview(payload), 0
     pushes = []
-    for _ in range(pushed):
-        *fields, size, more = _PUSH.checked(_PUSH.packed.unpack_from(head, at))
-        at += _PUSH.size
-        middle, end = begin + size, begin + size + more
+    for _ in range(push_count):
+        *fields, size, producers_size = _PUSH.checked(_PUSH.packed.unpack_from(head, position))
+        position += _PUSH.size
+        data_end, end = begin + size, begin + size + producers_size
         if end > len(view):
             raise InvalidRequest(f"the pushes declare more than the {len(view)} bytes of the payload")
-        push: Any = (*fields, view[begin:middle], view[middle:end])
+        push: Any = (*fields, view[begin:data_end], view[data_end:end])
         pushes.append(PartitionPush(*push))
         begin = end
     if begin != len(view):
-        raise InvalidRequest(f"{len(view) - begin} bytes of the payload belong to no push")
+        raise InvalidRequest(f"{len(view) - begin} bytes of the payload are not part of any push")
     acks = []
-    for _ in range(acked):
-        acks.append(PartitionAck(*_ACK.checked(_ACK.packed.unpack_from(head, at))))
-        at += _ACK.size
+    for _ in range(ack_count):
+        acks.append(PartitionAck(*_ACK.checked(_ACK.packed.unpack_from(head, position))))
+        position += _ACK.size
     return PeerFrame(sender, incarnation, seq, echo, tuple(pushes), tuple(acks))
 
 
@@ -259,22 +259,22 @@ def pushed_batches(push: PartitionPush) -> list[tuple[int, BatchHeader]]:
     after the leader epoch start offset must have the leader's epoch, and earlier batches an older one. Raises
     `CorruptBatch` or `InvalidBatch`.
     """
-    found: list[tuple[int, BatchHeader]] = []
-    data, at, expected, epoch = push.data, 0, push.prev_offset + 1, push.prev_epoch
-    while at < len(data):
-        header = check_batch(data, at, len(data) - at)
+    batches: list[tuple[int, BatchHeader]] = []
+    data, position, expected, epoch = push.data, 0, push.prev_offset + 1, push.prev_epoch
+    while position < len(data):
+        header = check_batch(data, position, len(data) - position)
         if header.base_offset != expected:
             raise InvalidBatch(f"a pushed batch has base offset {header.base_offset}; expected {expected}")
         if header.leader_epoch < max(epoch, 0):
             raise InvalidBatch(f"a pushed batch of leader epoch {header.leader_epoch} follows epoch {epoch}")
-        own = header.base_offset >= push.first_own
-        if own != (header.leader_epoch == push.leader_epoch) or header.leader_epoch > push.leader_epoch:
+        in_leader_epoch = header.base_offset >= push.first_own
+        if in_leader_epoch != (header.leader_epoch == push.leader_epoch) or header.leader_epoch > push.leader_epoch:
             raise InvalidBatch(
                 f"a leader whose epoch {push.leader_epoch} starts at offset {push.first_own} cannot push a batch of "
                 f"epoch {header.leader_epoch} at offset {header.base_offset}"
             )
-        if len(found) >= MAX_BATCHES_PER_PUSH:
+        if len(batches) >= MAX_BATCHES_PER_PUSH:
             raise CorruptBatch(f"a push can have at most {MAX_BATCHES_PER_PUSH} batches")
-        found.append((at, header))
-        expected, epoch, at = header.next_offset, header.leader_epoch, at + header.size
-    return found
+        batches.append((position, header))
+        expected, epoch, position = header.next_offset, header.leader_epoch, position + header.size
+    return batches

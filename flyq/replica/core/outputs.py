@@ -150,12 +150,12 @@ class WriteOutcome(msgspec.Struct, frozen=True, gc=False):
     has_duplicates: bool = False
 
 
-def _same_round(one: PartitionAck, other: PartitionAck) -> bool:
+def _same_round(ack: PartitionAck, other: PartitionAck) -> bool:
     return (
-        one.topic_id == other.topic_id
-        and one.partition == other.partition
-        and one.leader_epoch == other.leader_epoch
-        and one.round == other.round
+        ack.topic_id == other.topic_id
+        and ack.partition == other.partition
+        and ack.leader_epoch == other.leader_epoch
+        and ack.round == other.round
     )
 
 

@@ -25,7 +25,7 @@ from flyq.model.errors import (
     StorageFull,
 )
 from flyq.records.header import BatchHeader
-from flyq.replica.core.duplicates import repeated
+from flyq.replica.core.duplicates import find_duplicates
 from flyq.replica.core.messages import NONE
 from flyq.replica.core.outputs import BeginEpoch, Now, Prepare, WriteOutcome
 from flyq.replica.core.state import ReplicationState
@@ -35,7 +35,7 @@ ACKS_NONE, ACKS_LEADER, ACKS_ALL = 0, 1, -1
 Batches = Sequence[tuple[int, BatchHeader]]
 
 
-class _Queued(msgspec.Struct, frozen=True):
+class _QueuedRequest(msgspec.Struct, frozen=True):
     """A request that could not be appended at once."""
 
     request: Any
@@ -44,7 +44,7 @@ class _Queued(msgspec.Struct, frozen=True):
     acks: int
 
 
-class Produce:
+class ProduceQueue:
     """The pending produce requests of one partition in one leader epoch.
 
     `on_append` is called with the data, base offset and next offset of each append.
@@ -61,18 +61,18 @@ class Produce:
         self._store = store
         self._leader_epoch = leader_epoch
         self._on_append = on_append
-        self._queue: deque[_Queued] = deque()
+        self._queue: deque[_QueuedRequest] = deque()
         self._queued_bytes = 0
-        self._number = 0
-        self._local: list[tuple[int, int, WriteOutcome]] = []
-        self._all: list[tuple[int, int, WriteOutcome]] = []
+        self._sequence = 0
+        self._awaiting_leader: list[tuple[int, int, WriteOutcome]] = []
+        self._awaiting_quorum: list[tuple[int, int, WriteOutcome]] = []
         self.full_since: float | None = None
         """When an append last found the disk full (L2)."""
 
     @property
     def waiting(self) -> int:
         """The number of requests without an outcome."""
-        return len(self._queue) + len(self._local) + len(self._all)
+        return len(self._queue) + len(self._awaiting_leader) + len(self._awaiting_quorum)
 
     def offer(self, request: Any, data: memoryview, batches: Batches, acks: int, now: Now) -> bool:
         """Append or queue a request, and return whether anything was appended. The outcome goes to the outbox.
@@ -87,7 +87,7 @@ class Produce:
             raise PartitionOverloaded(
                 f"{self._queued_bytes} bytes are queued for partition {self._store.id}; retry with backoff"
             )
-        self._queue.append(_Queued(request, data, batches, acks))
+        self._queue.append(_QueuedRequest(request, data, batches, acks))
         self._queued_bytes += len(data)
         return self.drain(now)
 
@@ -112,91 +112,97 @@ class Produce:
                 appended |= self._append(queued, now)
         return appended
 
-    def _append(self, queued: _Queued, now: Now) -> bool:
+    def _append(self, queued: _QueuedRequest, now: Now) -> bool:
         """Append a request atomically (L2), and return whether anything was written.
 
         Duplicate batches are not appended (P3), but their response still waits until they are committed (L6).
         """
         log = self._store.log
         try:
-            verdicts = log.check_sequences(queued.batches, self._shared.may_evict_producers)
-            known = None if verdicts is None else repeated(queued.batches, verdicts)
-            if known is not None and not known.fresh:
-                self._wait(queued, known.end, *known.places(NONE), duplicates=True)
+            log_offsets = log.check_sequences(queued.batches, self._shared.may_evict_producers)
+            duplicates = None if log_offsets is None else find_duplicates(queued.batches, log_offsets)
+            if duplicates is not None and not duplicates.has_new:
+                self._await_acks(queued, duplicates.end, *duplicates.response_offsets(NONE), duplicates=True)
                 return False
-            data, batches = (queued.data, queued.batches) if known is None else known.cut_out(queued.data)
+            data, batches = (queued.data, queued.batches) if duplicates is None else duplicates.extract_new(queued.data)
             result = log.append(data, batches, self._leader_epoch, now.wall_ms)
         except DuplicateSequence as error:
             # The batch is in the log at an unknown offset. Clients take this error as success, so it is not sent until
             # the batch is committed (L6).
-            self._number += 1
+            self._sequence += 1
             heapq.heappush(
-                self._all, (int(error.details["below"]), self._number, WriteOutcome(queued.request, error=error))
+                self._awaiting_quorum,
+                (int(error.details["below"]), self._sequence, WriteOutcome(queued.request, error=error)),
             )
             return False
         except StorageFull as error:
             self.full_since = now.seconds
-            self._refuse(queued, error)
+            self._reject(queued, error)
             return False
         except StorageFailed as error:  # the data may have reached the disk, where recovery would find it
-            self._refuse(queued, StorageFailed(error.message, error.details | {"outcome": "unknown"}))
+            self._reject(queued, StorageFailed(error.message, error.details | {"outcome": "unknown"}))
             self._store.fail(error)
             return False
         except FlyqError as error:
-            self._refuse(queued, error)
+            self._reject(queued, error)
             return False
         self._store.appended(result, now)
         self._on_append(data, result.base_offset, result.next_offset)
-        if known is None:
-            self._wait(queued, result.next_offset, result.base_offset, result.next_offset)
+        if duplicates is None:
+            self._await_acks(queued, result.next_offset, result.base_offset, result.next_offset)
         else:
-            self._wait(queued, max(known.end, result.next_offset), *known.places(result.base_offset), duplicates=True)
+            self._await_acks(
+                queued,
+                max(duplicates.end, result.next_offset),
+                *duplicates.response_offsets(result.base_offset),
+                duplicates=True,
+            )
         return True
 
-    def _refuse(self, queued: _Queued, error: FlyqError) -> None:
+    def _reject(self, queued: _QueuedRequest, error: FlyqError) -> None:
         self._store.out.answers.append(WriteOutcome(queued.request, error=error))
 
-    def _wait(
+    def _await_acks(
         self,
-        queued: _Queued,
+        queued: _QueuedRequest,
         end: int,
         base: int,
-        following: int,
+        next_offset: int,
         offsets: tuple[int, ...] = (),
         *,
         duplicates: bool = False,
     ) -> None:
         """Respond once all offsets below `end` are acknowledged, or at once for acks=0."""
-        answer = WriteOutcome(queued.request, base, following, None, offsets, duplicates)
+        outcome = WriteOutcome(queued.request, base, next_offset, None, offsets, duplicates)
         if queued.acks == ACKS_NONE:
-            self._store.out.answers.append(answer)
+            self._store.out.answers.append(outcome)
             return
-        self._number += 1
-        entry = (end, self._number, answer)
-        heapq.heappush(self._local if queued.acks == ACKS_LEADER else self._all, entry)
+        self._sequence += 1
+        entry = (end, self._sequence, outcome)
+        heapq.heappush(self._awaiting_leader if queued.acks == ACKS_LEADER else self._awaiting_quorum, entry)
 
-    def reached(self, local: int, everywhere: int) -> None:
-        """Complete the acks=1 requests up to offset `local` and the acks=all requests up to `everywhere` (L6)."""
-        while self._local and self._local[0][0] <= local:
-            self._store.out.answers.append(heapq.heappop(self._local)[2])
-        while self._all and self._all[0][0] <= everywhere:
-            self._store.out.answers.append(heapq.heappop(self._all)[2])
+    def reached(self, leader_offset: int, quorum_offset: int) -> None:
+        """Complete the acks=1 requests up to `leader_offset` and the acks=all requests up to `quorum_offset` (L6)."""
+        while self._awaiting_leader and self._awaiting_leader[0][0] <= leader_offset:
+            self._store.out.answers.append(heapq.heappop(self._awaiting_leader)[2])
+        while self._awaiting_quorum and self._awaiting_quorum[0][0] <= quorum_offset:
+            self._store.out.answers.append(heapq.heappop(self._awaiting_quorum)[2])
 
     def fail(self) -> None:
         """Fail all requests as the leader epoch ends (L1). Appended ones may still commit: their outcome is unknown."""
-        told = f"the leader of partition {self._store.id} has changed"
+        message = f"the leader of partition {self._store.id} has changed"
         for queued in self._queue:
-            self._refuse(queued, NotLeader(told))
-        unknown = NotLeader(f"{told}; the outcome of the write is unknown", {"outcome": "unknown"})
-        for _, _, answer in (*self._local, *self._all):
-            self._store.out.answers.append(WriteOutcome(answer.request, error=unknown))
+            self._reject(queued, NotLeader(message))
+        unknown = NotLeader(f"{message}; the outcome of the write is unknown", {"outcome": "unknown"})
+        for _, _, outcome in (*self._awaiting_leader, *self._awaiting_quorum):
+            self._store.out.answers.append(WriteOutcome(outcome.request, error=unknown))
         self._queue.clear()
-        self._local.clear()
-        self._all.clear()
+        self._awaiting_leader.clear()
+        self._awaiting_quorum.clear()
 
-    def refuse_first(self, error: FlyqError) -> None:
+    def reject_first(self, error: FlyqError) -> None:
         """Fail the first queued request because the step that it needed failed. The next request retries the step."""
         if self._queue:
             queued = self._queue.popleft()
             self._queued_bytes -= len(queued.data)
-            self._refuse(queued, error)
+            self._reject(queued, error)

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections import deque
 
 from flyq.model.token_bucket import Throttle
-from flyq.replica.core.copying import Copy
+from flyq.replica.core.copying import NewReplica
 from flyq.replica.core.messages import NONE
 
 RESEND_SECONDS = 0.5
-"""How long the leader waits for an ack before it asks again. TCP loses a push only when the connection breaks."""
+"""How long the leader waits for an ack before it pushes again. TCP loses a push only when the connection breaks."""
 NOT_READY_SECONDS = 0.1
 """The backoff after a follower reports that its metadata is behind."""
 WATERMARK_SECONDS = 0.02
@@ -31,7 +31,8 @@ class Progress:
     """
 
     __slots__ = (
-        "base",
+        "catch_up_target",
+        "catch_up_target_at",
         "caught_up_at",
         "copy",
         "flushed",
@@ -40,55 +41,55 @@ class Progress:
         "in_flight_bytes",
         "incarnation",
         "last_matched",
+        "last_sent_offsets",
         "log_start",
-        "look_at",
-        "mark_end",
-        "mark_time",
         "matched",
-        "moved_at",
+        "matched_changed_at",
         "next",
+        "next_watermark_push_at",
         "not_before",
+        "probe_in_flight",
+        "probe_offset",
         "probing",
         "reading",
+        "recheck_at",
         "round",
         "sent_at",
         "throttles",
-        "told",
-        "waiting",
-        "watermark_at",
     )
 
     def __init__(self, incarnation: int, log_end: int, now: float) -> None:
         self.incarnation = incarnation
         self.matched = self.flushed = self.log_start = self.high_watermark = NONE
-        self.next = self.base = log_end
+        self.next = self.probe_offset = log_end
         """The start offsets of the next push and of the last probe."""
         self.throttles: tuple[Throttle, ...] = ()
         """Throttles used instead of the broker's catch-up throttle while the follower is outside the quorum (A8)."""
         self.round = 0
         self.probing = True
-        self.waiting = False
+        self.probe_in_flight = False
         """Whether a probe awaits its response."""
         self.reading = False
         """Whether a worker is reading batches for the next push."""
         self.in_flight: deque[tuple[int, int]] = deque()
         self.in_flight_bytes = 0
-        self.sent_at = self.not_before = self.look_at = float("-inf")
+        self.sent_at = self.not_before = self.recheck_at = float("-inf")
         """The time of the last push, the earliest time of the next, and when to check again for an overdue ack."""
-        self.told = (NONE, NONE)
+        self.last_sent_offsets = (NONE, NONE)
         """The high watermark and log start offset in the last push."""
-        self.watermark_at = float("-inf")
+        self.next_watermark_push_at = float("-inf")
         """The earliest time for a push that carries only a high watermark."""
-        self.caught_up_at = self.mark_time = now
-        self.mark_end = log_end
-        self.last_matched, self.moved_at = NONE, now
+        self.caught_up_at = self.catch_up_target_at = now
+        self.catch_up_target = log_end
+        """The leader's log end offset at the time `catch_up_target_at`."""
+        self.last_matched, self.matched_changed_at = NONE, now
         """The follower's latest reported `matched`, which a reset lowers, and when that last changed."""
-        self.copy: Copy | None = None
+        self.copy: NewReplica | None = None
         """Set while a reassignment is adding this follower."""
 
     @property
     def must_flush(self) -> bool:
-        """A3: whether this is a new replica that has yet to flush the records that it copies."""
+        """Whether this is a new replica that has yet to flush the records that it has received (A3)."""
         return self.copy is not None and self.flushed < self.copy.flush_target
 
     def may_send(self, now: float) -> bool:
@@ -96,18 +97,18 @@ class Progress:
         if self.reading or now < self.not_before:
             return False
         if self.probing:
-            return not self.waiting
+            return not self.probe_in_flight
         return len(self.in_flight) < WINDOW_PUSHES and self.in_flight_bytes < WINDOW_BYTES
 
-    def sent(self, end: int, size: int, told: tuple[int, int], now: float) -> None:
+    def sent(self, end: int, size: int, last_sent_offsets: tuple[int, int], now: float) -> None:
         """Record a push of `size` bytes that ends at offset `end`."""
-        self.next, self.told, self.sent_at = end, told, now
-        self.waiting = self.probing
+        self.next, self.last_sent_offsets, self.sent_at = end, last_sent_offsets, now
+        self.probe_in_flight = self.probing
         if size:
             self.in_flight.append((end, size))
             self.in_flight_bytes += size
-            if now < self.watermark_at:  # records keep coming, so the next ones can carry the high watermark
-                self.watermark_at = now + WATERMARK_SECONDS
+            if now < self.next_watermark_push_at:  # records keep coming, so the next ones can carry the high watermark
+                self.next_watermark_push_at = now + WATERMARK_SECONDS
 
     def acknowledged(self, matched: int, flushed: int, log_start: int, high_watermark: int) -> None:
         """Record an ack and free its part of the window. Positions never decrease (L4)."""
@@ -125,16 +126,16 @@ class Progress:
     def rewind(self, offset: int, not_before: float = float("-inf")) -> None:
         """Start a new round that probes at `offset`. Rejections from earlier rounds are then ignored."""
         self.round += 1
-        self.next = self.base = offset
-        self.probing, self.waiting, self.reading = True, False, False
-        self.not_before, self.look_at = not_before, float("-inf")
+        self.next = self.probe_offset = offset
+        self.probing, self.probe_in_flight, self.reading = True, False, False
+        self.not_before, self.recheck_at = not_before, float("-inf")
         self.in_flight.clear()
         self.in_flight_bytes = 0
 
     def note_caught_up(self, log_end: int, now: float) -> None:
         """Update `caught_up_at`: the follower has every record that the leader had at that time (L7)."""
         if self.matched >= log_end:
-            self.caught_up_at, self.mark_end, self.mark_time = now, log_end, now
-        elif self.matched >= self.mark_end:
-            self.caught_up_at = max(self.caught_up_at, self.mark_time)
-            self.mark_end, self.mark_time = log_end, now
+            self.caught_up_at, self.catch_up_target, self.catch_up_target_at = now, log_end, now
+        elif self.matched >= self.catch_up_target:
+            self.caught_up_at = max(self.caught_up_at, self.catch_up_target_at)
+            self.catch_up_target, self.catch_up_target_at = log_end, now

@@ -8,7 +8,7 @@ from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import CorruptLog
 from flyq.model.limits import KIB
 from flyq.model.token_bucket import Throttle
-from flyq.replica.core.copying import STALLED_SECONDS, THROTTLED_PUSH_BYTES, Copy
+from flyq.replica.core.copying import STALLED_SECONDS, THROTTLED_PUSH_BYTES, NewReplica
 from flyq.replica.core.isr import quorum
 from flyq.replica.core.messages import DIVERGED, GAP, NONE, NOT_READY, OK, PartitionAck, PartitionPush
 from flyq.replica.core.outputs import MoveStart, Now, ReadAhead
@@ -22,8 +22,8 @@ from flyq.storage.producers.snapshot import Rows, encode_snapshot
 IMPAIRED_PUSH_BYTES = 16 * KIB
 """The push size for a follower with a full or stalled disk. Small, because the follower may drop every push."""
 
-_NOTHING = b""
-_NEXT = attrgetter("next")
+_NO_DATA = b""
+_NEXT_OFFSET = attrgetter("next")
 
 
 class Pusher:
@@ -54,20 +54,20 @@ class Pusher:
             if broker == self._shared.me:
                 continue
             incarnation = self._shared.incarnation_of(broker)
-            known = self.followers.get(broker)
-            if known is None or known.incarnation != incarnation:
+            progress = self.followers.get(broker)
+            if progress is None or progress.incarnation != incarnation:
                 self.followers[broker] = Progress(incarnation, self._store.log.log_end_offset, now.seconds)
             elif broker in members and broker not in self._members:
-                known.not_before = now.seconds
-            self._update_copy(broker, self.followers[broker], now)
+                progress.not_before = now.seconds
+            self._update_new_replica(broker, self.followers[broker], now)
         self._members = members
 
-    def _update_copy(self, broker: int, progress: Progress, now: Now) -> None:
+    def _update_new_replica(self, broker: int, progress: Progress, now: Now) -> None:
         reassignment, copying = self._state.reassignment, self._shared.copying
         if reassignment is None or broker in reassignment.original:
             progress.copy, rate = None, 0
         else:
-            progress.copy = progress.copy or Copy(copying, self._store.log.log_end_offset, now.seconds)
+            progress.copy = progress.copy or NewReplica(copying, self._store.log.log_end_offset, now.seconds)
             rate = reassignment.throttle
         throttles = copying.throttles(self._state.id, broker, rate)
         if throttles != progress.throttles:
@@ -83,7 +83,7 @@ class Pusher:
         for throttle in self._throttles(progress):
             throttle.take(size)
 
-    def pause_copy(self, peer: int, error: CorruptLog, now: Now) -> bool:
+    def pause_new_replica(self, peer: int, error: CorruptLog, now: Now) -> bool:
         """Pause pushes to `peer` after a read for it found corruption, if this is the partition's sole replica (A9).
 
         Return False if it is not the sole replica. The caller must then mark it as damaged.
@@ -104,10 +104,12 @@ class Pusher:
         return progress.flushed if self._store.policy == "group" else progress.matched
 
     def is_catching_up(self, now: float) -> bool:
-        """S8: whether a live follower outside the quorum has recently stored more of the log."""
+        """Return whether a live follower outside the quorum has recently stored more of the log (S8)."""
         return any(
-            broker not in self._members and not self._shared.is_fenced(broker) and now - each.moved_at < STALLED_SECONDS
-            for broker, each in self.followers.items()
+            broker not in self._members
+            and not self._shared.is_fenced(broker)
+            and now - progress.matched_changed_at < STALLED_SECONDS
+            for broker, progress in self.followers.items()
         )
 
     def flushed(self, broker: int) -> int:
@@ -115,21 +117,21 @@ class Pusher:
         progress = self.followers.get(broker)
         return NONE if progress is None else progress.flushed
 
-    def appended(self, data: memoryview, start: int, following: int) -> None:
-        """Cache an append of the offsets [start, following) for the followers."""
+    def appended(self, data: memoryview, start: int, next_offset: int) -> None:
+        """Cache an append of the offsets [start, next_offset) for the followers."""
         if self.followers:
-            self.tail.add(data, start, following)
+            self.tail.add(data, start, next_offset)
 
     # -- sending --------------------------------------------------------------------------------------------
 
     def pump(self, now: Now) -> None:
         """Push pending records and offsets to each follower, as its window allows. Raises `CorruptLog` (S5)."""
         for peer, progress in self.followers.items():
-            self.pump_one(peer, progress, now)
+            self.push_to_follower(peer, progress, now)
         if self.tail:
-            self.tail.drop_below(min(map(_NEXT, self.followers.values())))
+            self.tail.drop_below(min(map(_NEXT_OFFSET, self.followers.values())))
 
-    def pump_one(self, peer: int, progress: Progress, now: Now) -> None:
+    def push_to_follower(self, peer: int, progress: Progress, now: Now) -> None:
         """Like `pump`, for one follower."""
         log = self._store.log
         while max(progress.next, log.log_start_offset) < log.log_end_offset and progress.may_send(now.seconds):
@@ -137,23 +139,23 @@ class Pusher:
                 if not self._push_data(peer, progress, now):
                     return
             except CorruptLog as error:
-                if not self.pause_copy(peer, error, now):
+                if not self.pause_new_replica(peer, error, now):
                     raise
                 return
         if not progress.may_send(now.seconds):
             return
-        watermark, log_start = progress.told
+        watermark, log_start = progress.last_sent_offsets
         if not progress.probing and log_start == log.log_start_offset:
-            if watermark == log.high_watermark or now.seconds < progress.watermark_at:
+            if watermark == log.high_watermark or now.seconds < progress.next_watermark_push_at:
                 return
-            progress.watermark_at = now.seconds + WATERMARK_SECONDS
-        self._push(peer, progress, max(progress.next, log.log_start_offset), _NOTHING, 0, now)
+            progress.next_watermark_push_at = now.seconds + WATERMARK_SECONDS
+        self._push(peer, progress, max(progress.next, log.log_start_offset), _NO_DATA, 0, now)
 
     def _push_data(self, peer: int, progress: Progress, now: Now) -> bool:
         """Send one push of records. Returns False if it must wait for a throttle or a disk read."""
         throttled = peer not in self._members
-        if throttled and (at := self._wait_until(peer, progress, now)) > now.seconds:
-            progress.not_before = at
+        if throttled and (resume_at := self._wait_until(peer, progress, now)) > now.seconds:
+            progress.not_before = resume_at
             return False
         log, size = self._store.log, self._shared.limits.push_bytes
         if throttled and progress.throttles:
@@ -161,62 +163,68 @@ class Pusher:
         if throttled and peer in self._shared.image.impaired:
             size = min(size, IMPAIRED_PUSH_BYTES)
         offset = max(progress.next, log.log_start_offset)
-        found: ReadResult | BatchRange | None = None
-        if not self._must_be_read(offset):
-            found = self.tail.read(offset, size) or log.read(offset, size, log.log_end_offset, cached_only=True)
-        if found is None or self._must_be_read(found.start_offset):
+        batches: ReadResult | BatchRange | None = None
+        if not self._needs_worker_read(offset):
+            batches = self.tail.read(offset, size) or log.read(offset, size, log.log_end_offset, cached_only=True)
+        if batches is None or self._needs_worker_read(batches.start_offset):
             if throttled:  # charge before reading, or all partitions would read at once
                 self._charge(progress, size)
             progress.reading = True
             self._store.out.steps.append((self._store.id, ReadAhead(peer, progress.round, offset, size)))
             return False
         if throttled:
-            self._charge(progress, len(found.data))
-        self._push_found(peer, progress, found, (), now)
+            self._charge(progress, len(batches.data))
+        self._push_batches(peer, progress, batches, (), now)
         return True
 
     def _wait_until(self, peer: int, progress: Progress, now: Now) -> float:
         """Return when the throttles and the peer's backlog allow another push to a follower outside the quorum."""
-        at = max(throttle.wait_until(now.seconds) for throttle in self._throttles(progress))
+        resume_at = max(throttle.wait_until(now.seconds) for throttle in self._throttles(progress))
         link = self._shared.links.get(peer)
-        if link is None or (at <= now.seconds and link.has_room()):
-            return at
-        return max(at, link.next_turn(now.seconds))
+        if link is None or (resume_at <= now.seconds and link.has_room()):
+            return resume_at
+        return max(resume_at, link.next_turn(now.seconds))
 
-    def _begins_copies(self, start: int) -> bool:
+    def _needs_producer_state(self, start: int) -> bool:
         """Return whether a follower may reset to a push from `start`, which must then carry producer state (F6)."""
         return 0 < start <= self._store.log.log_start_offset
 
-    def _must_be_read(self, start: int) -> bool:
+    def _needs_worker_read(self, start: int) -> bool:
         """Return whether a worker must read the push from `start`.
 
         A worker is needed if the push must carry producer state. It is also needed if a `MoveStart` step in flight may
         delete these batches, because the read is then queued behind that step.
         """
         busy = self._store.busy
-        return self._begins_copies(start) or (type(busy) is MoveStart and start <= busy.offset)
+        return self._needs_producer_state(start) or (type(busy) is MoveStart and start <= busy.offset)
 
-    def read_done(self, step: ReadAhead, found: ReadResult | None, rows: Rows | None, now: Now) -> None:
-        """Push the batches that a worker has read, with the producer state `rows` if it was needed.
+    def read_done(self, step: ReadAhead, batches: ReadResult | None, producer_state: Rows | None, now: Now) -> None:
+        """Push the batches that a worker has read, with their producer state if it was needed.
 
-        `found` is None if the offset is no longer in the log. If the log start has reached the batches in the meantime,
-        they are read again with producer state.
+        `batches` is None if the offset is no longer in the log. If the log start has reached the batches in the
+        meantime, they are read again with producer state.
         """
         progress = self.followers.get(step.peer)
         if progress is None or not progress.reading or progress.round != step.round:
             return
         progress.reading = False
         if step.peer not in self._members:
-            self._charge(progress, (len(found.data) if found is not None else 0) - step.max_bytes)
-        if found is not None and len(found.data) and (rows is not None or not self._begins_copies(found.start_offset)):
-            self._push_found(step.peer, progress, found, rows or (), now)
-        self.pump_one(step.peer, progress, now)
+            self._charge(progress, (len(batches.data) if batches is not None else 0) - step.max_bytes)
+        if (
+            batches is not None
+            and len(batches.data)
+            and (producer_state is not None or not self._needs_producer_state(batches.start_offset))
+        ):
+            self._push_batches(step.peer, progress, batches, producer_state or (), now)
+        self.push_to_follower(step.peer, progress, now)
 
-    def _push_found(self, peer: int, progress: Progress, found: ReadResult | BatchRange, rows: Rows, now: Now) -> None:
+    def _push_batches(
+        self, peer: int, progress: Progress, batches: ReadResult | BatchRange, producer_state: Rows, now: Now
+    ) -> None:
         if progress.copy is not None:
             progress.copy.error = ""
-        offsets = found.next_offset - found.start_offset
-        self._push(peer, progress, found.start_offset, found.data, offsets, now, rows)
+        offset_count = batches.next_offset - batches.start_offset
+        self._push(peer, progress, batches.start_offset, batches.data, offset_count, now, producer_state)
 
     def _push(
         self,
@@ -224,16 +232,19 @@ class Pusher:
         progress: Progress,
         start: int,
         data: bytes | bytearray | memoryview,
-        offsets: int,
+        offset_count: int,
         now: Now,
-        rows: Rows = (),
+        producer_state: Rows = (),
     ) -> None:
-        """Send a push of `offsets` offsets from `start`. `rows` is the producer state at `start` (F6)."""
+        """Send a push that covers `offset_count` offsets from `start`. `producer_state` is as of `start` (F6)."""
         state, log = self._state, self._store.log
-        watermark, log_start = news = log.high_watermark, log.log_start_offset  # read once: a worker may move the start
+        watermark, log_start = current_offsets = (
+            log.high_watermark,
+            log.log_start_offset,
+        )  # read once: a worker may move the start
         if 0 < start == log_start == log.log_end_offset:
-            rows = log.producer_rows(start)
-        producers = encode_snapshot(start, rows) if rows else b""
+            producer_state = log.producer_rows(start)
+        producers = encode_snapshot(start, producer_state) if producer_state else b""
         push = PartitionPush(
             state.topic_id,
             state.partition,
@@ -250,8 +261,8 @@ class Pusher:
             producers,
         )
         if progress.probing:
-            progress.base = start
-        progress.sent(start + offsets, len(data), news, now.seconds)
+            progress.probe_offset = start
+        progress.sent(start + offset_count, len(data), current_offsets, now.seconds)
         self._store.out.push(peer, push)
         link = self._shared.links.get(peer)
         if link is not None and peer not in self._members:
@@ -266,25 +277,25 @@ class Pusher:
             return False
         if ack.code != OK:
             if ack.round == progress.round:
-                self._go_back(progress, ack, now)
+                self._rewind_after_rejection(progress, ack, now)
             return False
         end = self._store.log.log_end_offset
         if ack.matched > end:
             return False  # a follower cannot match beyond the leader's log end
         if ack.matched != progress.last_matched:
-            progress.last_matched, progress.moved_at = ack.matched, now.seconds
+            progress.last_matched, progress.matched_changed_at = ack.matched, now.seconds
         progress.acknowledged(ack.matched, min(ack.flushed, ack.matched), ack.log_start, ack.high_watermark)
         progress.note_caught_up(end, now.seconds)
         if progress.copy is not None and sender not in self._members:
             progress.copy.acknowledged(end - progress.matched, now.seconds)
         # The probe may have been resent in a new round, so an older round's ack that reaches its offset also ends it.
-        if ack.round == progress.round or progress.matched >= progress.base:
+        if ack.round == progress.round or progress.matched >= progress.probe_offset:
             if progress.probing:
                 progress.not_before = now.seconds  # ends the backoff after an earlier NOT_READY
-            progress.probing = progress.waiting = False
+            progress.probing = progress.probe_in_flight = False
         return True
 
-    def _go_back(self, progress: Progress, ack: PartitionAck, now: Now) -> None:
+    def _rewind_after_rejection(self, progress: Progress, ack: PartitionAck, now: Now) -> None:
         """Rewind after a rejection (F3). This never lowers the follower's position."""
         log = self._store.log
         if ack.code == GAP:
@@ -292,17 +303,17 @@ class Pusher:
         elif ack.code == DIVERGED:
             epoch, end = log.leader_epochs.end_of(ack.epoch, log.log_end_offset)
             # Logs that share an epoch have the same records up to the lower of its two end offsets.
-            at = end if epoch == ack.epoch and end <= ack.asked else ack.at
-            progress.rewind(min(max(at, log.log_start_offset), log.log_end_offset))
+            offset = end if epoch == ack.epoch and end <= ack.asked else ack.at
+            progress.rewind(min(max(offset, log.log_start_offset), log.log_end_offset))
         elif ack.code == NOT_READY:
-            progress.rewind(progress.base, now.seconds + NOT_READY_SECONDS)
+            progress.rewind(progress.probe_offset, now.seconds + NOT_READY_SECONDS)
 
     def peer_lost(self, peer: int, now: Now) -> None:
         """Resend the pushes in flight to `peer`, whose connection broke."""
         progress = self.followers.get(peer)
-        if progress is not None and (progress.in_flight or progress.waiting):
-            progress.rewind(progress.base if progress.matched == NONE else progress.matched)
-            self.pump_one(peer, progress, now)
+        if progress is not None and (progress.in_flight or progress.probe_in_flight):
+            progress.rewind(progress.probe_offset if progress.matched == NONE else progress.matched)
+            self.push_to_follower(peer, progress, now)
 
     # -- time -----------------------------------------------------------------------------------------------
 
@@ -311,13 +322,13 @@ class Pusher:
         log = self._store.log
         return (
             not progress.probing
-            and self._known(progress) >= log.log_end_offset
+            and self._acknowledged_offset(progress) >= log.log_end_offset
             and progress.high_watermark >= log.high_watermark
             and progress.log_start >= log.log_start_offset
             and not progress.must_flush
         )
 
-    def _known(self, progress: Progress) -> int:
+    def _acknowledged_offset(self, progress: Progress) -> int:
         return progress.flushed if self._store.policy == "group" else progress.matched
 
     def tick(self, now: Now) -> None:
@@ -328,26 +339,26 @@ class Pusher:
         end = self._store.log.log_end_offset
         for peer, progress in self.followers.items():
             progress.note_caught_up(end, now.seconds)
-            if not self.is_settled(progress) and self._is_late(peer, progress, now):
-                if progress.probing and progress.waiting:
-                    progress.rewind(progress.base)
+            if not self.is_settled(progress) and self._is_ack_overdue(peer, progress, now):
+                if progress.probing and progress.probe_in_flight:
+                    progress.rewind(progress.probe_offset)
                 elif not progress.probing and not progress.reading:
                     start = self._store.log.log_start_offset
-                    at = max(progress.next, start)
-                    if at == start < end:
-                        progress.rewind(at)  # F6: a reset needs records and producer state
+                    offset = max(progress.next, start)
+                    if offset == start < end:
+                        progress.rewind(offset)  # F6: a reset needs records and producer state
                     else:
-                        self._push(peer, progress, at, _NOTHING, 0, now)
-            self.pump_one(peer, progress, now)
+                        self._push(peer, progress, offset, _NO_DATA, 0, now)
+            self.push_to_follower(peer, progress, now)
 
-    def _is_late(self, peer: int, progress: Progress, now: Now) -> bool:
+    def _is_ack_overdue(self, peer: int, progress: Progress, now: Now) -> bool:
         """Return whether an ack is overdue. False until the peer has received the push: a retry would only add load."""
-        if now.seconds < max(progress.sent_at + RESEND_SECONDS, progress.look_at):
+        if now.seconds < max(progress.sent_at + RESEND_SECONDS, progress.recheck_at):
             return False
         link = self._shared.links.get(peer)
         if link is None or link.has_seen(progress.sent_at):
             return True
-        progress.look_at = link.next_turn(now.seconds) + RESEND_SECONDS
+        progress.recheck_at = link.next_turn(now.seconds) + RESEND_SECONDS
         return False
 
     def next_due(self) -> float:
@@ -355,8 +366,10 @@ class Pusher:
         due = FOREVER
         for progress in self.followers.values():
             if not self.is_settled(progress):
-                again = max(progress.sent_at + RESEND_SECONDS, progress.look_at)
-                due = min(due, progress.not_before if progress.not_before > progress.sent_at else again)
-                if progress.told[0] != self._store.log.high_watermark and progress.may_send(progress.watermark_at):
-                    due = min(due, progress.watermark_at)
+                resend_at = max(progress.sent_at + RESEND_SECONDS, progress.recheck_at)
+                due = min(due, progress.not_before if progress.not_before > progress.sent_at else resend_at)
+                if progress.last_sent_offsets[0] != self._store.log.high_watermark and progress.may_send(
+                    progress.next_watermark_push_at
+                ):
+                    due = min(due, progress.next_watermark_push_at)
         return due

@@ -14,7 +14,7 @@ from flyq.model.errors import CorruptLog, FlyqError, NotLeader, OffsetOutOfRange
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.core.follower import Follower
 from flyq.replica.core.leader import Leader
-from flyq.replica.core.messages import PartitionAck, PartitionPush, asks_only
+from flyq.replica.core.messages import PartitionAck, PartitionPush, copy_if_empty
 from flyq.replica.core.outputs import (
     ApplyConfig,
     MarkDamaged,
@@ -32,12 +32,12 @@ from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, ReplicaLog, Store
 from flyq.storage.compaction.cleaner import Prepared
 
-AGAIN_SECONDS = 1.0
+RETRY_SECONDS = 1.0
 """The retry interval for a step that found the disk full, and for a request to drop a damaged replica."""
 
 
 class Replica:
-    """Switches a partition between roles and routes inputs to the current one. `min_insync` is M in the rules."""
+    """Switches a partition between roles and routes inputs to the current one. `min_insync` is min.insync.replicas."""
 
     def __init__(
         self, shared: ReplicationState, log: ReplicaLog, state: PartitionState, min_insync: int, now: Now
@@ -51,16 +51,16 @@ class Replica:
         """The corruption that was found, if any. A damaged replica neither serves nor acknowledges (S5)."""
         self._shared = shared
         self._config = log.config
-        self._damaged_in = -1
-        self._dropped_at = float("-inf")
-        self._unmarked = False
-        self._early: tuple[int, PartitionPush] | None = None
+        self._damaged_in_epoch = -1
+        self._drop_requested_at = float("-inf")
+        self._must_mark_damage = False
+        self._early_push: tuple[int, PartitionPush] | None = None
         """The sender and latest empty push received between roles. Dropping a new leader's probe would cost its 0.5 s
         retry. A stale push is harmless, because its leader epoch is still checked (F1)."""
-        self._again_at = FOREVER
+        self._retry_at = FOREVER
         """When to retry the exclusive step, which found the disk full."""
         self._update_flush()
-        self._begin(now)
+        self._start_role(now)
 
     @property
     def leader(self) -> Leader:
@@ -77,16 +77,16 @@ class Replica:
 
     def apply(self, state: PartitionState, min_insync: int, now: Now) -> None:
         """Apply the partition's new metadata."""
-        newer = state.leader_epoch != self.state.leader_epoch
+        epoch_changed = state.leader_epoch != self.state.leader_epoch
         self.state, self.min_insync = state, min_insync
         self._update_flush()
-        if newer:
-            self._end()
+        if epoch_changed:
+            self._end_role()
             if self.damage is not None and not self._is_dropped():
-                self._drop(now)
-            self._rest(now)
+                self._request_drop(now)
+            self._run_deferred(now)
         elif isinstance(self.role, Leader):
-            self.guarded(lambda role: role.update(state, min_insync, now), now)
+            self._call_role(lambda role: role.update(state, min_insync, now), now)
 
     def _update_flush(self) -> None:
         """Make a replica that a reassignment is adding flush continuously, whatever the flush policy (A3)."""
@@ -95,25 +95,25 @@ class Replica:
     def configure(self, config: TopicConfig, now: Now) -> None:
         """Apply a new topic configuration as soon as the log is idle."""
         self._config = config
-        self._rest(now)
+        self._run_deferred(now)
 
     def refresh(self, now: Now) -> None:
         """Update the leader role after brokers have registered or been fenced, or throttles have changed."""
         if isinstance(self.role, Leader):
-            self.guarded(lambda role: role.update(self.state, self.min_insync, now), now)
+            self._call_role(lambda role: role.update(self.state, self.min_insync, now), now)
 
-    def _end(self) -> None:
+    def _end_role(self) -> None:
         if self.role is not None:
             self.role.end()
             self.role = None
 
-    def _rest(self, now: Now) -> None:
+    def _run_deferred(self, now: Now) -> None:
         """If the log is idle, start deferred work in order of priority: damage, configuration, then the new role."""
         if self.store.busy is not None:
             return
         if self.damage is not None:
-            if self._unmarked:
-                self._unmarked = False
+            if self._must_mark_damage:
+                self._must_mark_damage = False
                 self.store.exclusive(MarkDamaged())
             elif self._may_set_aside():
                 self.store.exclusive(SetAside())
@@ -121,15 +121,15 @@ class Replica:
         if self._config != self.store.log.config:
             self.store.exclusive(ApplyConfig(self._config))
             return
-        self._begin(now)
+        self._start_role(now)
 
-    def _begin(self, now: Now) -> None:
+    def _start_role(self, now: Now) -> None:
         if self.role is not None or self.store.busy is not None:
             return
-        early, self._early = self._early, None
+        early, self._early_push = self._early_push, None
         if self.state.leader == self._shared.me:
             self.role = Leader(self._shared, self.store, self.state, self.min_insync, now)
-            self.guarded(lambda role: role.begin(now), now)
+            self._call_role(lambda role: role.begin(now), now)
         else:
             self.role = Follower(self._shared, self.store, self.state)
             if early is not None:
@@ -177,7 +177,7 @@ class Replica:
         return self._config == self.store.log.config
 
     @property
-    def is_in_sync_with_another(self) -> bool:
+    def is_in_sync_follower(self) -> bool:
         """Whether this replica is in the ISR and another broker leads."""
         return self.state.leader not in (None, self._shared.me) and self._shared.me in self.state.isr
 
@@ -187,14 +187,14 @@ class Replica:
         """Stop serving and acknowledging, durably mark the damage, and ask to be dropped from the ISR and ELR (S5)."""
         if self.damage is not None:
             return
-        self.damage, self._damaged_in = error, self.state.leader_epoch
-        self._unmarked = True
-        self._end()
-        self._drop(now)
-        self._rest(now)
+        self.damage, self._damaged_in_epoch = error, self.state.leader_epoch
+        self._must_mark_damage = True
+        self._end_role()
+        self._request_drop(now)
+        self._run_deferred(now)
 
-    def _drop(self, now: Now) -> None:
-        self._dropped_at = now.seconds
+    def _request_drop(self, now: Now) -> None:
+        self._drop_requested_at = now.seconds
         self._shared.out.drops.append(LedPartition(*self.id, self.state.leader_epoch))
 
     def _may_set_aside(self) -> bool:
@@ -203,10 +203,10 @@ class Replica:
 
     def _is_dropped(self) -> bool:
         """Whether a newer leader epoch shows that the partition no longer relies on this replica."""
-        counted = self._shared.me in self.state.isr or self._shared.me in self.state.elr
-        return self.state.leader_epoch > self._damaged_in and not counted
+        electable = self._shared.me in self.state.isr or self._shared.me in self.state.elr
+        return self.state.leader_epoch > self._damaged_in_epoch and not electable
 
-    def guarded(self, call: Any, now: Now) -> None:
+    def _call_role(self, call: Any, now: Now) -> None:
         """Run `call(role)`, and mark this replica damaged if it raises `CorruptLog`. Hot paths inline this."""
         try:
             call(self.role)
@@ -222,8 +222,8 @@ class Replica:
                 self.role.pushed(sender, push, now)
             except CorruptLog as error:
                 self.damaged(error, now)
-        elif self.role is None and self.damage is None and (early := asks_only(push)) is not None:
-            self._early = sender, early
+        elif self.role is None and self.damage is None and (early := copy_if_empty(push)) is not None:
+            self._early_push = sender, early
 
     def acknowledged(self, sender: int, incarnation: int, ack: PartitionAck, now: Now) -> None:
         """Handle a follower's ack."""
@@ -236,7 +236,7 @@ class Replica:
     def peer_lost(self, peer: int, now: Now) -> None:
         """Resend the pushes in flight to `peer`, whose connection broke."""
         if isinstance(self.role, Leader) and self.role.serving:
-            self.guarded(lambda role: role.pusher.peer_lost(peer, now), now)
+            self._call_role(lambda role: role.pusher.peer_lost(peer, now), now)
 
     # -- steps --------------------------------------------------------------------------------------------------
 
@@ -250,7 +250,7 @@ class Replica:
             return
         if isinstance(step, Sync):
             if self.store.synced(step, result) and self.role is not None:
-                self.guarded(lambda role: role.flushed(now), now)
+                self._call_role(lambda role: role.flushed(now), now)
         else:
             self.store.finished(step, result)
             if isinstance(step, SetAside):
@@ -258,25 +258,25 @@ class Replica:
                 self.store.replace(result)
                 self._update_flush()
             if self.role is not None:
-                self.guarded(lambda role: role.resume(step, now), now)
-            self._rest(now)
+                self._call_role(lambda role: role.resume(step, now), now)
+            self._run_deferred(now)
         self.store.flush_if_due(now)
 
     def _read_done(self, step: ReadAhead, result: Any, now: Now) -> None:
         if isinstance(result, CorruptLog):
-            if isinstance(self.role, Leader) and self.role.pusher.pause_copy(step.peer, result, now):
+            if isinstance(self.role, Leader) and self.role.pusher.pause_new_replica(step.peer, result, now):
                 return
             self.damaged(result, now)
         elif isinstance(result, FlyqError) and not isinstance(result, OffsetOutOfRange):
             self.store.fail(result)
         elif isinstance(self.role, Leader):
-            found, rows = (None, None) if isinstance(result, FlyqError) else result
-            self.guarded(lambda role: role.read_done(step, found, rows, now), now)
+            batches, rows = (None, None) if isinstance(result, FlyqError) else result
+            self._call_role(lambda role: role.read_done(step, batches, rows, now), now)
 
     def _step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
         full = isinstance(error, StorageFull) and not isinstance(step, Sync)
         if full and isinstance(step, MarkUnflushed | MarkDamaged | ApplyConfig | SetAside):
-            self._again_at = now.seconds + AGAIN_SECONDS  # the log stays busy until this step succeeds
+            self._retry_at = now.seconds + RETRY_SECONDS  # the log stays busy until this step succeeds
             return
         self.store.failed(step)
         if isinstance(error, CorruptLog):
@@ -285,26 +285,30 @@ class Replica:
             self.store.fail(error)  # S3, I8
         else:
             if self.role is not None:
-                self.guarded(lambda role: role.step_failed(step, error, now), now)
-            self._rest(now)
+                self._call_role(lambda role: role.step_failed(step, error, now), now)
+            self._run_deferred(now)
 
     # -- time ---------------------------------------------------------------------------------------------------
 
     def tick(self, now: Now) -> None:
         """Run the timers that are due."""
-        if now.seconds >= self._again_at:
-            self._again_at = FOREVER
+        if now.seconds >= self._retry_at:
+            self._retry_at = FOREVER
             self.store.repeat()
-        if self.damage is not None and now.seconds - self._dropped_at >= AGAIN_SECONDS and not self._is_dropped():
-            self._drop(now)
-        self._rest(now)
+        if (
+            self.damage is not None
+            and now.seconds - self._drop_requested_at >= RETRY_SECONDS
+            and not self._is_dropped()
+        ):
+            self._request_drop(now)
+        self._run_deferred(now)
         self.store.flush_if_due(now)
         if isinstance(self.role, Leader):
-            self.guarded(lambda role: role.tick(now), now)
+            self._call_role(lambda role: role.tick(now), now)
 
     def next_due(self) -> float:
         """Return when `tick` must next be called."""
-        due = min(self.store.next_flush(), self._again_at)
+        due = min(self.store.next_flush(), self._retry_at)
         if self.damage is not None:
-            due = min(due, self._dropped_at + AGAIN_SECONDS)
+            due = min(due, self._drop_requested_at + RETRY_SECONDS)
         return min(due, self.role.next_due()) if isinstance(self.role, Leader) else due

@@ -9,7 +9,7 @@ import msgspec
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.feature_levels import EVICTION_LEVEL
 from flyq.model.token_bucket import Throttle
-from flyq.replica.core.copying import Copying
+from flyq.replica.core.copying import NewReplicaTracker
 from flyq.replica.core.lease import Lease
 from flyq.replica.core.links import Link
 from flyq.replica.core.outputs import Outbox
@@ -44,7 +44,7 @@ class ReplicationState:
         self.lease = Lease(incarnation)
         self.limits = limits or Limits()
         self.throttle = Throttle(self.limits.catch_up_bytes_per_second or None)
-        self.copying = Copying()
+        self.copying = NewReplicaTracker()
         self.copying.update(image, me)
         self.admit: Callable[[int], bool] = lambda size: True
         """Returns whether the disk has room for this many bytes of records (S7)."""

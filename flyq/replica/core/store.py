@@ -1,7 +1,7 @@
 """A replica's non-blocking log interface and its in-flight disk work: at most one exclusive step and one flush.
 
 Invariants: nothing is appended while `busy`. A flush requested before a truncation finished is ignored, whenever it
-completes. `own` is the offset that this replica contributes to the quorum (L5).
+completes. `position` is the offset that this replica contributes to the quorum (L5).
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class Store:
             self.exclusive(MarkUnflushed())
 
     @property
-    def own(self) -> int:
+    def position(self) -> int:
         """This replica's position (L5): the flushed offset if flush.policy is `group`, otherwise the log end offset."""
         return self.log.flushed_offset if self.policy == "group" else self.log.log_end_offset
 

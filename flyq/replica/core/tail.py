@@ -11,7 +11,7 @@ from collections import OrderedDict, deque
 import msgspec
 
 from flyq.host.filesystem import Buffer
-from flyq.replica.core.messages import to_keep
+from flyq.replica.core.messages import copy_if_small_slice
 
 MAX_BYTES = 16 * 1024 * 1024
 MAX_APPENDS = 4096
@@ -32,7 +32,7 @@ class Tails:
         self.size = 0
         self._max_bytes = max_bytes
         self._max_appends = max_appends
-        self._kept: OrderedDict[tuple[int, int], tuple[Tail, int]] = OrderedDict()
+        self._entries: OrderedDict[tuple[int, int], tuple[Tail, int]] = OrderedDict()
         self._number = 0
 
     def new(self) -> Tail:
@@ -42,14 +42,14 @@ class Tails:
 
     def added(self, tail: Tail, start: int, size: int) -> None:
         """Account for a new entry of `tail`, and evict the broker's oldest entries while over a limit."""
-        self._kept[tail.number, start] = (tail, size)
+        self._entries[tail.number, start] = (tail, size)
         self.size += size
-        while self.size > self._max_bytes or len(self._kept) > self._max_appends:
-            next(iter(self._kept.values()))[0].drop_first()
+        while self.size > self._max_bytes or len(self._entries) > self._max_appends:
+            next(iter(self._entries.values()))[0].drop_first()
 
     def dropped(self, tail: Tail, start: int) -> None:
         """Account for an entry that `tail` has removed."""
-        self.size -= self._kept.pop((tail.number, start))[1]
+        self.size -= self._entries.pop((tail.number, start))[1]
 
 
 class Tail:
@@ -58,30 +58,30 @@ class Tail:
     def __init__(self, tails: Tails, number: int) -> None:
         self.number = number
         self._tails = tails
-        self._pieces: deque[BatchRange] = deque()
-        self._last: BatchRange | None = None
+        self._appends: deque[BatchRange] = deque()
+        self._last_read: BatchRange | None = None
 
     def __len__(self) -> int:
-        return len(self._pieces)
+        return len(self._appends)
 
-    def add(self, data: memoryview, start: int, following: int) -> None:
-        """Cache an append of the offsets [start, following)."""
-        self._pieces.append(BatchRange(to_keep(data), start, following))
+    def add(self, data: memoryview, start: int, next_offset: int) -> None:
+        """Cache an append of the offsets [start, next_offset)."""
+        self._appends.append(BatchRange(copy_if_small_slice(data), start, next_offset))
         self._tails.added(self, start, len(data))
 
     def drop_first(self) -> None:
         """Evict the oldest append."""
-        self._tails.dropped(self, self._pieces.popleft().start_offset)
-        self._last = None
+        self._tails.dropped(self, self._appends.popleft().start_offset)
+        self._last_read = None
 
     def drop_below(self, offset: int) -> None:
         """Evict the appends that lie entirely below `offset`."""
-        while self._pieces and self._pieces[0].next_offset <= offset:
+        while self._appends and self._appends[0].next_offset <= offset:
             self.drop_first()
 
     def clear(self) -> None:
         """Evict everything, because the log has changed or the leader epoch has ended."""
-        while self._pieces:
+        while self._appends:
             self.drop_first()
 
     def read(self, offset: int, max_bytes: int) -> BatchRange | None:
@@ -89,28 +89,30 @@ class Tail:
 
         At least one append is returned. Followers at the same offset share one buffer.
         """
-        last = self._last
+        last = self._last_read
         if last is not None and last.start_offset == offset:
             return last
-        if not self._pieces or offset < self._pieces[0].start_offset:
+        if not self._appends or offset < self._appends[0].start_offset:
             return None
-        if offset == self._pieces[-1].start_offset:
-            return self._pieces[-1]
-        found: list[Buffer] = []
-        size, following = 0, -1
-        for piece in self._pieces:
-            data, start, after = piece.data, piece.start_offset, piece.next_offset
-            if not found:
+        if offset == self._appends[-1].start_offset:
+            return self._appends[-1]
+        buffers: list[Buffer] = []
+        size, next_offset = 0, -1
+        for batch_range in self._appends:
+            data, start, end = batch_range.data, batch_range.start_offset, batch_range.next_offset
+            if not buffers:
                 if start > offset:
                     return None
                 if start < offset:
                     continue
             elif size + len(data) > max_bytes:
                 break
-            found.append(data)
+            buffers.append(data)
             size += len(data)
-            following = after
-        if not found:
+            next_offset = end
+        if not buffers:
             return None
-        piece = self._last = BatchRange(found[0] if len(found) == 1 else b"".join(found), offset, following)
-        return piece
+        batch_range = self._last_read = BatchRange(
+            buffers[0] if len(buffers) == 1 else b"".join(buffers), offset, next_offset
+        )
+        return batch_range

@@ -1,4 +1,4 @@
-"""Decide whether this broker's disk is stalled, and when to report it and give up the controller role (B6)."""
+"""Decide whether this broker's disk is stalled, and when to report it and resign as controller (B6)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class StallDetector:
         self._suspect = False
         self._slow_probes = 0
         self._probe_started: float | None = None
-        self._slow_at = float("-inf")
+        self._last_slow_at = float("-inf")
 
     def write_finished(self, seconds: float) -> None:
         """Record the duration of a flush."""
@@ -44,17 +44,19 @@ class StallDetector:
         self._slow_probes = self._slow_probes + 1 if slow else 0
         self._suspect = slow
         if slow:
-            self._slow_at = now
+            self._last_slow_at = now
             self.stalled |= self._slow_probes >= SLOW_PROBES
 
-    def tick(self, now: float, waiting: float) -> bool:
-        """Update `stalled`, and return whether to start a probe. `waiting` is the age of the oldest running write."""
-        probing = 0.0 if self._probe_started is None else now - self._probe_started
-        if probing >= HUNG_PROBE_SECONDS or waiting >= HUNG_WRITE_SECONDS:
-            self.stalled, self._slow_at = True, now
-        elif probing < SLOW_PROBE_SECONDS and now - self._slow_at >= RECOVERY_SECONDS:
+    def tick(self, now: float, oldest_write_age: float) -> bool:
+        """Update `stalled`, and return whether to start a probe. Times are in seconds."""
+        probe_age = 0.0 if self._probe_started is None else now - self._probe_started
+        if probe_age >= HUNG_PROBE_SECONDS or oldest_write_age >= HUNG_WRITE_SECONDS:
+            self.stalled, self._last_slow_at = True, now
+        elif probe_age < SLOW_PROBE_SECONDS and now - self._last_slow_at >= RECOVERY_SECONDS:
             self.stalled = False
-        if self._probe_started is not None or not (self.stalled or self._suspect or waiting >= SUSPECT_SECONDS):
+        if self._probe_started is not None or not (
+            self.stalled or self._suspect or oldest_write_age >= SUSPECT_SECONDS
+        ):
             return False
         self._probe_started = now
         return True

@@ -8,8 +8,8 @@ from flyq.model.ids import PartitionId
 
 SETTLED_SECONDS = 300.0
 """How long a preferred replica must have been eligible, so that a flapping broker does not attract leadership."""
-LOOK_SECONDS = 10.0
-MAX_AT_ONCE = 100
+CHECK_INTERVAL_SECONDS = 10.0
+MAX_ELECTIONS_PER_COMMAND = 100
 """The most elections in one command, so that leadership moves gradually."""
 
 
@@ -17,31 +17,33 @@ class Preferred:
     """Tracks how long each partition has been able to return to its preferred leader, the first replica."""
 
     def __init__(self, *, settled_seconds: float = SETTLED_SECONDS) -> None:
-        self._settled = settled_seconds
-        self._since: dict[PartitionId, float] = {}
-        self._next = float("-inf")
+        self._settled_seconds = settled_seconds
+        self._eligible_since: dict[PartitionId, float] = {}
+        self._next_check_at = float("-inf")
 
     def tick(self, image: MetadataImage, now: float) -> ElectPreferred | None:
         """Return a command with the elections that are due, if any."""
-        if now < self._next:
+        if now < self._next_check_at:
             return None
-        self._next = now + min(LOOK_SECONDS, self._settled)
+        self._next_check_at = now + min(CHECK_INTERVAL_SECONDS, self._settled_seconds)
         movable = {
             state.id: state
             for topic in image.topics_by_id.values()
             for state in topic.partitions
             if may_move(image, state)
         }
-        self._since = {partition: self._since.get(partition, now) for partition in movable}
-        due = [p for p, since in sorted(self._since.items()) if now - since >= self._settled][:MAX_AT_ONCE]
+        self._eligible_since = {partition: self._eligible_since.get(partition, now) for partition in movable}
+        due = [p for p, since in sorted(self._eligible_since.items()) if now - since >= self._settled_seconds][
+            :MAX_ELECTIONS_PER_COMMAND
+        ]
         if not due:
             return None
         return ElectPreferred([LedPartition(*partition, movable[partition].leader_epoch) for partition in due])
 
 
 def may_move(image: MetadataImage, state: PartitionState) -> bool:
-    """Return whether the preferred replica could take over from a different current leader."""
-    first = state.replicas[0]
-    if first in image.fenced or first in image.impaired:
+    """Return whether the preferred replica is eligible to replace a different current leader."""
+    preferred = state.replicas[0]
+    if preferred in image.fenced or preferred in image.impaired:
         return False
-    return state.leader is not None and state.leader != first and first in state.isr
+    return state.leader is not None and state.leader != preferred and preferred in state.isr

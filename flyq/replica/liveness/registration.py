@@ -53,17 +53,21 @@ class Registration:
         self.above = 0
 
     def raised(self, incarnation: int, nonce: bytes, tried: Sequence[tuple[int, bytes]]) -> None:
-        """Use a new incarnation and nonce. The caller must have stored them and `tried` durably."""
+        """Use a new incarnation and nonce.
+
+        `tried` lists the (incarnation, nonce) pairs that this broker may have registered. The caller must have stored
+        all three arguments durably.
+        """
         self._incarnation, self._nonce, self._tried = incarnation, nonce, tried
         self._proposed_at = float("-inf")
 
     def stage(self, image: MetadataImage, now: float) -> Stage:
         """Return the next action, given the local metadata."""
-        known = image.brokers.get(self._broker_id)
-        if known is not None and (known.incarnation, known.nonce) == (self._incarnation, self._nonce):
+        registered = image.brokers.get(self._broker_id)
+        if registered is not None and (registered.incarnation, registered.nonce) == (self._incarnation, self._nonce):
             return Stage.DONE
-        if known is not None and known.incarnation >= self._incarnation:
-            self.above = known.incarnation
+        if registered is not None and registered.incarnation >= self._incarnation:
+            self.above = registered.incarnation
             return Stage.RAISE
         if now - self._proposed_at < AGAIN_SECONDS:
             return Stage.WAIT

@@ -16,19 +16,27 @@ REFUSED_SECONDS = 0.3
 STALE_SECONDS = 4.0
 """Heartbeats are ignored once a broker's metadata has been behind, without advancing, for this long."""
 TICK_SECONDS = 0.1
-AGAIN_SECONDS = 0.5
+RETRY_SECONDS = 0.5
 """The retry interval for a proposal whose effect is not yet in the metadata."""
 
 
 class _Session:
-    """One broker's session, which expires at `until`."""
+    """One broker's session, which expires at `expires_at`."""
 
-    __slots__ = ("applied_index", "behind_since", "incarnation", "proposed_at", "refused_at", "registered", "until")
+    __slots__ = (
+        "applied_index",
+        "behind_since",
+        "expires_at",
+        "incarnation",
+        "proposed_at",
+        "refused_at",
+        "registered_incarnation",
+    )
 
-    def __init__(self, until: float) -> None:
-        self.until = until
+    def __init__(self, expires_at: float) -> None:
+        self.expires_at = expires_at
         self.incarnation = 0
-        self.registered: int | None = None
+        self.registered_incarnation: int | None = None
         """The broker's incarnation in the metadata at the last tick."""
         self.applied_index = 0
         self.behind_since: float | None = None
@@ -45,22 +53,22 @@ class Sessions:
 
     def __init__(self, me: int, now: float) -> None:
         self._me = me
-        self._began = now
-        self._next = now + TICK_SECONDS
+        self._started_at = now
+        self._next_tick_at = now + TICK_SECONDS
         self._sessions: dict[int, _Session] = {}
-        self._fenced_at: dict[int, int] = {}
+        self._fenced_index: dict[int, int] = {}
 
-    def heard(self, broker: int, beat: BrokerHeartbeat, now: float) -> bool:
+    def heard(self, broker: int, heartbeat: BrokerHeartbeat, now: float) -> bool:
         """Record a heartbeat, and return whether to respond. Its incarnation is not checked against the metadata."""
         session = self._session(broker)
-        if beat.incarnation < session.incarnation:
+        if heartbeat.incarnation < session.incarnation:
             return True
-        if (beat.incarnation, beat.applied_index) != (session.incarnation, session.applied_index):
+        if (heartbeat.incarnation, heartbeat.applied_index) != (session.incarnation, session.applied_index):
             session.behind_since = None
         elif session.behind_since is not None and now - session.behind_since >= STALE_SECONDS:
             return False
-        session.incarnation, session.applied_index = beat.incarnation, beat.applied_index
-        session.until, session.refused_at = now + SESSION_SECONDS, None
+        session.incarnation, session.applied_index = heartbeat.incarnation, heartbeat.applied_index
+        session.expires_at, session.refused_at = now + SESSION_SECONDS, None
         return True
 
     def refused(self, broker: int, now: float) -> None:
@@ -72,29 +80,29 @@ class Sessions:
     def _session(self, broker: int) -> _Session:
         session = self._sessions.get(broker)
         if session is None:
-            session = self._sessions[broker] = _Session(self._began + SESSION_SECONDS)
+            session = self._sessions[broker] = _Session(self._started_at + SESSION_SECONDS)
         return session
 
     def tick(self, image: MetadataImage, now: float) -> list[Command]:
         """Check the sessions and return the commands to propose. Call this every `TICK_SECONDS`."""
-        late = max(0.0, now - self._next)
-        self._next = now + TICK_SECONDS
+        pause = max(0.0, now - self._next_tick_at)
+        self._next_tick_at = now + TICK_SECONDS
         commands: list[Command] = []
         for broker in image.brokers.values():
             session = self._session(broker.broker_id)
-            session.until += late
+            session.expires_at += pause
             if session.refused_at is not None:
-                session.refused_at += late
-            if session.registered not in (None, broker.incarnation):
+                session.refused_at += pause
+            if session.registered_incarnation not in (None, broker.incarnation):
                 # A new incarnation has just registered, so it is alive even if no heartbeat has arrived yet.
-                session.until, session.refused_at = max(session.until, now + SESSION_SECONDS), None
-            session.registered = broker.incarnation
+                session.expires_at, session.refused_at = max(session.expires_at, now + SESSION_SECONDS), None
+            session.registered_incarnation = broker.incarnation
             if session.applied_index >= image.index:
                 session.behind_since = None
             else:
-                session.behind_since = now if session.behind_since is None else session.behind_since + late
+                session.behind_since = now if session.behind_since is None else session.behind_since + pause
             command = self._check_session(image, broker, session, now)
-            if command is not None and now - session.proposed_at >= AGAIN_SECONDS:
+            if command is not None and now - session.proposed_at >= RETRY_SECONDS:
                 session.proposed_at = now
                 commands.append(command)
         return commands
@@ -102,14 +110,14 @@ class Sessions:
     def _check_session(
         self, image: MetadataImage, broker: BrokerState, session: _Session, now: float
     ) -> Command | None:
-        gone = session.refused_at is not None and now - session.refused_at >= REFUSED_SECONDS
-        silent = now > session.until or gone
+        refuses_connections = session.refused_at is not None and now - session.refused_at >= REFUSED_SECONDS
+        expired = now > session.expires_at or refuses_connections
         if not broker.fenced:
-            self._fenced_at.pop(broker.broker_id, None)
-            if silent and broker.broker_id != self._me:
+            self._fenced_index.pop(broker.broker_id, None)
+            if expired and broker.broker_id != self._me:
                 return FenceBroker(broker.broker_id, broker.incarnation)
             return None
-        fenced_at = self._fenced_at.setdefault(broker.broker_id, image.index)
-        if silent or session.incarnation != broker.incarnation or session.applied_index < fenced_at:
+        fenced_index = self._fenced_index.setdefault(broker.broker_id, image.index)
+        if expired or session.incarnation != broker.incarnation or session.applied_index < fenced_index:
             return None
         return UnfenceBroker(broker.broker_id, broker.incarnation)

@@ -47,31 +47,31 @@ class CompactionHistory:
         """Return a log's history, which is empty if compaction was never attempted."""
         return self._logs.get(partition_id) or LogHistory()
 
-    def finished(self, partition_id: PartitionId, done: Pass) -> None:
+    def finished(self, partition_id: PartitionId, completed: Pass) -> None:
         """Record a pass whose segments have all been swapped in."""
-        history, report = self._touched(partition_id), done.report
-        for counted in (history, self.total):
-            counted.passes += 1
-            counted.reclaimed_bytes += report.size_before - report.size_after
-            counted.reclaimed_records += report.records_before - report.records_after
-        history.last, history.failed = done, ""
+        history, report = self._count_attempt(partition_id), completed.report
+        for stats in (history, self.total):
+            stats.passes += 1
+            stats.reclaimed_bytes += report.size_before - report.size_after
+            stats.reclaimed_records += report.records_before - report.records_after
+        history.last, history.failed = completed, ""
 
     def failed(self, partition_id: PartitionId, reason: str, now_ms: int, *, attempt: bool = True) -> None:
         """Record a failure. One outside an `attempt` does not count in `ended`, on which requested passes wait."""
-        history = self._touched(partition_id) if attempt else self._logs.setdefault(partition_id, LogHistory())
+        history = self._count_attempt(partition_id) if attempt else self._logs.setdefault(partition_id, LogHistory())
         history.failures += 1
         self.total.failures += 1
         history.failed, history.failed_ms = reason, now_ms
 
     def nothing_to_do(self, partition_id: PartitionId) -> None:
         """Record a requested pass that found nothing to compact."""
-        self._touched(partition_id)
+        self._count_attempt(partition_id)
 
     def keep(self, partition_ids: Collection[PartitionId]) -> None:
         """Drop the histories of all other partitions."""
         self._logs = {p: history for p, history in self._logs.items() if p in partition_ids}
 
-    def _touched(self, partition_id: PartitionId) -> LogHistory:
+    def _count_attempt(self, partition_id: PartitionId) -> LogHistory:
         history = self._logs.setdefault(partition_id, LogHistory())
         history.ended += 1
         return history

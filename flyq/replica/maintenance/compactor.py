@@ -31,15 +31,15 @@ from flyq.storage.log.log import Log
 
 P = ParamSpec("P")
 T = TypeVar("T")
-AGAIN_SECONDS = 60.0
+RETRY_SECONDS = 60.0
 """Retry delay after a log's compaction has failed, for example on a full disk."""
 SLICE_SECONDS = 0.002
 """A pass alternates between working and sleeping for this long. Staying below the 5 ms GIL switch interval keeps the
 event loop responsive: during a pass, a 1 ms timer fired every 2.6 ms instead of every 6.7 ms."""
-LONGEST_REST_SECONDS = 0.05
+MAX_SLEEP_SECONDS = 0.05
 """Caps the sleep after a large batch or a machine suspend."""
 
-_CHANGED = (
+_ABANDONED_MESSAGE = (
     "compaction was abandoned because the log changed or closed, or the disk was full; it is retried in the next round"
 )
 
@@ -68,7 +68,7 @@ class _Candidate(NamedTuple):
     """The log's attempt count when it was selected."""
 
 
-class Running(NamedTuple):
+class RunningPass(NamedTuple):
     """The pass in progress. `began` is monotonic time."""
 
     partition_id: PartitionId
@@ -77,13 +77,16 @@ class Running(NamedTuple):
 
 
 class Compactor:
-    """Call `consider` after each housekeeping round and `stop` before closing the logs, only from the event loop."""
+    """Call `maybe_start_round` after each housekeeping round and `stop` before closing the logs.
+
+    Use this class only from the event loop.
+    """
 
     def __init__(self, context: ReplicaContext, settings: CompactionSettings) -> None:
         self.passes = 0
         """The number of completed passes."""
         self.history = CompactionHistory()
-        self.running: Running | None = None
+        self.running: RunningPass | None = None
         self._context = context
         self._settings = settings
         self._throttle = Throttle(settings.bytes_per_second or None)
@@ -92,8 +95,8 @@ class Compactor:
         self._task: asyncio.Task[None] | None = None
         self._not_before: dict[PartitionId, float] = {}
         self._planned: set[PartitionId] = set()
-        self._asked: dict[PartitionId, Partition] = {}
-        self._attempted: PartitionId | None = None
+        self._requested: dict[PartitionId, Partition] = {}
+        self._current_partition: PartitionId | None = None
         self._stopping = threading.Event()
 
     # -- rounds -------------------------------------------------------------------------------------------
@@ -107,21 +110,23 @@ class Compactor:
         """Return each log's compaction backlog, or the error that prevented computing it."""
         now_ms = self._context.clock.wall_ms()
 
-        def look() -> list[CompactionBacklog | FlyqError]:
-            return [_outlook(partition.log, now_ms) for partition in partitions]
+        def compute_backlogs() -> list[CompactionBacklog | FlyqError]:
+            return [_backlog_or_error(partition.log, now_ms) for partition in partitions]
 
-        return await self._context.run(look)
+        return await self._context.run(compute_backlogs)
 
     def is_queued(self, partition_id: PartitionId) -> bool:
         """Return whether the log is being compacted or is queued in the current round."""
-        return partition_id in self._asked or partition_id in self._planned or partition_id == self._attempted
+        return (
+            partition_id in self._requested or partition_id in self._planned or partition_id == self._current_partition
+        )
 
     def retry_seconds(self, partition_id: PartitionId) -> float:
         """Return the remaining retry delay after a failed compaction, or 0.0."""
         return max(0.0, self._not_before.get(partition_id, 0.0) - self._loop.time())
 
     def seconds_since(self, began: float) -> float:
-        """Return the seconds elapsed since a `Running.began` time."""
+        """Return the seconds elapsed since a `RunningPass.began` time."""
         return self._context.clock.monotonic() - began
 
     def bandwidth_is_used_up(self) -> bool:
@@ -136,29 +141,29 @@ class Compactor:
         """
         if self._stopping.is_set():
             raise BrokerShuttingDown
-        self._asked[partition.id] = partition
+        self._requested[partition.id] = partition
         if self._task is None or self._task.done():
             self._task = self._loop.create_task(self._round(()), name="flyq-compaction")
-        return self.history.of(partition.id).ended + 1 + (self._attempted == partition.id)
+        return self.history.of(partition.id).ended + 1 + (self._current_partition == partition.id)
 
-    def consider(self, partitions: Collection[Partition]) -> None:
+    def maybe_start_round(self, partitions: Collection[Partition]) -> None:
         """Start a round for the logs that may need compacting or trimming, unless one is running."""
         self.history.keep({partition.id for partition in partitions})
         if self._stopping.is_set() or (self._task is not None and not self._task.done()):
             return
         now = self._loop.time()
-        self._not_before = {p: at for p, at in self._not_before.items() if at > now}
-        found = [
+        self._not_before = {p: retry_at for p, retry_at in self._not_before.items() if retry_at > now}
+        compactable = [
             partition
             for partition in partitions
             if partition.config.compacts
             and len(partition.log.segments) > 1
             and partition.id not in self._not_before
-            and not partition.is_being_copied
+            and not partition.is_replicating_to_new_replica
         ]
         trims = [p for p in partitions if p.log.may_trim and p.id not in self._not_before]
-        if found or trims:
-            self._task = self._loop.create_task(self._round(found, trims), name="flyq-compaction")
+        if compactable or trims:
+            self._task = self._loop.create_task(self._round(compactable, trims), name="flyq-compaction")
 
     async def idle(self) -> None:
         """Wait for the current round to end."""
@@ -175,37 +180,37 @@ class Compactor:
 
     async def _round(self, partitions: Iterable[Partition], trims: Iterable[Partition] = ()) -> None:
         for partition in trims:
-            await self._guarded(partition, self._trim(partition))
-        await self._do_asked()
-        wanted: list[_Candidate] = []
+            await self._catch_errors(partition, self._trim(partition))
+        await self._run_requested()
+        candidates: list[_Candidate] = []
         for partition in partitions:
             ended = self.history.of(partition.id).ended
-            ratio, segments = await self._guarded(partition, self._look(partition)) or (0.0, 0)
+            ratio, segments = await self._catch_errors(partition, self._look(partition)) or (0.0, 0)
             if segments:
-                wanted.append(_Candidate(ratio, partition, segments, ended))
-        self._planned = {one.partition.id for one in wanted}
+                candidates.append(_Candidate(ratio, partition, segments, ended))
+        self._planned = {candidate.partition.id for candidate in candidates}
         try:
-            for _, partition, segments, ended in sorted(wanted, key=lambda w: -w.ratio):
-                await self._do_asked()
+            for _, partition, segments, ended in sorted(candidates, key=lambda w: -w.ratio):
+                await self._run_requested()
                 self._planned.discard(partition.id)
                 if ended == self.history.of(partition.id).ended:  # otherwise a requested pass came first
                     await self._attempt(partition, self._compact(partition, segments))
-            await self._do_asked()
+            await self._run_requested()
         finally:
             self._planned = set()
 
-    async def _do_asked(self) -> None:
-        while self._asked:
-            partition = self._asked.pop(next(iter(self._asked)))
+    async def _run_requested(self) -> None:
+        while self._requested:
+            partition = self._requested.pop(next(iter(self._requested)))
             await self._attempt(partition, self._on_demand(partition))
 
     async def _attempt(self, partition: Partition, work: Awaitable[None]) -> None:
         """Run one attempt, which the log's history counts whatever its outcome."""
-        self._attempted = partition.id
+        self._current_partition = partition.id
         try:
-            await self._guarded(partition, work)
+            await self._catch_errors(partition, work)
         finally:
-            self._attempted = self.running = None
+            self._current_partition = self.running = None
 
     async def _on_demand(self, partition: Partition) -> None:
         view = await self._view(partition, self._context.clock.wall_ms())
@@ -214,19 +219,19 @@ class Compactor:
         else:
             self.history.nothing_to_do(partition.id)
 
-    async def _guarded(self, partition: Partition, work: Awaitable[T]) -> T | None:
+    async def _catch_errors(self, partition: Partition, work: Awaitable[T]) -> T | None:
         """Await `work`. Record an error and return None, so that other logs proceed."""
         name = f"{partition.topic}-{partition.id.partition}"
         try:
             return await work
         except (Abandoned, LogClosed):
-            self._failed(partition, _CHANGED)
+            self._failed(partition, _ABANDONED_MESSAGE)
             return None
         except StorageFailed as error:
             self._context.on_fatal(error)
             reason = error.message
         except CorruptLog as error:
-            partition.met_damage(error)
+            partition.report_corruption(error)
             reason = error.message
         except FlyqError as error:
             _log.warning("compaction of %s failed: %s", name, error.message)
@@ -235,11 +240,11 @@ class Compactor:
             _log.exception("compaction of %s failed", name)
             reason = repr(error)
         self._failed(partition, reason)
-        self._not_before[partition.id] = self._loop.time() + AGAIN_SECONDS
+        self._not_before[partition.id] = self._loop.time() + RETRY_SECONDS
         return None
 
     def _failed(self, partition: Partition, reason: str) -> None:
-        attempt = self._attempted == partition.id
+        attempt = self._current_partition == partition.id
         self.history.failed(partition.id, reason, self._context.clock.wall_ms(), attempt=attempt)
 
     async def _run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -257,7 +262,7 @@ class Compactor:
         # Releasing the disk reserve stops all appends, so it is used only if a full disk has already stopped them.
         prepared = await (context.run_freeing(job, self._run) if context.disk_full else self._run(job))
         if prepared is not None and not await partition.swap(prepared):
-            self._not_before[partition.id] = self._loop.time() + AGAIN_SECONDS
+            self._not_before[partition.id] = self._loop.time() + RETRY_SECONDS
             raise Abandoned
 
     async def _view(self, partition: Partition, now_ms: int) -> CompactionView:
@@ -273,7 +278,7 @@ class Compactor:
     async def _compact(self, partition: Partition, segments: int) -> None:
         log, clock = partition.log, self._context.clock
         began = clock.monotonic()
-        done = await self._run(
+        compaction = await self._run(
             log.begin_compaction,
             segments,
             clock.wall_ms(),
@@ -282,53 +287,53 @@ class Compactor:
             pace=self._pace(log),
             keep_tombstones=partition.keeps_tombstones,
         )
-        self.running = Running(partition.id, done.report, began)
-        await self._run(done.learn)
-        rewritten = done.rewrite()
+        self.running = RunningPass(partition.id, compaction.report, began)
+        await self._run(compaction.learn)
+        rewritten = compaction.rewrite()
         while (prepared := await self._run(next, rewritten, None)) is not None:
             if not await partition.swap(prepared):
                 raise Abandoned
-        await self._run(log.compacted, done, clock.wall_ms())
+        await self._run(log.compacted, compaction, clock.wall_ms())
         self.passes += 1
         seconds = clock.monotonic() - began
-        self.history.finished(partition.id, Pass(clock.wall_ms(), seconds, done.report))
-        _tell(partition, done, seconds)
+        self.history.finished(partition.id, Pass(clock.wall_ms(), seconds, compaction.report))
+        _log_pass(partition, compaction, seconds)
 
     def _pace(self, log: Log) -> Callable[[int], None]:
         """Return the throttling callback that a pass calls in its thread after every read or write."""
         clock, throttle, stopping = self._context.clock, self._throttle, self._stopping
-        rested = clock.monotonic()
+        last_slept_at = clock.monotonic()
 
         def pace(size: int) -> None:
-            nonlocal rested
+            nonlocal last_slept_at
             if stopping.is_set() or log.closed:
                 raise Abandoned
             now = clock.monotonic()
-            rest = min(now - rested, LONGEST_REST_SECONDS)
-            wait = max(throttle.wait_until(now) - now, rest if rest >= SLICE_SECONDS else 0.0)
+            worked = min(now - last_slept_at, MAX_SLEEP_SECONDS)
+            wait = max(throttle.wait_until(now) - now, worked if worked >= SLICE_SECONDS else 0.0)
             throttle.take(size)
             if wait > 0:
                 if stopping.wait(wait):
                     raise Abandoned
-                rested = clock.monotonic()
+                last_slept_at = clock.monotonic()
 
         return pace
 
 
-def _outlook(log: Log, now_ms: int) -> CompactionBacklog | FlyqError:
+def _backlog_or_error(log: Log, now_ms: int) -> CompactionBacklog | FlyqError:
     try:
         return log.compaction_backlog(now_ms)
     except FlyqError as error:
         return error
 
 
-def _tell(partition: Partition, done: CompactionPass, seconds: float) -> None:
-    report: PassReport = done.report
+def _log_pass(partition: Partition, compaction: CompactionPass, seconds: float) -> None:
+    report: PassReport = compaction.report
     _log.info(
         "compacted %s-%d up to offset %d: kept %d of %d records, rewrote %d segments (%s) as %d (%s) in %.1f s",
         partition.topic,
         partition.id.partition,
-        done.below,
+        compaction.below,
         report.records_after,
         report.records_before,
         report.segments_before,

@@ -17,8 +17,8 @@ HOUSEKEEPING_SECONDS = 5.0
 CHECKPOINT_SECONDS = 60.0
 
 
-async def run_housekeeping(context: ReplicaContext, seconds: float, a_round: Callable[[], Awaitable[None]]) -> None:
-    """Call `a_round` after each pause of `seconds`, or on request, and checkpoint periodically, until cancelled."""
+async def run_housekeeping(context: ReplicaContext, seconds: float, run_round: Callable[[], Awaitable[None]]) -> None:
+    """Call `run_round` after each pause of `seconds`, or on request, and checkpoint periodically, until cancelled."""
     loop = asyncio.get_running_loop()
     checkpoint_due = loop.time() + CHECKPOINT_SECONDS
     while True:
@@ -26,7 +26,7 @@ async def run_housekeeping(context: ReplicaContext, seconds: float, a_round: Cal
             async with asyncio.timeout(seconds):
                 await context.maintenance_requested.wait()
         context.maintenance_requested.clear()
-        await a_round()
+        await run_round()
         if loop.time() >= checkpoint_due:
             checkpoint_due = loop.time() + CHECKPOINT_SECONDS
             await _checkpoint(context)

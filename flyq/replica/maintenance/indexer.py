@@ -27,15 +27,15 @@ from flyq.storage.log.log import Log
 
 IDLE_SECONDS = 0.25
 """Interval for polling for new records."""
-SURVEY_SECONDS = 1.0
+SCAN_SECONDS = 1.0
 """Interval for finding the partitions with indexed fields. A broker may have thousands, mostly without any."""
-CLEANED_AT_ONCE = 50
-"""Partitions without indexed fields that one survey checks for leftover index files."""
-TURN_SECONDS = 0.2
+MAX_CLEANUPS_PER_SCAN = 50
+"""Partitions without indexed fields that one scan checks for leftover index files."""
+TIME_SLICE_SECONDS = 0.2
 """Time spent on one log before moving to the next."""
-REST = 2.0
+SLEEP_RATIO = 2.0
 """Sleep time as a multiple of work time. Indexing competes for the GIL with produce requests, which have priority."""
-AGAIN_SECONDS = 30.0
+RETRY_SECONDS = 30.0
 """Retry delay after indexing a log has failed, for example on a full disk."""
 
 _log = logging.getLogger("flyq.replica")
@@ -67,7 +67,7 @@ class Indexer:
         self._pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="flyq-index")
         self._task: asyncio.Task[None] | None = None
         self._not_before: dict[PartitionId, float] = {}
-        self._settled: dict[PartitionId, object] = {}
+        self._indexed_state: dict[PartitionId, object] = {}
 
     def start(self, partitions: Callable[[], Iterable[Partition]]) -> None:
         """Index the partitions in the background until `stop` is called."""
@@ -84,33 +84,33 @@ class Indexer:
 
     async def _run(self, partitions: Callable[[], Iterable[Partition]]) -> None:
         chosen: list[Partition] = []
-        survey_due = self._loop.time()
+        next_scan_at = self._loop.time()
         while True:
-            if self._loop.time() >= survey_due:
-                chosen = self._survey(list(partitions()))
-                survey_due = self._loop.time() + SURVEY_SECONDS
+            if self._loop.time() >= next_scan_at:
+                chosen = self._select_partitions(list(partitions()))
+                next_scan_at = self._loop.time() + SCAN_SECONDS
             worked = False
             for partition in chosen:
                 if self._is_due(partition):
-                    worked |= await self._turn(partition)
+                    worked |= await self._index_partition(partition)
             if not worked:
                 await asyncio.sleep(IDLE_SECONDS)
 
-    def _survey(self, served: Sequence[Partition]) -> list[Partition]:
+    def _select_partitions(self, served: Sequence[Partition]) -> list[Partition]:
         """Return the partitions that have indexed fields or may have leftover index files."""
-        here = {partition.id for partition in served}
-        self.lookups.keep_only(here)
-        for gone in self._settled.keys() - here:
-            del self._settled[gone]
+        served_ids = {partition.id for partition in served}
+        self.lookups.keep_only(served_ids)
+        for removed in self._indexed_state.keys() - served_ids:
+            del self._indexed_state[removed]
         indexed = [partition for partition in served if partition.config.index_secondary]
-        without = (p for p in served if not p.config.index_secondary and self._is_due(p))
-        return [*indexed, *islice(without, CLEANED_AT_ONCE)]
+        unindexed = (p for p in served if not p.config.index_secondary and self._is_due(p))
+        return [*indexed, *islice(unindexed, MAX_CLEANUPS_PER_SCAN)]
 
     def _is_due(self, partition: Partition) -> bool:
         """Return whether the partition has changed since its index last caught up, and may be indexed now."""
         if partition.replica.damage is not None:
             return False
-        if self._settled.get(partition.id) == self._state_of(partition.log):
+        if self._indexed_state.get(partition.id) == self._state_of(partition.log):
             if partition.config.index_secondary:
                 self.lookups.index_of(partition.log).caught_up()
             return False
@@ -124,14 +124,17 @@ class Indexer:
         changes = index.changes if index is not None else 0
         return id(log), fields, log.log_start_offset, log.high_watermark, changes
 
-    async def _turn(self, partition: Partition) -> bool:
-        """Index one log for up to `TURN_SECONDS`, and return whether work remains. Errors affect only this index."""
+    async def _index_partition(self, partition: Partition) -> bool:
+        """Index one log for up to `TIME_SLICE_SECONDS`, and return whether work remains.
+
+        Errors affect only this index.
+        """
         name, log = f"{partition.topic}-{partition.id.partition}", partition.log
         try:
             index = self.lookups.index_of(log)
-            more, state = await self._loop.run_in_executor(self._pool, self._work, log, index)
+            more, state = await self._loop.run_in_executor(self._pool, self._index_in_worker, log, index)
             if not more:
-                self._settled[partition.id] = state
+                self._indexed_state[partition.id] = state
             if not log.config.index_secondary:
                 self.lookups.indexes.pop(partition.id, None)
             return more
@@ -139,23 +142,23 @@ class Indexer:
             return False
         except CorruptLog as error:
             _log.warning("indexing of %s failed: %s", name, error.message)
-            partition.met_damage(error)
+            partition.report_corruption(error)
         except (FlyqError, OSError) as error:
-            _log.warning("indexing of %s is paused for %.0f s: %s", name, AGAIN_SECONDS, error)
+            _log.warning("indexing of %s is paused for %.0f s: %s", name, RETRY_SECONDS, error)
         except Exception:
             _log.exception("indexing of %s failed", name)
-        self._not_before[partition.id] = self._loop.time() + AGAIN_SECONDS
+        self._not_before[partition.id] = self._loop.time() + RETRY_SECONDS
         return False
 
-    def _work(self, log: Log, index: PartitionIndex) -> tuple[bool, object]:
+    def _index_in_worker(self, log: Log, index: PartitionIndex) -> tuple[bool, object]:
         """Index in the worker thread. Return whether work remains, and the log state before the last step."""
         clock, pace = (
             self._context.clock,
-            IoThrottle(self._context.clock, log, self.lookups.stopping, self._throttle, REST),
+            IoThrottle(self._context.clock, log, self.lookups.stopping, self._throttle, SLEEP_RATIO),
         )
         for problem in index.configure(index_fields(log.config.index_secondary)):
             _log.warning("discarding an index file, which will be rebuilt: %s", problem)
-        end, more = clock.monotonic() + TURN_SECONDS, True
+        end, more = clock.monotonic() + TIME_SLICE_SECONDS, True
         while more and clock.monotonic() < end:
             state = self._state_of(log)
             more = index.step(pace)

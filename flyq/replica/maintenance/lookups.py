@@ -23,14 +23,14 @@ from flyq.storage.log.log import Log
 
 LOOKUP_SECONDS = 2.0
 """Time limit for one lookup. Its response says where to resume."""
-AT_ONCE = 2
-MOST_WAITING = 64
+LOOKUP_THREADS = 2
+MAX_QUEUED_LOOKUPS = 64
 """Lookups that may wait for a thread. Further ones fail with `BrokerBusy`."""
 MAPPED_FILES = 256
 """Index files that stay mapped."""
 SLICE_SECONDS = 0.002
 """Work time between sleeps. Shorter than the GIL switch interval, so that the event loop waits less."""
-LONGEST_REST_SECONDS = 0.05
+MAX_WORKED_SECONDS = 0.05
 CHECK_SECONDS = 5.0
 """Approximate time limit for one verification request."""
 
@@ -45,32 +45,37 @@ class Stopped(Exception):
 class IoThrottle:
     """Paces a worker thread, which calls it with the number of bytes just read or written.
 
-    The call sleeps for `rest` times the time worked, or longer if `throttle` requires it. Raises `Stopped`.
+    The call sleeps for `sleep_ratio` times the time worked, or longer if `throttle` requires it. Raises `Stopped`.
     """
 
     def __init__(
-        self, clock: Clock, log: Log, stopping: threading.Event, throttle: Throttle | None = None, rest: float = 1.0
+        self,
+        clock: Clock,
+        log: Log,
+        stopping: threading.Event,
+        throttle: Throttle | None = None,
+        sleep_ratio: float = 1.0,
     ) -> None:
-        self._rest = rest
+        self._sleep_ratio = sleep_ratio
         self._clock = clock
         self._log = log
         self._stopping = stopping
         self._throttle = throttle
-        self._rested = clock.monotonic()
+        self._last_slept_at = clock.monotonic()
 
     def __call__(self, size: int) -> None:
         if self._stopping.is_set() or self._log.closed:
             raise Stopped
         now = self._clock.monotonic()
-        worked = min(now - self._rested, LONGEST_REST_SECONDS)
-        wait = worked * self._rest if worked >= SLICE_SECONDS else 0.0
+        worked = min(now - self._last_slept_at, MAX_WORKED_SECONDS)
+        wait = worked * self._sleep_ratio if worked >= SLICE_SECONDS else 0.0
         if self._throttle is not None:
             wait = max(wait, self._throttle.wait_until(now) - now)
             self._throttle.take(size)
         if wait > 0:
             if self._stopping.wait(wait):
                 raise Stopped
-            self._rested = self._clock.monotonic()
+            self._last_slept_at = self._clock.monotonic()
 
 
 class Lookups:
@@ -83,22 +88,22 @@ class Lookups:
         self._clock = clock
         self._cache = FileCache(MAPPED_FILES)
         self._loop = asyncio.get_running_loop()
-        self._pool = ThreadPoolExecutor(max_workers=AT_ONCE, thread_name_prefix="flyq-lookup")
-        self._checker = ThreadPoolExecutor(max_workers=1, thread_name_prefix="flyq-index-check")
+        self._pool = ThreadPoolExecutor(max_workers=LOOKUP_THREADS, thread_name_prefix="flyq-lookup")
+        self._verify_pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="flyq-index-check")
         self._in_flight = 0
 
     def index_of(self, log: Log) -> PartitionIndex:
         """Return a log's index, creating a new one if the partition's log was replaced."""
         partition = log.identity.partition_id
-        known = self.indexes.get(partition)
-        if known is None or known.log is not log:
-            known = self.indexes[partition] = PartitionIndex(self._fs, log, self._cache, self._clock)
-        return known
+        index = self.indexes.get(partition)
+        if index is None or index.log is not log:
+            index = self.indexes[partition] = PartitionIndex(self._fs, log, self._cache, self._clock)
+        return index
 
     def keep_only(self, partitions: set[PartitionId]) -> None:
         """Drop the indexes of all other partitions, which are no longer served."""
-        for gone in self.indexes.keys() - partitions:
-            del self.indexes[gone]
+        for removed in self.indexes.keys() - partitions:
+            del self.indexes[removed]
 
     @property
     def memory(self) -> int:
@@ -107,7 +112,7 @@ class Lookups:
 
     async def look_up(self, log: Log, query: Query) -> Found:
         """See `search`. Raises `BrokerBusy`, `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
-        if self._in_flight >= MOST_WAITING + AT_ONCE:
+        if self._in_flight >= MAX_QUEUED_LOOKUPS + LOOKUP_THREADS:
             raise BrokerBusy(f"too many lookups are in flight ({self._in_flight}); retry with backoff")
         index = self.index_of(log)
         self._in_flight += 1
@@ -120,7 +125,7 @@ class Lookups:
         """See `check_field`. Raises `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
         index = self.index_of(log)
         return await self._run(
-            self._checker, CHECK_SECONDS, log, lambda *pace: check_field(index, field, offset, *pace)
+            self._verify_pool, CHECK_SECONDS, log, lambda *pace: check_field(index, field, offset, *pace)
         )
 
     async def _run(
@@ -148,4 +153,4 @@ class Lookups:
         """Abandon the work in flight. Call this before closing the logs."""
         self.stopping.set()
         await asyncio.to_thread(self._pool.shutdown)
-        await asyncio.to_thread(self._checker.shutdown)
+        await asyncio.to_thread(self._verify_pool.shutdown)

@@ -28,7 +28,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 ROUND_SECONDS = 60.0
 """Interval for finding due segments and saving progress, which bounds the work that a crash repeats."""
-REST = 4.0
+SLEEP_RATIO = 4.0
 """Sleep time as a multiple of work time. High, because all other work has priority."""
 
 _log = logging.getLogger("flyq.replica")
@@ -71,11 +71,11 @@ class Scrubber:
         try:
             while True:
                 try:
-                    worked = await self.round(partitions())
+                    verified = await self.round(partitions())
                 except Exception:
-                    _log.exception("scrub")
-                    worked = 0
-                if not worked:
+                    _log.exception("a scrub round failed")
+                    verified = 0
+                if not verified:
                     await asyncio.sleep(pause)
         finally:
             self._stopping.set()
@@ -88,15 +88,15 @@ class Scrubber:
         """
         served = {partition.id: partition for partition in partitions if not partition.damage}
         clock, verified = self._context.clock, 0
-        until = clock.monotonic() + ROUND_SECONDS
+        deadline = clock.monotonic() + ROUND_SECONDS
         logs = {partition_id: partition.log for partition_id, partition in served.items()}
-        self._times = times = await self._in_thread(self._look, logs)
+        self._times = times = await self._in_thread(self._verification_times, logs)
         for segment in await self._in_thread(due, times, clock.wall_ms(), self._settings.interval_ms):
             partition = served[segment.partition_id]
             if not partition.damage and await self._verify(partition, segment):
                 times[segment] = clock.wall_ms()
                 verified += 1
-            if clock.monotonic() >= until:
+            if clock.monotonic() >= deadline:
                 break
         if verified:
             await self._in_thread(self._save, times)
@@ -108,7 +108,7 @@ class Scrubber:
     async def _verify(self, partition: Partition, segment: SealedSegment) -> bool:
         """Return whether the segment was verified as intact. Errors are handled here, so other segments proceed."""
         log = partition.log
-        pace = IoThrottle(self._context.clock, log, self._stopping, self._throttle, REST)
+        pace = IoThrottle(self._context.clock, log, self._stopping, self._throttle, SLEEP_RATIO)
 
         def read(size: int) -> None:
             self.read_bytes += size
@@ -121,7 +121,7 @@ class Scrubber:
         except CorruptLog as error:
             _log.warning("scrub of %s-%d: %s", partition.topic, partition.id.partition, error.message)
             if partition.log is log:  # otherwise the log was set aside in the meantime
-                partition.met_damage(error)
+                partition.report_corruption(error)
         except StorageFailed as error:
             self._context.on_fatal(error)
         except FlyqError as error:
@@ -132,15 +132,17 @@ class Scrubber:
 
     # -- in the thread ----------------------------------------------------------------------------------------
 
-    def _look(self, logs: Mapping[PartitionId, Log]) -> dict[SealedSegment, int]:
+    def _verification_times(self, logs: Mapping[PartitionId, Log]) -> dict[SealedSegment, int]:
         """Return the last verification time of each sealed segment that currently exists."""
         before = self._load() if self._times is None else self._times
         now_ms, times = self._context.clock.wall_ms(), {}
         for partition_id, log in logs.items():
             for info in log.segments[:-1]:
                 segment = SealedSegment(partition_id, info.base_offset)
-                known = before.get(segment)
-                times[segment] = min(now_ms, self._written_ms(log, info.base_offset) if known is None else known)
+                verified_ms = before.get(segment)
+                times[segment] = min(
+                    now_ms, self._written_ms(log, info.base_offset) if verified_ms is None else verified_ms
+                )
         return times
 
     def _written_ms(self, log: Log, base_offset: int) -> int:

@@ -41,7 +41,7 @@ class SecondaryIndexes:
         try:
             return await self._lookups.look_up(partition.log, query)
         except CorruptLog as error:
-            partition.met_damage(error)
+            partition.report_corruption(error)
             raise
 
     async def verify(self, partition_id: PartitionId, field: IndexField, offset: int) -> tuple[list[IndexGap], int]:
@@ -53,7 +53,7 @@ class SecondaryIndexes:
         try:
             return await self._lookups.verify(partition.log, field, offset)
         except CorruptLog as error:
-            partition.met_damage(error)
+            partition.report_corruption(error)
             raise
 
     def rebuild(self, partition_id: PartitionId, fields: Collection[str]) -> int:

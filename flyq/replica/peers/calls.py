@@ -26,15 +26,15 @@ class Method(IntEnum):
     PROPOSE = 2
     """Propose a metadata command to the Raft leader."""
     BARRIER = 3
-    """Ask the Raft leader for an index that covers everything committed so far."""
+    """Request from the Raft leader an index that covers everything committed so far."""
     FORWARD = 4
     """Forward a client's request to the leader of its partitions."""
     WAIT_SERVING = 5
     """Wait until those of the given partitions that the receiver leads accept writes."""
     COMPARE_METADATA = 6
-    """Ask a voter for the checksum of its metadata at an index (M13)."""
+    """Request from a voter the checksum of its metadata at an index (M13)."""
     DESCRIBE_QUORUM = 7
-    """Ask the Raft leader for the progress of each voter and observer."""
+    """Request from the Raft leader the progress of each voter and observer."""
 
 
 class Quota:
@@ -45,7 +45,7 @@ class Quota:
         self.size = 0
 
     def take(self, size: int) -> bool:
-        """Reserve room for a call, and return whether it fits. A call of any size fits if it is the only one."""
+        """Reserve quota for a call, and return whether it fits. A call of any size fits if it is the only one."""
         if self.count >= MAX_PEER_CALLS or (self.count and self.size + size > MAX_PEER_CALL_BYTES):
             return False
         self.count += 1
@@ -53,7 +53,7 @@ class Quota:
         return True
 
     def give(self, size: int) -> None:
-        """Release the room of a finished call."""
+        """Release the quota of a finished call."""
         self.count -= 1
         self.size -= size
 
@@ -61,7 +61,7 @@ class Quota:
 class _Call(NamedTuple):
     peer: int
     size: int
-    answer: asyncio.Future[Response]
+    future: asyncio.Future[Response]
 
 
 class InFlightCalls:
@@ -71,7 +71,7 @@ class InFlightCalls:
         self._make_future = make_future
         self._calls: dict[int, _Call] = {}
         self._quotas: dict[int, Quota] = {}
-        self._last = 0
+        self._last_correlation = 0
 
     def __len__(self) -> int:
         return len(self._calls)
@@ -80,36 +80,36 @@ class InFlightCalls:
         """Register a call of `size` bytes, or raise `BrokerBusy`. After success, the caller must call `end`."""
         if not self._quotas.setdefault(peer, Quota()).take(size):
             raise BrokerBusy(f"too many requests to broker {peer} are in flight; retry with backoff")
-        self._last = self._last % 0xFFFFFFFF + 1
-        while self._last in self._calls:
-            self._last = self._last % 0xFFFFFFFF + 1
+        self._last_correlation = self._last_correlation % 0xFFFFFFFF + 1
+        while self._last_correlation in self._calls:
+            self._last_correlation = self._last_correlation % 0xFFFFFFFF + 1
         future = self._make_future()
-        self._calls[self._last] = _Call(peer, size, future)
-        return self._last, future
+        self._calls[self._last_correlation] = _Call(peer, size, future)
+        return self._last_correlation, future
 
     def end(self, correlation: int) -> None:
         """Forget a call. A later response to it is dropped."""
         call = self._calls.pop(correlation)
         self._quotas[call.peer].give(call.size)
-        if call.answer.done() and not call.answer.cancelled():
-            call.answer.exception()  # if the caller was cancelled, asyncio would log it as never retrieved
-        call.answer.cancel()
+        if call.future.done() and not call.future.cancelled():
+            call.future.exception()  # if the caller was cancelled, asyncio would log it as never retrieved
+        call.future.cancel()
 
     def answered(self, peer: int, correlation: int, outcome: Response | FlyqError) -> None:
         """Complete a call. A response that matches no call in flight to `peer` is ignored."""
         call = self._calls.get(correlation)
-        if call is None or call.peer != peer or call.answer.done():
+        if call is None or call.peer != peer or call.future.done():
             return
         if isinstance(outcome, FlyqError):
-            call.answer.set_exception(outcome)
+            call.future.set_exception(outcome)
         else:
-            call.answer.set_result(outcome)
+            call.future.set_result(outcome)
 
     def lost(self, peer: int) -> None:
         """Fail the calls to a disconnected peer with `OutcomeUnknown`."""
         for call in self._calls.values():
-            if call.peer == peer and not call.answer.done():
-                call.answer.set_exception(
+            if call.peer == peer and not call.future.done():
+                call.future.set_exception(
                     OutcomeUnknown(
                         f"the connection to broker {peer} closed before it responded; the request may have taken effect"
                     )

@@ -144,8 +144,8 @@ class PeerNetwork:
         self._transport = transport
         self._receiver: PeerReceiver | None = None
         self._calls = InFlightCalls(lambda: asyncio.get_running_loop().create_future())
-        self._served: dict[int, Quota] = {}
-        self._links: dict[int, int] = {}  # per peer, a number that changes on every connect and disconnect
+        self._incoming_quotas: dict[int, Quota] = {}
+        self._connection_ids: dict[int, int] = {}  # per peer, a number that changes on every connect and disconnect
         self._tasks: set[asyncio.Future[Any]] = set()
         self._stopped = False
 
@@ -222,14 +222,14 @@ class PeerNetwork:
         if self._stopped or not self._transport.connected(peer):
             raise BrokerUnreachable(f"broker {self.me} has no connection to broker {peer}; nothing was sent")
         size = len(body) + sum(map(len, payload))
-        correlation, answer = self._calls.begin(peer, size)
+        correlation, response = self._calls.begin(peer, size)
         try:
             if not self._transport.send_parts(peer, encode_message(PeerKind.CALL, correlation, method, body, payload)):
                 if not self._transport.connected(peer):
                     raise BrokerUnreachable(f"broker {peer} just disconnected; nothing was sent")
                 raise BrokerBusy(f"the send queue for broker {peer} is full; retry with backoff")
             async with asyncio.timeout(timeout):
-                return await answer
+                return await response
         except TimeoutError:
             raise RequestTimedOut(
                 f"broker {peer} did not respond within {timeout:g} s; the request may have taken effect"
@@ -245,19 +245,19 @@ class PeerNetwork:
 
     def peer_connected(self, peer: int, hello: Hello) -> None:
         """See `transport.Receiver`."""
-        self._links[peer] = self._links.get(peer, 0) + 1
-        self._receiving.peer_connected(peer)
+        self._connection_ids[peer] = self._connection_ids.get(peer, 0) + 1
+        self._started_receiver.peer_connected(peer)
 
     def peer_lost(self, peer: int) -> None:
         """See `transport.Receiver`."""
-        self._links[peer] += 1
+        self._connection_ids[peer] += 1
         self._calls.lost(peer)
-        self._receiving.peer_lost(peer)
+        self._started_receiver.peer_lost(peer)
 
     def peer_refused(self, peer: int) -> None:
         """Report that `peer` refused a connection attempt."""
         if not self._stopped:
-            self._receiving.peer_refused(peer)
+            self._started_receiver.peer_refused(peer)
 
     def peer_message(self, peer: int, body: bytes | memoryview) -> None:
         """See `transport.Receiver`."""
@@ -266,7 +266,7 @@ class PeerNetwork:
             frame = decode_frame(message.head, message.payload)
             if frame.sender != peer:
                 raise InvalidRequest(f"a frame with sender id {frame.sender} came from broker {peer}")
-            self._receiving.peer_frame(peer, frame)
+            self._started_receiver.peer_frame(peer, frame)
         elif message.kind is PeerKind.CALL:
             self._serve(peer, message)
         elif message.kind is PeerKind.ANSWER:
@@ -275,54 +275,60 @@ class PeerNetwork:
             self._calls.answered(peer, message.correlation, decode_error(message.head))
 
     @property
-    def _receiving(self) -> PeerReceiver:
+    def _started_receiver(self) -> PeerReceiver:
         assert self._receiver is not None
         return self._receiver
 
     # -- incoming calls -----------------------------------------------------------------------------------------
 
     def _serve(self, peer: int, message: PeerMessage) -> None:
-        link, size = self._links[peer], len(message.head) + len(message.payload)
+        connection_id, size = self._connection_ids[peer], len(message.head) + len(message.payload)
         if self._stopped:
-            self._answer(peer, link, message, BrokerShuttingDown())
+            self._respond(peer, connection_id, message, BrokerShuttingDown())
             return
-        quota = self._served.setdefault(peer, Quota())
+        quota = self._incoming_quotas.setdefault(peer, Quota())
         if not quota.take(size):
-            self._answer(
+            self._respond(
                 peer,
-                link,
+                connection_id,
                 message,
                 BrokerBusy("too many requests from the calling broker are in flight; nothing was changed"),
             )
             return
         try:
-            call = self._receiving.peer_call(peer, message.method, message.head, message.payload)
+            call = self._started_receiver.peer_call(peer, message.method, message.head, message.payload)
         except Exception as error:
             quota.give(size)
-            self._answer(peer, link, message, error)
+            self._respond(peer, connection_id, message, error)
             return
         task = asyncio.ensure_future(call)
         self._tasks.add(task)
-        task.add_done_callback(partial(self._served_one, peer, link, message._replace(payload=_NOTHING), quota, size))
+        task.add_done_callback(
+            partial(self._on_call_done, peer, connection_id, message._replace(payload=_EMPTY_PAYLOAD), quota, size)
+        )
 
-    def _served_one(
-        self, peer: int, link: int, message: PeerMessage, quota: Quota, size: int, task: asyncio.Future[Any]
+    def _on_call_done(
+        self, peer: int, connection_id: int, message: PeerMessage, quota: Quota, size: int, task: asyncio.Future[Any]
     ) -> None:
         self._tasks.discard(task)
         quota.give(size)
         if task.cancelled():
-            self._answer(peer, link, message, BrokerShuttingDown())
+            self._respond(peer, connection_id, message, BrokerShuttingDown())
         elif (error := task.exception()) is not None:
-            self._answer(peer, link, message, error)
+            self._respond(peer, connection_id, message, error)
         else:
-            self._answer(peer, link, message, task.result())
+            self._respond(peer, connection_id, message, task.result())
 
-    def _answer(
-        self, peer: int, link: int, message: PeerMessage, result: tuple[bytes, Sequence[Buffer]] | BaseException
+    def _respond(
+        self,
+        peer: int,
+        connection_id: int,
+        message: PeerMessage,
+        result: tuple[bytes, Sequence[Buffer]] | BaseException,
     ) -> None:
         """Send a complete response or error on the call's own connection, or close it if neither can be queued."""
         correlation, method = message.correlation, message.method
-        if self._links[peer] != link:
+        if self._connection_ids[peer] != connection_id:
             return
         if not isinstance(result, BaseException):
             try:
@@ -343,4 +349,4 @@ class PeerNetwork:
             self._transport.disconnect(peer)  # the peer is not reading; its calls fail with `OutcomeUnknown`
 
 
-_NOTHING = memoryview(b"")
+_EMPTY_PAYLOAD = memoryview(b"")
