@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, get_args
 
 import flyq
+from flyq import testing
 from flyq.client.api import Acks
 from flyq.client.settings import ACKS
 from flyq.model import errors
@@ -21,9 +22,8 @@ PUBLIC_NAMES = [
     *(f"flyq.{name}" for name in flyq.__all__ if name not in ("FlyqError", "sync", "__version__")),
     *(f"flyq.sync.{name}" for name in flyq.sync.__all__),
     *(f"flyq.codecs.{name}" for name in flyq.codecs.__all__),
-    # Not exported, but users reach them through other objects.
-    "flyq.client.records.ConsumerBatch",
-    "flyq.client.group.consumer.GroupConsumer.subscribe",
+    "flyq.ConsumerBatch",
+    "flyq.GroupConsumer.subscribe",
 ]
 
 # With --strict, an ignore comment that suppresses nothing is an error.
@@ -124,8 +124,9 @@ def test_every_error_is_exported() -> None:
 def test_the_reference_has_every_public_name() -> None:
     text = "".join(page.read_text() for page in (ROOT / "docs/reference/python-api").glob("*.md"))
     listed = set(re.findall(r"^\.\. auto\w+:: ([\w.]+)", text, re.MULTILINE))
-    plugins = [f"flyq.plugins.{name}" for name in flyq.plugins.__all__]
-    assert {*PUBLIC_NAMES, *plugins, "flyq.errors", "flyq.errors.FlyqError"} - listed == set()
+    expected = {*PUBLIC_NAMES, "flyq.errors", "flyq.errors.FlyqError", *(f"flyq.{name}" for name in flyq._TYPES)}
+    expected |= {f"{module.__name__}.{name}" for module in (flyq.plugins, testing) for name in module.__all__}
+    assert expected - listed == {"flyq.GroupConsumer.subscribe"}  # a member of a listed class
 
 
 def test_every_error_has_a_docstring() -> None:
