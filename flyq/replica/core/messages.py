@@ -37,7 +37,7 @@ OK, GAP, DIVERGED, FENCED, NOT_READY = range(5)
 class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Batches and offsets that a leader sends to a follower (L3).
 
-    `first_own` is the leader epoch start offset (LESO). `data` holds whole batches, starting at `prev_offset` + 1.
+    `first_own` is the leader epoch start offset. `data` holds whole batches, starting at `prev_offset` + 1.
     `prev_epoch` is the epoch of `prev_offset`, or -1 if it is unknown (below the leader's log start). `horizon` and
     `generation` are the leader's tombstone horizon and compaction generation (S8). `round` counts the leader's rewinds,
     and the ack echoes it. In a push from the leader's log start, `producers` is the producer snapshot at that offset,

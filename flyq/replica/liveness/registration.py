@@ -21,7 +21,7 @@ class Stage(Enum):
     PROPOSE = "propose"
     """Send `command()`."""
     RAISE = "raise"
-    """The incarnation is too low. Durably store one greater than `above`, then call `raised`."""
+    """Durably store an incarnation greater than `above`, then call `raised`."""
     DONE = "done"
     """This broker has applied the registration of its current incarnation."""
     WAIT = "wait"
