@@ -30,7 +30,7 @@ def show(config_file: str | None, form: str) -> None:
     rows = [
         {
             "key": key,
-            "value": _shown(key, settings.values[key]),
+            "value": _hide_secret(key, settings.values[key]),
             "origin": settings.origins[key],
             "meaning": KEYS[key].meaning,
         }
@@ -40,7 +40,7 @@ def show(config_file: str | None, form: str) -> None:
     emit(form, {"settings": rows}, rows, columns)
 
 
-def _shown(key: str, value: object) -> object:
+def _hide_secret(key: str, value: object) -> object:
     return "(not shown)" if key in SECRETS and value else value
 
 
@@ -50,4 +50,4 @@ def check(file: str) -> None:
     """Validate a configuration file and the environment."""
     broker_config, _ = load_config(file, os.environ, {})
     check_tls_files(broker_config, note)
-    note(f"{file} can be used")
+    note(f"{file} is valid")

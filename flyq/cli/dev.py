@@ -36,15 +36,15 @@ from flyq.storage.files.directory_names import PARTITION_NAME, TEMPORARY_NAME
 
 HOST = "127.0.0.1"
 
-MARK = "flyq.meta"
+META_FILE = "flyq.meta"
 LOCK = ".lock"
-_BEFORE_THE_MARK = {LOCK, "raft"}
-"""Entries that an interrupted first start may leave before `MARK` is written."""
-_FILES = {LOCK, MARK, "ballast", "checkpoint", "clean-shutdown", "damaged", "incarnation", "lossy", "manifest"}
+_WRITTEN_BEFORE_META_FILE = {LOCK, "raft"}
+"""Entries that an interrupted first start may leave before `META_FILE` is written."""
+_FILES = {LOCK, META_FILE, "ballast", "checkpoint", "clean-shutdown", "damaged", "incarnation", "lossy", "manifest"}
 _FILES |= {"manifest.rebuild", "scrubbed", "standalone", "unflushed", ACCEPT_OLDER_FILE, METADATA_INDEX_FILE}
 _DIRECTORIES = frozenset(("audit", "raft", "set-aside", QUARANTINE))
 _PARTITION_META = "partition.meta"
-_SHOWN = 5
+_MAX_LISTED_NAMES = 5
 
 
 @click.command(epilog=EXIT_CODES)
@@ -88,7 +88,7 @@ def dev(
 
     It has no authentication and listens on 127.0.0.1 only. For production, use flyq serve.
     """
-    wanted = [_parse_topic(text) for text in topics]
+    parsed_topics = [_parse_topic(text) for text in topics]
     if reset and data_dir is None:
         raise UsageError("--reset needs --data-dir: a temporary directory always starts empty")
     with _data_directory(data_dir, reset=reset, yes=yes) as directory:
@@ -100,7 +100,7 @@ def dev(
             storage=StorageSection() if data_dir is not None else StorageSection(reserve_bytes=0),
             telemetry=TelemetrySection(log_level=log_level),
         )
-        run_async(_run(config, wanted, temporary=data_dir is None))
+        run_async(_run(config, parsed_topics, temporary=data_dir is None))
 
 
 async def _run(config: BrokerConfig, topics: Sequence[tuple[str, int]], *, temporary: bool) -> None:
@@ -111,7 +111,7 @@ async def _run(config: BrokerConfig, topics: Sequence[tuple[str, int]], *, tempo
             async with Target(ClientSection(bootstrap_servers=broker.address)).connect() as client:
                 for topic, partitions in topics:
                     await ensure_topic(client, topic, partitions)
-        _welcome(
+        _print_welcome(
             broker.address,
             broker.kafka_address,
             config.broker.data_dir,
@@ -122,13 +122,13 @@ async def _run(config: BrokerConfig, topics: Sequence[tuple[str, int]], *, tempo
     await serve_until_stopped(broker, started)
 
 
-def _welcome(address: str, kafka: str, directory: str, topic: str, *, temporary: bool) -> None:
+def _print_welcome(address: str, kafka: str, directory: str, topic: str, *, temporary: bool) -> None:
     """Print the address (on its own line, for scripts), three example commands and the dashboard URL."""
     server = "" if address == f"{HOST}:{DEFAULT_PORT}" else f" -b {address}"
     print(f"FlyQ is ready at {address}")
     if kafka:
         print(f"Kafka clients: bootstrap.servers={kafka}")
-    print(f"Data lies in {directory}" + (", which is removed at the end" if temporary else ""))
+    print(f"Data is stored in {directory}" + (", which is removed on exit" if temporary else ""))
     print("Try, in another terminal:")
     print(f"  echo hello | flyq produce {topic} --create-topic{server}")
     print(f"  flyq consume {topic} -o start{server}")
@@ -171,16 +171,16 @@ def entries_to_remove(fs: FileSystem, directory: str) -> list[str]:
     if not fs.is_dir(directory):
         raise UsageError(f"{directory} is not a directory")
     names = sorted(fs.list_dir(directory))
-    if MARK not in names and not set(names) <= _BEFORE_THE_MARK:
+    if META_FILE not in names and not set(names) <= _WRITTEN_BEFORE_META_FILE:
         raise UsageError(
-            f"{directory} is not empty and is not a FlyQ data directory (it has no {MARK}); nothing was deleted"
+            f"{directory} is not empty and is not a FlyQ data directory (it has no {META_FILE}); nothing was deleted"
         )
-    foreign = [name for name in names if not _is_ours(fs, directory, name)]
-    if foreign:
-        more = f" and {len(foreign) - _SHOWN} more" if len(foreign) > _SHOWN else ""
+    unknown = [name for name in names if not _is_flyq_entry(fs, directory, name)]
+    if unknown:
+        more = f" and {len(unknown) - _MAX_LISTED_NAMES} more" if len(unknown) > _MAX_LISTED_NAMES else ""
         raise UsageError(
-            f"{directory} contains files that FlyQ did not write: {', '.join(foreign[:_SHOWN])}{more}; nothing was "
-            "deleted; move them first"
+            f"{directory} contains files that FlyQ did not write: {', '.join(unknown[:_MAX_LISTED_NAMES])}{more}; "
+            "nothing was deleted; move them first"
         )
     return [name for name in names if name != LOCK]
 
@@ -196,16 +196,16 @@ def empty_data_directory(fs: FileSystem, directory: str) -> None:
         lock = fs.lock_directory(directory)
         try:
             for name in entries_to_remove(fs, directory):  # list again under the lock
-                if name != MARK:
+                if name != META_FILE:
                     _remove(fs, f"{directory}/{name}")
-            fs.unlink(f"{directory}/{MARK}")  # last, so that an interrupted reset leaves a recognizable directory
+            fs.unlink(f"{directory}/{META_FILE}")  # last, so that an interrupted reset can be repeated
         finally:
             lock.release()
     except OSError as error:
         raise ReadOnlyFolder(f"{directory} cannot be emptied: {error.strerror or error}") from None
 
 
-def _is_ours(fs: FileSystem, directory: str, name: str) -> bool:
+def _is_flyq_entry(fs: FileSystem, directory: str, name: str) -> bool:
     path = f"{directory}/{name}"
     if not fs.is_dir(path):
         return name.removesuffix(".tmp") in _FILES
@@ -213,8 +213,8 @@ def _is_ours(fs: FileSystem, directory: str, name: str) -> bool:
         return True
     if not PARTITION_NAME.match(name):
         return False
-    held = fs.list_dir(path)
-    return not held or _PARTITION_META in held or any(file.endswith(".log") for file in held)
+    files = fs.list_dir(path)
+    return not files or _PARTITION_META in files or any(file.endswith(".log") for file in files)
 
 
 def _remove(fs: FileSystem, path: str) -> None:

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from flyq.client.producer.producer import Producer
     from flyq.model.ids import TopicPartition
 
-_AT_ONCE = 4
-_SILENCE_MS = 10_000
+_CONCURRENT_SENDS = 4
+_IDLE_TIMEOUT_MS = 10_000
 
 
 @click.group(epilog=EXIT_CODES)
@@ -67,16 +67,16 @@ async def produce(
     async with client.producer(acks=acks, compression=compression) as producer:
         await producer.send_many(topic, values[:1])  # warm up connections and metadata before measuring
         with Progress("produced", enabled=not no_progress, total=count) as progress:
-            left = iter(range(0, count, batch))
+            starts = iter(range(0, count, batch))
 
-            async def calls() -> None:
-                for start in left:
-                    some = values[: count - start]
-                    if (error := (await producer.send_many(topic, some)).first_error) is not None:
+            async def send_batches() -> None:
+                for start in starts:
+                    chunk = values[: count - start]
+                    if (error := (await producer.send_many(topic, chunk)).first_error) is not None:
                         raise error
-                    progress.add(len(some), len(some) * size)
+                    progress.add(len(chunk), len(chunk) * size)
 
-            await asyncio.gather(*(calls() for _ in range(_AT_ONCE)))
+            await asyncio.gather(*(send_batches() for _ in range(_CONCURRENT_SENDS)))
             figures = _figures("produce", topic, progress)
     _print(form, figures)
     return OK
@@ -98,9 +98,9 @@ async def consume(client: Client, topic: str, count: int | None, no_progress: bo
         ends = await consumer.end_offsets(tps)
         with Progress("consumed", enabled=not no_progress, total=count) as progress:
             while [tp for tp in tps if await consumer.position(tp) < ends[tp]]:
-                found = await consumer.getmany(timeout_ms=_SILENCE_MS)
+                found = await consumer.getmany(timeout_ms=_IDLE_TIMEOUT_MS)
                 if not found:
-                    raise RequestTimedOut(f"no record arrived from {topic} for {_SILENCE_MS // 1000} s")
+                    raise RequestTimedOut(f"no record arrived from {topic} for {_IDLE_TIMEOUT_MS // 1000} s")
                 for records in found.values():
                     progress.add(len(records), sum(len(record.value or b"") for record in records))
                 if count is not None and progress.records >= count:
@@ -131,8 +131,8 @@ async def e2e(client: Client, topic: str, count: int, size: int, acks: Acks, for
         client.consumer(partitions=tps[:1]) as consumer,
     ):
         await consumer.seek_to_end()
-        acked, seen = await _round_trips(producer, consumer, tps[0], count, os.urandom(size))
-    rows = [_percentiles("acknowledged", acked), _percentiles("end to end", seen)]
+        acked, end_to_end = await _round_trips(producer, consumer, tps[0], count, os.urandom(size))
+    rows = [_percentiles("acknowledged", acked), _percentiles("end to end", end_to_end)]
     columns = [Column("LATENCY", "latency"), Column("RECORDS", "records", "{:,}".format, number=True)]
     columns += [Column(f"{name.upper()} MS", f"{name}_ms", number=True) for name in ("p50", "p99", "p999", "max")]
     emit(form, {"topic": topic, "latencies": rows}, rows, columns)
@@ -145,30 +145,30 @@ async def _round_trips(
     """Return each record's acknowledgement latency and end-to-end latency, in seconds."""
     clock = asyncio.get_running_loop().time
     acked: list[float] = []
-    seen: list[float] = []
+    end_to_end: list[float] = []
     for _ in range(count):
-        waiting = asyncio.ensure_future(consumer.getone())
+        receive = asyncio.ensure_future(consumer.getone())
         await asyncio.sleep(0)  # let the consumer start waiting before the timing begins
         began = clock()
         await producer.send_and_wait(tp.topic, value, partition=tp.partition)
         acked.append(clock() - began)
-        async with asyncio.timeout(_SILENCE_MS / 1000):
-            await waiting
-        seen.append(clock() - began)
-    return acked, seen
+        async with asyncio.timeout(_IDLE_TIMEOUT_MS / 1000):
+            await receive
+        end_to_end.append(clock() - began)
+    return acked, end_to_end
 
 
-def _percentiles(what: str, seconds: list[float]) -> dict[str, Any]:
+def _percentiles(label: str, seconds: list[float]) -> dict[str, Any]:
     ordered = sorted(seconds)
     shares = {"p50": 0.5, "p99": 0.99, "p999": 0.999, "max": 1.0}
     found = {f"{name}_ms": ordered[min(int(len(ordered) * share), len(ordered) - 1)] for name, share in shares.items()}
-    return {"latency": what, "records": len(ordered)} | {name: round(value * 1000, 3) for name, value in found.items()}
+    return {"latency": label, "records": len(ordered)} | {name: round(value * 1000, 3) for name, value in found.items()}
 
 
-def _figures(what: str, topic: str, progress: Progress) -> dict[str, Any]:
+def _figures(label: str, topic: str, progress: Progress) -> dict[str, Any]:
     seconds = progress.seconds
     return {
-        "workload": what,
+        "workload": label,
         "topic": topic,
         "records": progress.records,
         "bytes": progress.size,

@@ -53,7 +53,7 @@ class _Root(LazyGroup):
             raise _PipeClosed from None
 
 
-@click.group("flyq", cls=_Root, commands_at=COMMANDS, context_settings=CONTEXT, epilog=EXIT_CODES)
+@click.group("flyq", cls=_Root, lazy_commands=COMMANDS, context_settings=CONTEXT, epilog=EXIT_CODES)
 @click.version_option(__version__, "-V", "--version", message="flyq %(version)s")
 def root() -> None:
     """FlyQ: a replicated log broker for Python.
@@ -63,7 +63,7 @@ def root() -> None:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Run one command line; returns its exit code. Errors are one line on standard error, never a traceback."""
+    """Run a command line and return its exit code. An error is printed as one line, without a traceback."""
     try:
         result = _main(arguments)
         sys.stdout.flush()

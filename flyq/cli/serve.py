@@ -53,7 +53,7 @@ def serve(
     config, _ = load_config(config_file, os.environ, flags)
     if check_config:
         check_tls_files(config, note)
-        note("the configuration can be used")
+        note("the configuration is valid")
         return
     run_async(_run(config))
 

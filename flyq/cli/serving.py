@@ -50,7 +50,7 @@ async def serve_until_stopped(broker: Broker, started: Callable[[], Coroutine[An
     def on_signal() -> None:
         if sys.stderr.isatty():
             note("stopping; send the signal again to exit immediately")
-        _restore(loop)
+        _restore_signals(loop)
         stop.set()
 
     for number in SIGNALS:
@@ -64,7 +64,7 @@ async def serve_until_stopped(broker: Broker, started: Callable[[], Coroutine[An
         finally:
             await broker.stop(clean=clean)
     finally:
-        _restore(loop)
+        _restore_signals(loop)
 
 
 async def _start(broker: Broker, stop: asyncio.Event) -> bool:
@@ -104,7 +104,7 @@ async def _until_stopped(broker: Broker, stop: asyncio.Event, started: Callable[
         await asyncio.gather(stopped, failed, work, return_exceptions=True)
 
 
-def _restore(loop: asyncio.AbstractEventLoop) -> None:
+def _restore_signals(loop: asyncio.AbstractEventLoop) -> None:
     """Restore default signal handling."""
     for number in SIGNALS:
         loop.remove_signal_handler(number)

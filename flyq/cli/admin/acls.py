@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import click
 
-from flyq.cli.admin.users import one_change
+from flyq.cli.admin.users import apply_change
 from flyq.cli.common.exit_codes import EXIT_CODES, FAILED
 from flyq.cli.common.group_names import group_bytes
 from flyq.cli.common.options import change_options, confirm, dry_run_option, format_option, target_options, with_client
@@ -61,17 +61,17 @@ def resource_options(function: Callable[..., Any]) -> Callable[..., Any]:
         everything: bool,
         **kwargs: Any,
     ) -> Any:
-        found = [_resource(ResourceKind.TOPIC, text) for text in topics]
-        found += [_resource(ResourceKind.GROUP, text) for text in groups]
-        found += [_resource(ResourceKind.USER, text) for text in users]
-        found += [_resource(ResourceKind.TRANSACTIONAL_ID, text) for text in transactional_ids]
-        found += [Resource(ResourceKind.CLUSTER, CLUSTER)] if cluster else []
-        found += [Resource(ResourceKind.ALL, "*")] if everything else []
-        if not found:
+        resources = [_parse_resource(ResourceKind.TOPIC, text) for text in topics]
+        resources += [_parse_resource(ResourceKind.GROUP, text) for text in groups]
+        resources += [_parse_resource(ResourceKind.USER, text) for text in users]
+        resources += [_parse_resource(ResourceKind.TRANSACTIONAL_ID, text) for text in transactional_ids]
+        resources += [Resource(ResourceKind.CLUSTER, CLUSTER)] if cluster else []
+        resources += [Resource(ResourceKind.ALL, "*")] if everything else []
+        if not resources:
             raise UsageError(
                 "specify a resource: --topic, --group, --user, --transactional-id, --cluster or --everything"
             )
-        return function(*args, resources=found, **kwargs)
+        return function(*args, resources=resources, **kwargs)
 
     return cast(Callable[..., Any], command)
 
@@ -91,7 +91,7 @@ operations_option = click.option(
 )
 
 
-def _resource(kind: ResourceKind, text: str) -> Resource:
+def _parse_resource(kind: ResourceKind, text: str) -> Resource:
     if text == "*":
         return Resource(kind, "*")
     prefix = text.endswith("*")
@@ -99,7 +99,7 @@ def _resource(kind: ResourceKind, text: str) -> Resource:
     return Resource(kind, resource_name(group_bytes(name)) if kind is ResourceKind.GROUP else name, prefix)
 
 
-def rules(principal: str, operations: Sequence[str], resources: Sequence[Resource], *, allow: bool) -> list[Acl]:
+def build_acls(principal: str, operations: Sequence[str], resources: Sequence[Resource], *, allow: bool) -> list[Acl]:
     """Build one ACL for each operation on each resource."""
     return [
         Acl(principal, Operation(operation), resource.kind, resource.pattern, resource.prefix, allow)
@@ -122,8 +122,8 @@ def acls() -> None:
 @with_client
 async def list_acls(client: Client, principals: tuple[str, ...], form: str) -> int:
     """List ACLs and show whether they are enforced."""
-    enforced, found = await client.admin.are_acls_enforced(), await client.admin.describe_acls()
-    rows = [_row(acl) for acl in found if not principals or acl.principal in principals]
+    enforced, entries = await client.admin.are_acls_enforced(), await client.admin.describe_acls()
+    rows = [_row(acl) for acl in entries if not principals or acl.principal in principals]
     columns = (
         Column("PRINCIPAL", "principal"),
         Column("RULE", "rule"),
@@ -165,8 +165,8 @@ def create_acls(
     form: str,
 ) -> int:
     """Create one ACL for each operation and resource."""
-    wanted = rules(principal, operations, resources, allow=not deny)
-    return _change(target, wanted, (), form, dry_run=dry_run)
+    entries = build_acls(principal, operations, resources, allow=not deny)
+    return _alter_acls(target, entries, (), form, dry_run=dry_run)
 
 
 @acls.command("delete", epilog=EXIT_CODES)
@@ -187,12 +187,12 @@ def delete_acls(
     form: str,
 ) -> int:
     """Delete the ACLs that match exactly."""
-    wanted = rules(principal, operations, resources, allow=not deny)
-    confirm(f"Delete {'; '.join(map(str, wanted))}?", yes=yes or dry_run)
-    return _change(target, (), wanted, form, dry_run=dry_run)
+    entries = build_acls(principal, operations, resources, allow=not deny)
+    confirm(f"Delete {'; '.join(map(str, entries))}?", yes=yes or dry_run)
+    return _alter_acls(target, (), entries, form, dry_run=dry_run)
 
 
-def _change(target: Target, add: Sequence[Acl], remove: Sequence[Acl], form: str, *, dry_run: bool) -> int:
+def _alter_acls(target: Target, add: Sequence[Acl], remove: Sequence[Acl], form: str, *, dry_run: bool) -> int:
     added, removed = target.run(lambda client: client.admin.alter_acls(add, remove, validate_only=dry_run))
     would = "would be " if dry_run else ""
     if form == JSON:
@@ -222,9 +222,9 @@ def check_acls(
 
     async def work(client: Client) -> list[dict[str, Any]]:
         rows = []
-        for acl in rules(principal, operations, resources, allow=True):
-            answer = await client.admin.check_access(principal, acl.operation, acl.resource_kind, acl.pattern)
-            rows.append({**_row(acl), "allowed": answer.allowed, "reason": answer.reason})
+        for acl in build_acls(principal, operations, resources, allow=True):
+            response = await client.admin.check_access(principal, acl.operation, acl.resource_kind, acl.pattern)
+            rows.append({**_row(acl), "allowed": response.allowed, "reason": response.reason})
             del rows[-1]["rule"]
         return rows
 
@@ -256,7 +256,7 @@ def enforce_acls(target: Target, switch: str, dry_run: bool, yes: bool, form: st
         else "Give full access to anyone who can connect to the cluster?"
     )
     confirm(question, yes=yes or dry_run)
-    done = "enforced" if on else "not enforced"
-    return one_change(
-        target, "rules", done, lambda client: client.admin.enforce_acls(on, validate_only=dry_run), dry_run=dry_run
+    result = "enforced" if on else "not enforced"
+    return apply_change(
+        target, "rules", result, lambda client: client.admin.enforce_acls(on, validate_only=dry_run), dry_run=dry_run
     ).finish(form)

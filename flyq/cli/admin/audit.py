@@ -20,7 +20,7 @@ from flyq.security.audit.files import DIRECTORY, contents
 from flyq.security.audit.log import EVENTS, read_line, verify
 
 FS = OsFileSystem()
-_WIDEST = 200
+_MAX_CELL_WIDTH = 200
 """Maximum cell width in characters."""
 path_argument = click.argument("path")
 
@@ -49,33 +49,33 @@ def list_events(path: str, count: int, events: tuple[str, ...], who: str | None,
     The table truncates long values; --format json shows them in full.
     """
     start = 0 if since is None else parse_time_ms(since, SystemClock().wall_ms())
-    found: deque[dict[str, Any]] = deque(maxlen=count)
+    matches: deque[dict[str, Any]] = deque(maxlen=count)
     for _, content in _files(path):
         for data in content.splitlines():
             try:
                 line = read_line(data)
             except msgspec.MsgspecError:
                 continue  # `verify` reports malformed lines
-            named = who is None or line.who.removeprefix("User:") == who.removeprefix("User:")
-            if line.at_ms >= start and named and (not events or line.event in events):
+            user_matches = who is None or line.who.removeprefix("User:") == who.removeprefix("User:")
+            if line.at_ms >= start and user_matches and (not events or line.event in events):
                 row = msgspec.structs.asdict(line)
-                found.append({**row, "time": format_time_ms(line.at_ms), "outcome": line.outcome or "done"})
+                matches.append({**row, "time": format_time_ms(line.at_ms), "outcome": line.outcome or "done"})
     columns = (
         Column("TIME", "time"),
         Column("EVENT", "event"),
-        Column("WHO", "who", _short),
+        Column("WHO", "who", _truncate),
         Column("FROM", "remote"),
-        Column("ABOUT", "about", _short),
-        Column("OUTCOME", "outcome", _short),
+        Column("ABOUT", "about", _truncate),
+        Column("OUTCOME", "outcome", _truncate),
         Column("TIMES", "times", number=True),
     )
-    emit(form, {"events": list(found)}, list(found), columns)
+    emit(form, {"events": list(matches)}, list(matches), columns)
     return OK
 
 
-def _short(text: str) -> str:
+def _truncate(text: str) -> str:
     """Truncate a cell, so that a login attempt with a very long name cannot widen the whole column."""
-    return text if len(text) <= _WIDEST else f"{text[: _WIDEST - 3]}..."
+    return text if len(text) <= _MAX_CELL_WIDTH else f"{text[: _MAX_CELL_WIDTH - 3]}..."
 
 
 @audit.command("verify", epilog=EXIT_CODES)
@@ -88,19 +88,24 @@ def verify_log(path: str, head: str | None, form: str) -> int:
     Exits with 10 if a line was changed, removed or inserted. Prints the newest hash: store it elsewhere and pass
     it as --head later to detect truncation.
     """
-    verdict = verify(_files(path))
+    verification = verify(_files(path))
     log = f"{path}/{DIRECTORY}"
-    faults: list[dict[str, Any]] = [{**fault._asdict(), "file": fault.file or log} for fault in verdict.faults]
-    if head is not None and not _knows(_files(path), head, verdict.head):
+    faults: list[dict[str, Any]] = [{**fault._asdict(), "file": fault.file or log} for fault in verification.faults]
+    if head is not None and not _contains_hash(_files(path), head, verification.head):
         faults.append({"file": log, "line": 0, "what": f"no line has the hash {head[:64]}"})
     if form == JSON:
-        lines = {"first": verdict.first, "last": verdict.last, "head": verdict.head, "torn": verdict.torn}
+        lines = {
+            "first": verification.first,
+            "last": verification.last,
+            "head": verification.head,
+            "torn": verification.torn,
+        }
         emit_json({"path": path, "healthy": not faults, **lines, "faults": faults})
     else:
         for fault in faults:
             print(f"{fault['file']}, line {fault['line']}: {fault['what']}")
-        state = "NOT whole" if faults else "whole"
-        print(f"lines {verdict.first} to {verdict.last}: {state}; newest hash {verdict.head or '-'}")
+        state = "hash chain BROKEN" if faults else "hash chain intact"
+        print(f"lines {verification.first} to {verification.last}: {state}; newest hash {verification.head or '-'}")
     return UNHEALTHY if faults else OK
 
 
@@ -111,7 +116,7 @@ def _files(path: str) -> Iterable[tuple[str, bytes]]:
         raise UsageError(f"{path} has no readable audit log: {error.strerror or error}") from None
 
 
-def _knows(files: Iterable[tuple[str, bytes]], head: str, newest: str) -> bool:
+def _contains_hash(files: Iterable[tuple[str, bytes]], head: str, newest: str) -> bool:
     """Check whether a line has the hash `head`. Each line's hash is stored as `prev` in the next line."""
-    wanted = f'"prev":"{head}"'.encode()
-    return head == newest or any(wanted in content for _, content in files)
+    link = f'"prev":"{head}"'.encode()
+    return head == newest or any(link in content for _, content in files)

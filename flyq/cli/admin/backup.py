@@ -101,7 +101,7 @@ def create(path: str, full: bool, dry_run: bool, no_progress: bool, form: str, t
 
     document = target.run(run)
     _warn(document["warnings"])
-    _show(form, document, f"{format_size(document['copied_bytes'])} copied")
+    _print_backup(form, document, f"{format_size(document['copied_bytes'])} copied")
 
 
 @backup.command(epilog=EXIT_CODES)
@@ -122,7 +122,7 @@ def verify(path: str, name: str, no_progress: bool, form: str) -> int:
         problems = _verify(directory, manifest, None, no_progress)
         document = _describe(directory, manifest)
     document["problems"] = [{"file": file, "message": message} for file, message in problems.items()]
-    _show(form, document, f"{len(problems)} damaged or missing file(s)" if problems else "verified")
+    _print_backup(form, document, f"{len(problems)} damaged or missing file(s)" if problems else "verified")
     return FAILED if problems else OK
 
 
@@ -186,7 +186,7 @@ def restore(
 
     with directory.opened():
         manifest = directory.read_manifest(name)
-        topics = _select(manifest, names, regex) if names else None
+        topics = _select_topics(manifest, names, regex) if names else None
         if _verify(directory, manifest, topics, no_progress):
             raise CorruptState("the backup is damaged; nothing was restored")
         options = RestoreOptions(topics, replication_factor, overrides, not names if access is None else access)
@@ -205,27 +205,29 @@ async def _preview_backup(client: Client, directory: BackupDirectory, form: str)
     emit(form, {"result": "would back up", "cluster_id": metadata.cluster_id, "topics": rows}, rows, _COLUMNS[:2])
 
 
-async def _restore(job: RestoreRun, plan: RestorePlan, hidden: bool) -> None:
+async def _restore(job: RestoreRun, plan: RestorePlan, no_progress: bool) -> None:
     size = sum(partition.size for topic in plan.pending for partition in topic.partitions)
     try:
-        with _progress("restoring", size, hidden) as advance:
+        with _progress("restoring", size, no_progress) as advance:
             await job.run(advance)
     except BaseException:
         _warn(["the restore is incomplete; run the same command again to continue"])
         raise
 
 
-def _select(manifest: Manifest, names: tuple[str, ...], regex: bool) -> list[str]:
+def _select_topics(manifest: Manifest, names: tuple[str, ...], regex: bool) -> list[str]:
     for name in names:
         if not manifest.partitions.keys() & matching([name], manifest.partitions, regex=regex):
             raise UnknownTopic(f"the backup has no topic {name!r}{did_you_mean(name, manifest.partitions)}")
     return matching(names, manifest.partitions, regex=regex)
 
 
-def _verify(directory: BackupDirectory, manifest: Manifest, topics: list[str] | None, hidden: bool) -> dict[str, str]:
+def _verify(
+    directory: BackupDirectory, manifest: Manifest, topics: list[str] | None, no_progress: bool
+) -> dict[str, str]:
     reuse_freed_memory()
     files = list(manifest.files(topics))
-    with _progress("verifying", sum(file.size for file in files), hidden) as advance:
+    with _progress("verifying", sum(file.size for file in files), no_progress) as advance:
         problems = directory.problems(files, advance)
     for message in problems.values():
         note(f"flyq: error: {message}")
@@ -246,13 +248,13 @@ def _describe(directory: BackupDirectory, manifest: Manifest) -> dict[str, Any]:
     }
 
 
-def _show(form: str, document: dict[str, Any], outcome: str) -> None:
+def _print_backup(form: str, document: dict[str, Any], outcome: str) -> None:
     if form == JSON:
         emit_json(document)
         return
     emit_table(document["topics"], _COLUMNS)
-    began = datetime.fromtimestamp(document["created_ms"] / 1000, UTC)
-    print(f"backup of {began:%Y-%m-%d %H:%M:%S} UTC: {format_size(document['size_bytes'])}, {outcome}")
+    created = datetime.fromtimestamp(document["created_ms"] / 1000, UTC)
+    print(f"backup of {created:%Y-%m-%d %H:%M:%S} UTC: {format_size(document['size_bytes'])}, {outcome}")
     if document["kept_manifests"]:
         print(f"earlier backups: {', '.join(document['kept_manifests'])}")
 
@@ -283,15 +285,15 @@ def _warn(warnings: Iterable[str]) -> None:
 
 
 @contextlib.contextmanager
-def _progress(what: str, total: int | None, hidden: bool) -> Iterator[Callable[[int], None]]:
+def _progress(label: str, total: int | None, no_progress: bool) -> Iterator[Callable[[int], None]]:
     """Show a progress bar on a terminal, and yield a function that adds bytes to it."""
-    if hidden or not sys.stderr.isatty():
+    if no_progress or not sys.stderr.isatty():
         yield lambda size: None
         return
     from rich import progress
     from rich.console import Console
 
     columns = progress.BarColumn(), progress.DownloadColumn(binary_units=True), progress.TransferSpeedColumn()
-    with progress.Progress(what, *columns, console=Console(stderr=True), transient=True) as bar:
-        task = bar.add_task(what, total=total)
+    with progress.Progress(label, *columns, console=Console(stderr=True), transient=True) as bar:
+        task = bar.add_task(label, total=total)
         yield lambda size: bar.advance(task, size)

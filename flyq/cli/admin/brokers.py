@@ -39,8 +39,8 @@ def brokers() -> None:
 @with_client
 async def list_brokers(client: Client, form: str) -> None:
     """List brokers with address, state and leader count."""
-    found = await client.admin.describe_cluster()
-    rows = [broker_row(broker, found.controller) for broker in found.brokers]
+    cluster = await client.admin.describe_cluster()
+    rows = [broker_row(broker, cluster.controller) for broker in cluster.brokers]
     columns = (
         Column("BROKER", "broker", number=True),
         Column("HOST", "host"),
@@ -82,42 +82,44 @@ def describe_brokers(target: Target, ids: tuple[str, ...], form: str) -> None:
 
     Shows addresses, incarnation, feature level, partitions and health problems. ID can be a range, such as 1-3.
     """
-    wanted = parse_numbers(",".join(ids), "ID") if ids else None
-    rows = target.run(_describe, wanted)
+    broker_ids = parse_numbers(",".join(ids), "ID") if ids else None
+    rows = target.run(_describe, broker_ids)
     if form == JSON:
         emit_json({"brokers": rows})
         return
     for row in rows:
-        facts = [{"what": key.replace("_", " "), "value": _shown(value)} for key, value in row.items()]
-        emit(form, {}, facts, (Column(f"BROKER {row['broker']}", "what"), Column("", "value")))
+        properties = [{"what": key.replace("_", " "), "value": _format_value(value)} for key, value in row.items()]
+        emit(form, {}, properties, (Column(f"BROKER {row['broker']}", "what"), Column("", "value")))
         print()
 
 
-async def _describe(client: Client, wanted: list[int] | None) -> list[dict[str, Any]]:
-    found = await client.admin.describe_cluster()
-    known = {broker.broker_id: broker for broker in found.brokers}
-    missing = [broker for broker in wanted or () if broker not in known]
+async def _describe(client: Client, broker_ids: list[int] | None) -> list[dict[str, Any]]:
+    cluster = await client.admin.describe_cluster()
+    known = {broker.broker_id: broker for broker in cluster.brokers}
+    missing = [broker for broker in broker_ids or () if broker not in known]
     if missing:
         raise UnknownBroker(f"there is no broker {missing[0]}; known brokers: {', '.join(map(str, sorted(known)))}")
     health = await client.admin.describe_health(raise_errors=False)
     return [
         {
-            **broker_row(broker, found.controller),
+            **broker_row(broker, cluster.controller),
             "incarnation": broker.incarnation,
             "level": broker.level,
-            "endpoints": {name: f"{at.host}:{at.port}" for name, at in sorted(broker.endpoints.items())},
+            "endpoints": {
+                name: f"{endpoint.host}:{endpoint.port}" for name, endpoint in sorted(broker.endpoints.items())
+            },
             "reasons": health.get(broker.broker_id, []),
         }
-        for broker in found.brokers
-        if wanted is None or broker.broker_id in wanted
+        for broker in cluster.brokers
+        if broker_ids is None or broker.broker_id in broker_ids
     ]
 
 
-def _shown(value: Any) -> Any:
+def _format_value(value: Any) -> Any:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, dict):
-        return ", ".join(f"{name} {at}" for name, at in value.items()) or "-"
+        return ", ".join(f"{name} {endpoint}" for name, endpoint in value.items()) or "-"
     if isinstance(value, list):
         return "; ".join(value) or "-"
     return value if value != "" else "-"
@@ -126,9 +128,12 @@ def _shown(value: Any) -> Any:
 def _new_broker_options(function: Callable[..., Any]) -> Callable[..., Any]:
     options = (
         click.argument("address", metavar="ID@HOST[:CLIENT:PEER:RAFT]"),
-        click.option("--dir", "directory", required=True, metavar="DIR", help="Directory with the CA; gets DIR/ID."),
+        click.option("--dir", "directory", required=True, metavar="DIR", help="CA directory; DIR/ID is written to it."),
         click.option(
-            "--like", default="", metavar="FILE", help="Broker configuration to copy.  [default: the first in DIR]"
+            "--like",
+            default="",
+            metavar="FILE",
+            help="Broker configuration to copy.  [default: the first broker's in DIR]",
         ),
         click.option("--rack", default="", help="Rack of the broker."),
         click.option("--name", "names", multiple=True, metavar="HOST", help="Additional host name that clients use."),
@@ -136,7 +141,7 @@ def _new_broker_options(function: Callable[..., Any]) -> Callable[..., Any]:
             "--kafka-port",
             type=click.IntRange(1, 65_535),
             metavar="PORT",
-            help="Kafka port.  [default: the copied one, or the next unused]",
+            help="Kafka port.  [default: that of the copied configuration, or the next unused port]",
         ),
         dry_run_option,
         format_option,
@@ -152,8 +157,8 @@ def _new_broker_options(function: Callable[..., Any]) -> Callable[..., Any]:
 def add_broker(**options: Any) -> None:
     """Add a broker to a running cluster.
 
-    Admits the ID and writes DIR/ID with a configuration and certificate. Copy it to its machine and run flyq serve -c
-    DIR/ID/flyq.toml. The broker hosts and leads partitions, but does not vote. Use flyq admin cluster rebalance to
+    Registers the ID and writes DIR/ID with a configuration and certificate. Copy it to its machine and run flyq serve
+    -c DIR/ID/flyq.toml. The broker hosts and leads partitions, but does not vote. Use flyq admin cluster rebalance to
     move existing partitions to it.
     """
     run_async(_write_directory(replace=False, **options))
@@ -209,10 +214,10 @@ async def _warn_of_sole_replicas(admin: Admin, broker_id: int) -> None:
     states = await admin.describe_partitions()
     names = [f"{state.topic}-{state.partition}" for state in states if {*state.isr, *state.elr} == {broker_id}]
     if names:
-        shown = ", ".join(names[:10]) + (", ..." if len(names) > 10 else "")
+        listed = ", ".join(names[:10]) + (", ..." if len(names) > 10 else "")
         note(
             f"flyq: warning: broker {broker_id} has the only complete replica of {len(names)} partition(s), which the "
-            f"replacement cannot fetch: {shown}. If its disk is intact, do not start the replacement; start the old "
+            f"replacement cannot fetch: {listed}. If its disk is intact, do not start the replacement; start the old "
             "broker and add replicas first"
         )
 
@@ -233,7 +238,7 @@ async def decommission(
     """
 
     if cancel:
-        result = await _keep(client.admin, broker_id, dry_run)
+        result = await _cancel_drain(client.admin, broker_id, dry_run)
     else:
         result = await _drain_and_remove(client.admin, broker_id, throttle, dry_run, yes, form)
     if form == JSON:
@@ -248,10 +253,10 @@ async def _drain_and_remove(
     async def move(*, preview: bool) -> None:
         try:
             plan = await admin.plan_reassignments(drain=[broker_id])
-        except UnknownBroker:  # it never started, or is already removed
+        except UnknownBroker:  # the broker never started, or is already removed
             return
-        shown = form if preview else JSON  # print the table once
-        await run_plan(admin, plan, throttle=throttle, dry_run=preview, yes=True, wait=True, form=shown)
+        plan_format = form if preview else JSON  # print the table once
+        await run_plan(admin, plan, throttle=throttle, dry_run=preview, yes=True, wait=True, form=plan_format)
 
     await admin.drain_broker(broker_id, validate_only=True)
     await move(preview=True)
@@ -259,15 +264,15 @@ async def _drain_and_remove(
         return "would be removed"
     confirm(f"Move all replicas off broker {broker_id} and remove it permanently?", yes=yes)
     await admin.drain_broker(broker_id)
-    await move(preview=False)  # planned again, because it may have been given replicas since the preview
+    await move(preview=False)  # planned again, because the broker may have gained replicas since the preview
     return "removed" if await admin.remove_broker(broker_id) else "already removed"
 
 
-async def _keep(admin: Admin, broker_id: int, dry_run: bool) -> str:
+async def _cancel_drain(admin: Admin, broker_id: int, dry_run: bool) -> str:
     if not await admin.drain_broker(broker_id, cancel=True, validate_only=True):
         return "is not draining"
     moves = await admin.list_reassignments()
-    leaving = [move.topic_partition for move in moves if broker_id in move.original and broker_id not in move.target]
-    await admin.cancel_reassignments(leaving, validate_only=dry_run)
+    outgoing = [move.topic_partition for move in moves if broker_id in move.original and broker_id not in move.target]
+    await admin.cancel_reassignments(outgoing, validate_only=dry_run)
     await admin.drain_broker(broker_id, cancel=True, validate_only=dry_run)
     return "would be kept" if dry_run else "kept"

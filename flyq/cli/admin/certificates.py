@@ -57,7 +57,7 @@ def certificates() -> None:
 @format_option
 def issue_client(user: str, directory: str, out: str, days: int, dry_run: bool, form: str) -> None:
     """Issue USER.pem and USER.key for a client."""
-    _write_new(out, user, pki.issue_client(_authority(directory), user, utc_now(), days), dry_run, form)
+    _write_key_pair(out, user, pki.issue_client(_load_authority(directory), user, utc_now(), days), dry_run, form)
     note(f"to log in with it, user {user} must exist and the brokers' listen.client_authority must name this CA")
 
 
@@ -74,8 +74,8 @@ def issue_broker(
 ) -> None:
     """Issue node.pem and node.key for a broker.
 
-    CONFIG is the broker's flyq.toml. The certificate lists the hosts in it, and those of the current certificate if
-    that is present.
+    CONFIG is the broker's flyq.toml. The new certificate lists the hosts from CONFIG and from the current
+    certificate, if there is one.
     """
     config, _ = load_config(config_file, {}, {})
     if not config.broker.cluster_id:
@@ -89,15 +89,15 @@ def issue_broker(
     if FS.exists(current := config.peer.certificate or config.listen.certificate):
         hosts += sorted(pki.host_names(_read(current)))
     identity = Identity(config.broker.cluster_id, config.broker.id)
-    pair = pki.issue_node(_authority(directory), identity, utc_now(), dict.fromkeys(hosts), days)
-    _write_new(out, "node", pair, dry_run, form)
+    pair = pki.issue_node(_load_authority(directory), identity, utc_now(), dict.fromkeys(hosts), days)
+    _write_key_pair(out, "node", pair, dry_run, form)
 
 
 @certificates.command(epilog=EXIT_CODES)
 @click.argument("files", nargs=-1, required=True, metavar="FILE...")
 @directory_option
 @name_option
-@click.option("--days", type=_DAYS, help="Validity in days.  [default: as before]")
+@click.option("--days", type=_DAYS, help="Validity in days.  [default: that of the old certificate]")
 @dry_run_option
 @format_option
 def renew(
@@ -107,7 +107,7 @@ def renew(
 
     Each certificate keeps its names and its key, which this command does not need. It may have expired.
     """
-    authority, hosts = _authority(directory), host_names(list(names))
+    authority, hosts = _load_authority(directory), host_names(list(names))
     renewed = {}
     for path in files:
         content = _read(path)
@@ -121,20 +121,20 @@ def renew(
                 replace_as_owner(os.path.realpath(path), content, like=path)
         except OSError as error:
             raise StorageFailed(f"{path} cannot be replaced: {error.strerror}") from None
-    _report(renewed, dry_run, form)
+    _print_certificates(renewed, dry_run, form)
 
 
 def _read(path: str) -> bytes:
     return decode_text(b"".join(read_tls_files(FS, [path])), path).encode()
 
 
-def _authority(directory: str) -> pki.KeyPair:
+def _load_authority(directory: str) -> pki.KeyPair:
     if not FS.exists(key := f"{directory}/authority.key"):
         raise UsageError(f"{key} does not exist; pass --dir with the directory that `flyq admin cluster init` wrote")
     return pki.KeyPair(_read(f"{directory}/authority.pem"), _read(key))
 
 
-def _write_new(directory: str, name: str, pair: pki.KeyPair, dry_run: bool, form: str) -> None:
+def _write_key_pair(directory: str, name: str, pair: pki.KeyPair, dry_run: bool, form: str) -> None:
     directory = os.path.normpath(directory)
     certificate, key = f"{directory}/{name}.pem", f"{directory}/{name}.key"
     for path in filter(FS.exists, (certificate, key)):
@@ -149,10 +149,10 @@ def _write_new(directory: str, name: str, pair: pki.KeyPair, dry_run: bool, form
             with contextlib.suppress(OSError):
                 FS.unlink(key)
         raise StorageFailed(f"cannot write to {directory}: {error.strerror}") from None
-    _report({certificate: pair.certificate}, dry_run, form)
+    _print_certificates({certificate: pair.certificate}, dry_run, form)
 
 
-def _report(written: Mapping[str, bytes], dry_run: bool, form: str) -> None:
+def _print_certificates(written: Mapping[str, bytes], dry_run: bool, form: str) -> None:
     rows = []
     for path, content in written.items():
         subject, end = pki.validity(content)

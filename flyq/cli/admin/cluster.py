@@ -1,4 +1,4 @@
-"""`flyq admin cluster`: init, grow, describe and health."""
+"""`flyq admin cluster`: create, grow, describe and check a cluster."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def cluster() -> None:
 
 cluster.add_command(rebalance)
 
-_AFTER_GROW = """start all brokers once every existing one is converted
+_STEPS_AFTER_GROW = """after converting every existing broker, start all brokers
 existing partitions stay on the old brokers until you run:
   flyq admin topics alter TOPIC --replication-factor 3 --wait  # for topics with one replica
   flyq admin cluster rebalance --wait                          # spreads replicas and leaders"""
@@ -46,25 +46,25 @@ async def describe_cluster(client: Client, form: str) -> None:
 
     Shows the cluster ID, controller, brokers, and topic and partition counts.
     """
-    found = await client.admin.describe_cluster()
+    description = await client.admin.describe_cluster()
     document = {
-        "cluster_id": found.cluster_id,
-        "controller": found.controller,
-        "metadata_index": found.index,
-        "feature_level": found.feature_level,
-        "brokers": [broker.broker_id for broker in found.brokers],
-        "fenced": [broker.broker_id for broker in found.brokers if broker.fenced],
-        "topics": found.topics,
-        "partitions": found.partitions,
-        "leaderless": found.leaderless,
-        "under_min_isr": found.under_min_isr,
-        "under_replicated": found.under_replicated,
+        "cluster_id": description.cluster_id,
+        "controller": description.controller,
+        "metadata_index": description.index,
+        "feature_level": description.feature_level,
+        "brokers": [broker.broker_id for broker in description.brokers],
+        "fenced": [broker.broker_id for broker in description.brokers if broker.fenced],
+        "topics": description.topics,
+        "partitions": description.partitions,
+        "leaderless": description.leaderless,
+        "under_min_isr": description.under_min_isr,
+        "under_replicated": description.under_replicated,
     }
     rows = [{"what": key.replace("_", " "), "value": value} for key, value in document.items()]
-    emit(form, document, rows, (Column("WHAT", "what"), Column("VALUE", "value", _shown)))
+    emit(form, document, rows, (Column("WHAT", "what"), Column("VALUE", "value", _format_value)))
 
 
-def _shown(value: Any) -> str:
+def _format_value(value: Any) -> str:
     return (", ".join(map(str, value)) or "-") if isinstance(value, list) else str(value)
 
 
@@ -77,8 +77,8 @@ async def health(client: Client, form: str) -> int:
     If the cluster is unhealthy, prints every reason and exits with 10.
     """
     rows = [
-        {"what": what, "code": code, "reason": reason, "runbook": runbook(code)}
-        for what, code, reason in await _reasons(client)
+        {"what": subject, "code": code, "reason": reason, "runbook": runbook(code)}
+        for subject, code, reason in await _health_problems(client)
     ]
     columns = (Column("WHAT", "what"), Column("REASON", "reason"), Column("RUNBOOK", "code"))
     if rows or form == "json":
@@ -88,59 +88,59 @@ async def health(client: Client, form: str) -> int:
     return UNHEALTHY if rows else OK
 
 
-async def _reasons(client: Client) -> list[tuple[str, str, str]]:
+async def _health_problems(client: Client) -> list[tuple[str, str, str]]:
     """Return (subject, code, reason) for each health problem. Raises `FlyqError` if no broker responds."""
     described = await client.admin.describe_cluster()
     # Run concurrently, because each call may wait for unresponsive brokers.
-    told, nodes, states = await asyncio.gather(
+    reported, nodes, states = await asyncio.gather(
         broker_reasons(client), client.admin.describe_raft(), client.admin.describe_partitions(unhealthy_only=True)
     )
     if described.reassigning:
         note(f"{described.reassigning} partition(s) are being reassigned")
-    found: list[tuple[str, str, str]] = []
+    problems: list[tuple[str, str, str]] = []
     if described.controller is None:
-        why = "no controller is elected: metadata changes and leader elections are unavailable"
-        found.append(("cluster", codes.NO_CONTROLLER, why))
-    found += _of_brokers(told, {broker.broker_id for broker in described.brokers if broker.fenced})
+        message = "no controller is elected: metadata changes and leader elections are unavailable"
+        problems.append(("cluster", codes.NO_CONTROLLER, message))
+    problems += _broker_problems(reported, {broker.broker_id for broker in described.brokers if broker.fenced})
     for broker in described.brokers:
-        own = [code for code, _ in told.get(broker.broker_id, [])]
-        found += [(f"broker {broker.broker_id}", *reason) for reason in disk_reasons(broker, own)]
+        reported_codes = [code for code, _ in reported.get(broker.broker_id, [])]
+        problems += [(f"broker {broker.broker_id}", *reason) for reason in disk_reasons(broker, reported_codes)]
     registered = {broker.broker_id for broker in described.brokers}
-    found += [
+    problems += [
         (f"broker {row['node']}", codes.VOTER_MISSING, row["error"]["message"])
         for row in node_rows(nodes)
         if row["error"] is not None and row["node"] not in registered
     ]
     for state in states:
-        found += [(f"{state.topic}-{state.partition}", problem.kind, problem.reason) for problem in state.problems]
-    return found
+        problems += [(f"{state.topic}-{state.partition}", problem.kind, problem.reason) for problem in state.problems]
+    return problems
 
 
 async def broker_reasons(client: Client) -> dict[int, list[tuple[str, str]]]:
-    """Return each broker's problems as (code, reason). Older brokers report reasons only, and get `NOT_TOLD`."""
-    answers = await client.admin.describe_brokers()
-    told: dict[int, list[tuple[str, str]]] = {}
-    for broker, answer in answers.items():
-        if isinstance(answer, FlyqError):
-            told[broker] = [(codes.BROKER_UNREACHABLE, answer.message)]
+    """Return each broker's problems as (code, reason). Older brokers report no codes, so `NOT_TOLD` is used."""
+    responses = await client.admin.describe_brokers()
+    reported: dict[int, list[tuple[str, str]]] = {}
+    for broker, response in responses.items():
+        if isinstance(response, FlyqError):
+            reported[broker] = [(codes.BROKER_UNREACHABLE, response.message)]
         else:
-            told[broker] = [(reason.code, reason.text) for reason in answer.reasons]
-    older = [broker for broker, answer in answers.items() if isinstance(answer, UnknownApi)]
-    if older:
-        plain = await client.admin.describe_health(raise_errors=False)
-        told |= {broker: [(codes.NOT_TOLD, reason) for reason in plain.get(broker, [])] for broker in older}
-    return told
+            reported[broker] = [(reason.code, reason.text) for reason in response.reasons]
+    old_brokers = [broker for broker, response in responses.items() if isinstance(response, UnknownApi)]
+    if old_brokers:
+        legacy = await client.admin.describe_health(raise_errors=False)
+        reported |= {broker: [(codes.NOT_TOLD, reason) for reason in legacy.get(broker, [])] for broker in old_brokers}
+    return reported
 
 
-def _of_brokers(told: Mapping[int, list[tuple[str, str]]], fenced: set[int]) -> list[tuple[str, str, str]]:
+def _broker_problems(reported: Mapping[int, list[tuple[str, str]]], fenced: set[int]) -> list[tuple[str, str, str]]:
     """Combine fencing from the metadata with each broker's self-reported problems."""
-    found: list[tuple[str, str, str]] = []
-    for broker in sorted({*told, *fenced}):
+    problems: list[tuple[str, str, str]] = []
+    for broker in sorted({*reported, *fenced}):
         if broker in fenced:
-            why = "the broker is fenced after missing heartbeats and leads no partitions"
-            found.append((f"broker {broker}", codes.BROKER_FENCED, why))
-        found += [(f"broker {broker}", code, reason) for code, reason in told.get(broker, [])]
-    return found
+            message = "the broker is fenced after missing heartbeats and leads no partitions"
+            problems.append((f"broker {broker}", codes.BROKER_FENCED, message))
+        problems += [(f"broker {broker}", code, reason) for code, reason in reported.get(broker, [])]
+    return problems
 
 
 @cluster.command("init", epilog=EXIT_CODES)
@@ -151,7 +151,7 @@ def _of_brokers(told: Mapping[int, list[tuple[str, str]]], fenced: set[int]) -> 
     help="The voters: 1, 3 or 5.  [default ports: 7171, 7172, 7173]",
 )
 @click.option(
-    "--dir", "directory", required=True, metavar="DIR", help="Output directory; gets one subdirectory per broker."
+    "--dir", "directory", required=True, metavar="DIR", help="Output directory, with one subdirectory per broker."
 )
 @click.option("--cluster-id", default="", metavar="NAME", help="Cluster ID.  [default: random]")
 @click.option(
@@ -164,7 +164,7 @@ def _of_brokers(told: Mapping[int, list[tuple[str, str]]], fenced: set[int]) -> 
     is_flag=True,
     help="Disable inter-broker TLS. Anyone who can reach the peer ports can impersonate a broker.",
 )
-@click.option("--kafka", is_flag=True, help="Also accept Kafka clients, on port 9092; brokers on one host count up.")
+@click.option("--kafka", is_flag=True, help="Also accept Kafka clients, on ports from 9092 upwards on each host.")
 @click.option(
     "--kafka-port",
     "kafka_ports",
@@ -202,11 +202,11 @@ def init(
     from flyq.app.new_cluster import check_free, make_plan, write_cluster
     from flyq.host.os_filesystem import OsFileSystem
 
-    wanted = [part for part in (part.strip() for part in brokers.split(",")) if part]
+    addresses = [part for part in (part.strip() for part in brokers.split(",")) if part]
     if insecure and not no_security:
         raise UsageError("--insecure requires --no-security; pass both or omit --insecure")
     plan = make_plan(
-        wanted,
+        addresses,
         cluster_id,
         peer_tls=not no_peer_tls,
         security=not no_security,
@@ -218,10 +218,10 @@ def init(
     check_free(fs, path, plan)
     if not dry_run:
         write_cluster(fs, path, plan, utc_now())
-    _show(plan, path, form, dry_run=dry_run)
+    _print_plan(plan, path, form, dry_run=dry_run)
 
 
-def _show(plan: Plan, path: str, form: str, *, dry_run: bool) -> None:
+def _print_plan(plan: Plan, path: str, form: str, *, dry_run: bool) -> None:
     rows = [
         {
             "broker": broker.member.broker_id,
@@ -252,8 +252,8 @@ def _show(plan: Plan, path: str, form: str, *, dry_run: bool) -> None:
         document["kafka_bootstrap_servers"] = plan.kafka_bootstrap_servers
     emit(form, document, rows, columns)
     if form == TABLE:
-        made = f"created cluster {plan.cluster_id}; clients use --config {path}/client.toml"
-        note("nothing was created" if dry_run else made)
+        message = f"created cluster {plan.cluster_id}; clients use --config {path}/client.toml"
+        note("nothing was created" if dry_run else message)
         if plan.kafka_bootstrap_servers:
             note(f"Kafka clients: bootstrap.servers={plan.kafka_bootstrap_servers}")
 
@@ -264,9 +264,9 @@ def _show(plan: Plan, path: str, form: str, *, dry_run: bool) -> None:
     "--brokers",
     required=True,
     metavar="ID@HOST[:CLIENT:PEER:RAFT],...",
-    help="The two new voters, and a standalone broker itself.",
+    help="The two new voters. To grow a standalone broker, list it too.",
 )
-@click.option("--dir", "directory", default="", metavar="DIR", help="Directory with the CA; gets the new brokers.")
+@click.option("--dir", "directory", default="", metavar="DIR", help="CA directory; new brokers are written to it.")
 @click.option("--name", "names", multiple=True, metavar="HOST", help="Additional host name of the new brokers.")
 @click.option(
     "--kafka-port",
@@ -274,7 +274,7 @@ def _show(plan: Plan, path: str, form: str, *, dry_run: bool) -> None:
     type=int,
     multiple=True,
     metavar="PORT",
-    help="Kafka port of the new brokers, as for init.  [default: the copied one, or the next unused]",
+    help="Kafka port of the new brokers, as for init.  [default: an existing broker's, or the next unused]",
 )
 @change_options
 def grow(
@@ -317,4 +317,4 @@ def grow(
     )
     emit(form, {"dry_run": dry_run, "brokers": rows}, rows, columns)
     if form == TABLE:
-        note("nothing was changed" if dry_run else _AFTER_GROW)
+        note("nothing was changed" if dry_run else _STEPS_AFTER_GROW)

@@ -7,7 +7,7 @@ import click
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.lazy import LazyGroup
 
-NOUNS = {
+SUBCOMMANDS = {
     "topics": ("flyq.cli.admin.topics:topics", "Manage topics."),
     "partitions": ("flyq.cli.admin.partitions:partitions", "Inspect partitions, elect leaders and delete records."),
     "segments": ("flyq.cli.admin.segments:segments", "Inspect log segments."),
@@ -28,6 +28,6 @@ NOUNS = {
 }
 
 
-@click.group(cls=LazyGroup, commands_at=NOUNS, epilog=EXIT_CODES)
+@click.group(cls=LazyGroup, lazy_commands=SUBCOMMANDS, epilog=EXIT_CODES)
 def admin() -> None:
     """Administer topics, groups, brokers and security."""

@@ -53,101 +53,107 @@ async def describe(
 ) -> int:
     """Show each replica's compaction state.
 
-    Shows dirty and cleanable bytes, what blocks the rest, the last pass, and the space reclaimed since the broker
-    started. Without TOPIC, covers all compacted topics.
+    Shows dirty and cleanable bytes, why other bytes cannot be cleaned yet, the last pass, and the space reclaimed
+    since the broker started. Without TOPIC, covers all compacted topics.
     """
-    wanted = await select_topics(client, names, regex=regex) if names else None
-    found, silent = await _copies(client, wanted)
-    copies = _chosen(found, numbers, parse_numbers(brokers, "--broker"))
-    rows, now_ms = [_row(one) for one in copies], SystemClock().wall_ms()
-    errors = [{"broker": broker, "error": error_document(error)} for broker, error in silent.items()]
+    topics = await select_topics(client, names, regex=regex) if names else None
+    found, broker_errors = await _describe_replicas(client, topics)
+    replicas = _filter_replicas(found, numbers, parse_numbers(brokers, "--broker"))
+    rows, now_ms = [_row(replica) for replica in replicas], SystemClock().wall_ms()
+    errors = [{"broker": broker, "error": error_document(error)} for broker, error in broker_errors.items()]
     emit(form, {"partitions": rows, "errors": errors}, [_cells(row, now_ms) for row in rows], COLUMNS)
-    for broker, error in silent.items():
+    for broker, error in broker_errors.items():
         note(f"flyq: error: broker {broker}: {error.message}")
-    return PARTLY_FAILED if silent else OK
+    return PARTLY_FAILED if broker_errors else OK
 
 
-async def _copies(client: Client, names: list[str] | None) -> tuple[list[BrokerCompaction], dict[int, FlyqError]]:
+async def _describe_replicas(
+    client: Client, names: list[str] | None
+) -> tuple[list[BrokerCompaction], dict[int, FlyqError]]:
     """Return the replicas' compaction state and each failed broker's error.
 
     Raises if all brokers fail or a topic does not exist.
     """
-    answers = await client.admin.compaction_by_broker(names, compacted_only=names is None)
-    silent = {broker: answer for broker, answer in answers.items() if isinstance(answer, FlyqError)}
-    for error in silent.values():
-        if isinstance(error, UnknownTopic) or len(silent) == len(answers):
+    responses = await client.admin.compaction_by_broker(names, compacted_only=names is None)
+    broker_errors = {broker: response for broker, response in responses.items() if isinstance(response, FlyqError)}
+    for error in broker_errors.values():
+        if isinstance(error, UnknownTopic) or len(broker_errors) == len(responses):
             raise error
-    copies = [one for answer in answers.values() if not isinstance(answer, FlyqError) for one in answer]
-    return sorted(copies, key=lambda one: (one.info.topic, one.info.partition, one.broker_id)), silent
+    replicas = [
+        replica for response in responses.values() if not isinstance(response, FlyqError) for replica in response
+    ]
+    return sorted(
+        replicas, key=lambda replica: (replica.info.topic, replica.info.partition, replica.broker_id)
+    ), broker_errors
 
 
-def _chosen(
-    copies: list[BrokerCompaction], numbers: list[int] | None, brokers: list[int] | None
+def _filter_replicas(
+    replicas: list[BrokerCompaction], numbers: list[int] | None, brokers: list[int] | None
 ) -> list[BrokerCompaction]:
     """Filter replicas by partition and broker. Raises `UnknownPartition` or `UnknownBroker` if that excludes all."""
-    some = [one for one in copies if numbers is None or one.info.partition in numbers]
-    if copies and not some:
+    in_partitions = [replica for replica in replicas if numbers is None or replica.info.partition in numbers]
+    if replicas and not in_partitions:
         raise UnknownPartition(f"no selected topic has a partition {', '.join(map(str, numbers or ()))}")
-    found = [one for one in some if brokers is None or one.broker_id in brokers]
-    if some and not found:
-        known = ", ".join(map(str, sorted({one.broker_id for one in some})))
+    found = [replica for replica in in_partitions if brokers is None or replica.broker_id in brokers]
+    if in_partitions and not found:
+        known = ", ".join(map(str, sorted({replica.broker_id for replica in in_partitions})))
         raise UnknownBroker(f"no replica responded on the selected brokers; replicas are on {known}")
     return found
 
 
-def _row(one: BrokerCompaction) -> dict[str, Any]:
-    info = one.info
+def _row(replica: BrokerCompaction) -> dict[str, Any]:
+    info = replica.info
     fields = to_dict(info)
     failed = error_of(info)
     for name in ("error", "message", "details", "topic", "partition"):
         del fields[name]
     for name in ("running", "last"):
-        fields[name] = _pass(getattr(info, name))
+        fields[name] = _pass_document(getattr(info, name))
     return {
         "topic": info.topic,
         "partition": info.partition,
-        "broker": one.broker_id,
+        "broker": replica.broker_id,
         **fields,
-        "bytes_per_second": one.bytes_per_second,
+        "bytes_per_second": replica.bytes_per_second,
         "error": error_document(failed),
     }
 
 
-def _pass(done: CompactionPass | None) -> dict[str, Any] | None:
+def _pass_document(finished_pass: CompactionPass | None) -> dict[str, Any] | None:
     """Describe a pass, adding reclaimed bytes, removed records and throughput (bytes read and written per second)."""
-    if done is None:
+    if finished_pass is None:
         return None
-    moved = done.read_bytes + done.written_bytes
+    io_bytes = finished_pass.read_bytes + finished_pass.written_bytes
     return {
-        **to_dict(done),
-        "reclaimed_bytes": done.size_before - done.size_after,
-        "removed_records": done.records_before - done.records_after,
-        "throughput": round(moved * 1000 / done.took_ms) if done.took_ms else None,
+        **to_dict(finished_pass),
+        "reclaimed_bytes": finished_pass.size_before - finished_pass.size_after,
+        "removed_records": finished_pass.records_before - finished_pass.records_after,
+        "throughput": round(io_bytes * 1000 / finished_pass.took_ms) if finished_pass.took_ms else None,
     }
 
 
 def _cells(row: dict[str, Any], now_ms: int) -> dict[str, Any]:
     held = [f"{format_size(part['size'])} {part['reason']}" for part in row["held"]]
     last = row["last"]
-    shown = "-"
+    last_text = "-"
     if last is not None:
         ago, took = max(0, now_ms - last["ended_ms"]) / 1000, last["took_ms"] / 1000
-        shown = (
+        last_text = (
             f"{short_seconds(ago)} ago, took {short_seconds(took)}: "
             f"{format_size(last['size_before'])} -> {format_size(last['size_after'])}, "
             f"{last['removed_records']:,} records removed"
             + (f", {format_size(last['throughput'])}/s" if last["throughput"] else "")
         )
-    why = row["reason"] if row["error"] is None else row["error"]["message"]
+    reason = row["reason"] if row["error"] is None else row["error"]["message"]
     if row["failure"] and row["state"] != "failed":
-        why += f"; the last attempt failed: {row['failure']}"
+        reason += f"; the last attempt failed: {row['failure']}"
     return {
         **row,
         "ratio": f"{row['dirty_ratio']:.2f}/{row['min_dirty_ratio']:.2f}",
         "held": "; ".join(held) or "-",
-        "last": shown,
+        "last": last_text,
         "state": row["state"] or "unavailable",
-        "why": why,
+        "why": reason,
     }
 
 
@@ -192,61 +198,61 @@ async def run(
     Ignores min.cleanable.dirty.ratio, but respects min.compaction.lag.ms and each broker's I/O limit. Without
     TOPIC, covers all compacted topics.
     """
-    wanted = await select_topics(client, names, regex=regex, changing=True) if names else None
-    for name in wanted or ():
+    topics = await select_topics(client, names, regex=regex, changing=True) if names else None
+    for name in topics or ():
         check_changeable(name)
-    if wanted is None and not dry_run:
+    if topics is None and not dry_run:
         confirm("Compact all compacted topics now?", yes=yes)
-    copies, silent = await _copies(client, wanted)
-    chosen = _chosen(copies, numbers, parse_numbers(brokers, "--broker"))
+    replicas, broker_errors = await _describe_replicas(client, topics)
+    selected = _filter_replicas(replicas, numbers, parse_numbers(brokers, "--broker"))
     outcomes = await client.admin.run_compaction(
-        wanted,
-        partitions={one.info.partition for one in chosen},
-        brokers={one.broker_id for one in chosen},
+        topics,
+        partitions={replica.info.partition for replica in selected},
+        brokers={replica.broker_id for replica in selected},
         wait=wait,
         validate_only=dry_run,
     )
     results = Results()
     for outcome in outcomes:
-        _add(results, outcome, dry_run=dry_run)
-    for broker, error in silent.items():
-        results.add(f"broker {broker}", "failed", error, **dict.fromkeys(_FACTS))
+        _add_outcome(results, outcome, dry_run=dry_run)
+    for broker, error in broker_errors.items():
+        results.add(f"broker {broker}", "failed", error, **dict.fromkeys(_RESULT_FIELDS))
     if form == JSON:
         emit_json({"results": results.rows})
     else:
         for row in results.rows:
             if row["error"] is None:
-                print(f"{row['name']}: {row['result']}{_told(row)}")
-    return results.finish_quietly()
+                print(f"{row['name']}: {row['result']}{_details_text(row)}")
+    return results.report_errors()
 
 
-def _add(results: Results, outcome: CompactionOutcome, *, dry_run: bool) -> None:
-    done = _pass(outcome.done)
+def _add_outcome(results: Results, outcome: CompactionOutcome, *, dry_run: bool) -> None:
+    finished_pass = _pass_document(outcome.done)
     if not outcome.attempt:
-        word = "nothing to do"
+        result = "nothing to do"
     elif dry_run:
-        word = "would be compacted"
+        result = "would be compacted"
     else:
-        word = "queued" if done is None else "compacted"
+        result = "queued" if finished_pass is None else "compacted"
     results.add(
         f"{outcome.topic}-{outcome.partition} on broker {outcome.broker_id}",
-        word,
+        result,
         outcome.error,
         reason=outcome.reason,
         cleanable_bytes=outcome.cleanable_bytes,
         pass_bytes=outcome.pass_bytes,
-        **{name: None if done is None else done[name] for name in _DONE},
+        **{name: None if finished_pass is None else finished_pass[name] for name in _PASS_FIELDS},
     )
 
 
-_DONE = ("took_ms", "size_before", "size_after", "reclaimed_bytes", "removed_records", "throughput")
-_FACTS = ("reason", "cleanable_bytes", "pass_bytes", *_DONE)
+_PASS_FIELDS = ("took_ms", "size_before", "size_after", "reclaimed_bytes", "removed_records", "throughput")
+_RESULT_FIELDS = ("reason", "cleanable_bytes", "pass_bytes", *_PASS_FIELDS)
 
 
-def _told(row: dict[str, Any]) -> str:
+def _details_text(row: dict[str, Any]) -> str:
     if row["took_ms"] is not None:
         return (
-            f" in {short_seconds(row['took_ms'] / 1000)} ({format_size(row['size_before'])} became "
+            f" in {short_seconds(row['took_ms'] / 1000)} ({format_size(row['size_before'])} reduced to "
             f"{format_size(row['size_after'])}, {row['removed_records']:,} records removed)"
         )
     if row["result"] == "nothing to do":

@@ -68,10 +68,10 @@ def describe_configs(
 
     found, results = target.run(work)
     rows = [row for name, values in found.items() for row in _rows(name, values, changed=changed)]
-    which = (Column("TOPIC", "topic"),) if len(found) > 1 else ()
+    topic_column = (Column("TOPIC", "topic"),) if len(found) > 1 else ()
     columns = (Column("KEY", "key"), Column("VALUE", "value"), Column("ORIGIN", "origin"), Column("MEANING", "meaning"))
-    emit(form, {"configs": rows, "errors": results.failed()}, rows, (*which, *columns))
-    return results.finish_quietly()
+    emit(form, {"configs": rows, "errors": results.failed()}, rows, (*topic_column, *columns))
+    return results.report_errors()
 
 
 def _rows(name: str, values: Mapping[str, ConfigValue], *, changed: bool) -> list[dict[str, Any]]:

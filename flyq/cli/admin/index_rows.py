@@ -16,14 +16,14 @@ OFFSETS_AND_TIMES = "offset,time"
 """`kind` of the two indexes that every log has."""
 
 
-def in_order(found: Iterable[BrokerIndex]) -> list[BrokerIndex]:
+def sort_by_replica(indexes: Iterable[BrokerIndex]) -> list[BrokerIndex]:
     """Sort by replica. The sort is stable, so a replica's offset and time index stays before its secondary ones."""
-    return sorted(found, key=lambda each: (each.index.topic, each.index.partition, each.broker_id))
+    return sorted(indexes, key=lambda item: (item.index.topic, item.index.partition, item.broker_id))
 
 
-def index_row(found: BrokerIndex) -> dict[str, Any]:
-    """An index of a replica; `health` is `ok`, `stale` or an error's message."""
-    row = {"broker": found.broker_id} | to_dict(found.index)
+def index_row(item: BrokerIndex) -> dict[str, Any]:
+    """Build the row for one index of a replica. `health` is `ok`, `stale` or an error's message."""
+    row = {"broker": item.broker_id} | to_dict(item.index)
     return row | {"health": row["message"] if row["error"] else "ok" if not row["gap_count"] else "stale"}
 
 
@@ -32,19 +32,19 @@ def secondary_rows(rows: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _secondary_state(row: dict[str, Any]) -> str:
-    """Summarize the state. `follows` is not a backlog: the active segment's newest records always await indexing."""
+    """Summarize the state. The state `follows` is normal: only the newest records are not indexed yet."""
     if not row["rebuilding"]:
         return "ok" if row["health"] == "ok" else "follows"
     return f"building, {100 * (1 - row['stale_bytes'] / max(row['log_size'], 1)):.0f}% done"
 
 
 def print_indexes(rows: Sequence[dict[str, Any]]) -> None:
-    """A table of the offset and time indexes, and one of the secondary ones, if there are any."""
-    own = [row for row in rows if row["kind"] == OFFSETS_AND_TIMES]
+    """Print a table of the offset and time indexes, and another of any secondary indexes."""
+    primary = [row for row in rows if row["kind"] == OFFSETS_AND_TIMES]
     secondary = secondary_rows(rows)
-    if own or not secondary:
-        emit_table(own, LIST_COLUMNS)
-    if own and secondary:
+    if primary or not secondary:
+        emit_table(primary, LIST_COLUMNS)
+    if primary and secondary:
         print()
     if secondary:
         emit_table(secondary, SECONDARY_COLUMNS)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flyq.cli.admin.index_rows import GAP_COLUMNS, OFFSETS_AND_TIMES, in_order, index_row, print_indexes
+from flyq.cli.admin.index_rows import GAP_COLUMNS, OFFSETS_AND_TIMES, index_row, print_indexes, sort_by_replica
 from flyq.cli.admin.partitions import partition_states
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY
 from flyq.cli.common.options import (
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.model.messages.cluster import PartitionDescription
 
-_LOOK_SECONDS = 0.5
+_POLL_SECONDS = 0.5
 
 
 kinds_option = click.option(
@@ -72,7 +72,7 @@ async def list_(
     Covers every replica. Secondary indexes are in a separate table, where VALUES counts indexed values and
     UNREADABLE counts records that could not be parsed, such as invalid JSON or CBOR.
     """
-    found = await _found(client, names, numbers, kinds, regex=regex)
+    found = await _describe_indexes(client, names, numbers, kinds, regex=regex)
     rows = [row for row in map(index_row, found) if not stale or row["gap_count"] or row["error"]]
     if form == JSON:
         emit(form, {"indexes": [{**row, "gaps": None} for row in rows]}, (), ())
@@ -91,7 +91,7 @@ async def describe(
     client: Client, names: tuple[str, ...], numbers: list[int] | None, kinds: tuple[str, ...], regex: bool, form: str
 ) -> None:
     """Show indexes and explain unindexed offset ranges."""
-    rows = [index_row(index) for index in await _found(client, names, numbers, kinds, regex=regex)]
+    rows = [index_row(index) for index in await _describe_indexes(client, names, numbers, kinds, regex=regex)]
     if form == JSON:
         emit(form, {"indexes": rows}, (), ())
         return
@@ -100,26 +100,26 @@ async def describe(
     if gaps:
         print()
         emit_table(gaps, GAP_COLUMNS)
-    left = sum(row["gap_count"] for row in rows) - len(gaps)
-    if left > 0:
-        note(f"{left} more gaps are not shown")
+    omitted = sum(row["gap_count"] for row in rows) - len(gaps)
+    if omitted > 0:
+        note(f"{omitted} more gaps are not shown")
 
 
-async def _found(
+async def _describe_indexes(
     client: Client, names: Sequence[str], numbers: list[int] | None, kinds: Sequence[str], *, regex: bool
 ) -> list[BrokerIndex]:
     states = await partition_states(client, names, numbers, regex=regex)
-    return _chosen(await client.admin.describe_indexes(states), kinds)
+    return _filter_indexes(await client.admin.describe_indexes(states), kinds)
 
 
-def _chosen(found: Iterable[BrokerIndex], kinds: Sequence[str]) -> list[BrokerIndex]:
+def _filter_indexes(found: Iterable[BrokerIndex], kinds: Sequence[str]) -> list[BrokerIndex]:
     """Sort the indexes and keep those of `kinds` (all if empty) or with an error. Raises `UnknownIndex`."""
-    there = in_order(found)
-    chosen = [each for each in there if not kinds or each.index.kind in kinds or each.index.error]
-    if unknown := set(kinds) - {each.index.kind for each in there}:
-        names = ", ".join(sorted({each.index.kind for each in there}))
+    ordered = sort_by_replica(found)
+    selected = [item for item in ordered if not kinds or item.index.kind in kinds or item.index.error]
+    if unknown := set(kinds) - {item.index.kind for item in ordered}:
+        names = ", ".join(sorted({item.index.kind for item in ordered}))
         raise UnknownIndex(f"there is no index {', '.join(sorted(unknown))}; available indexes: {names or 'none'}")
-    return chosen
+    return selected
 
 
 # -- verify -----------------------------------------------------------------------------------------------
@@ -144,7 +144,7 @@ async def verify(
     """
     states = await partition_states(client, names, numbers, regex=regex)
     if kinds:
-        _chosen(await client.admin.describe_indexes(states), kinds)
+        _filter_indexes(await client.admin.describe_indexes(states), kinds)
     checks = await client.admin.verify_indexes(states, kinds)
     rows = [
         {"topic": check.topic, "partition": check.partition, "broker": check.broker_id, "kind": check.kind, **fault}
@@ -199,23 +199,23 @@ async def rebuild(
     """
 
     states = await partition_states(client, names, numbers, regex=regex, changing=True)
-    found = _chosen(await client.admin.describe_indexes(states), kinds)
+    found = _filter_indexes(await client.admin.describe_indexes(states), kinds)
     if dry_run:
         rebuilds = _would_rebuild(found)
     else:
         confirm(f"Rebuild the indexes of {sum(len(state.replicas) for state in states)} replicas?", yes=yes)
         rebuilds = await client.admin.rebuild_indexes(states, kinds)
         if wait:
-            await _built(client, states)
+            await _wait_until_built(client, states)
     results = Results()
-    word = "would be rebuilt" if dry_run else "rebuilt" if wait else "being rebuilt"
-    for done in rebuilds:
+    result = "would be rebuilt" if dry_run else "rebuilt" if wait else "being rebuilt"
+    for outcome in rebuilds:
         results.add(
-            f"{done.topic}-{done.partition}@{done.broker_id}",
-            word,
-            done.error,
-            segments=done.segments,
-            secondary=done.secondary,
+            f"{outcome.topic}-{outcome.partition}@{outcome.broker_id}",
+            result,
+            outcome.error,
+            segments=outcome.segments,
+            secondary=outcome.secondary,
         )
     return results.finish(form)
 
@@ -226,11 +226,11 @@ def _would_rebuild(found: Iterable[BrokerIndex]) -> list[IndexRebuild]:
 
     by_replica: dict[tuple[int, str, int], list[str]] = {}
     segments = {}
-    for each in found:
-        index = each.index
+    for item in found:
+        index = item.index
         if not index.error:
-            by_replica.setdefault((each.broker_id, index.topic, index.partition), []).append(index.kind)
-            segments[each.broker_id, index.topic, index.partition] = max(index.segments - 1, 0)
+            by_replica.setdefault((item.broker_id, index.topic, index.partition), []).append(index.kind)
+            segments[item.broker_id, index.topic, index.partition] = max(index.segments - 1, 0)
     return [
         IndexRebuild(
             *replica,
@@ -241,11 +241,11 @@ def _would_rebuild(found: Iterable[BrokerIndex]) -> list[IndexRebuild]:
     ]
 
 
-async def _built(client: Client, states: Sequence[PartitionDescription]) -> None:
+async def _wait_until_built(client: Client, states: Sequence[PartitionDescription]) -> None:
     """Wait until no responding broker has an index left to rebuild."""
-    pause = _LOOK_SECONDS / 16  # poll quickly at first: small rebuilds finish almost immediately
+    pause = _POLL_SECONDS / 16  # poll quickly at first: small rebuilds finish almost immediately
     while True:
         if not any(found.index.rebuilding for found in await client.admin.describe_indexes(states)):
             return
         await asyncio.sleep(pause)
-        pause = min(2 * pause, _LOOK_SECONDS)
+        pause = min(2 * pause, _POLL_SECONDS)

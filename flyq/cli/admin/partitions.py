@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flyq.cli.admin.index_rows import SECONDARY_COLUMNS, in_order, index_row, secondary_rows
+from flyq.cli.admin.index_rows import SECONDARY_COLUMNS, index_row, secondary_rows, sort_by_replica
 from flyq.cli.admin.previews import describe_time, preview_deletion
 from flyq.cli.admin.reassign import list_reassignments, reassign
 from flyq.cli.common.exit_codes import EXIT_CODES
@@ -160,11 +160,11 @@ async def describe(
     states = await partition_states(client, names, numbers, regex=regex)
     topics = sorted({state.topic for state in states})
     logs = await client.admin.describe_logs(topics, segments=segments, raise_errors=False) if topics else []
-    found = in_order(await client.admin.describe_indexes(states))
+    found = sort_by_replica(await client.admin.describe_indexes(states))
     replicas = {(state.topic, state.partition): state.replicas for state in states}
     logs.sort(key=lambda log: (log.log.topic, log.log.partition, log.broker_id))
     logs = [log for log in logs if log.broker_id in replicas.get((log.log.topic, log.log.partition), ())]
-    rows: list[dict[str, Any]] = [{"broker": each.broker_id, **to_dict(each.log)} for each in logs]
+    rows: list[dict[str, Any]] = [{"broker": item.broker_id, **to_dict(item.log)} for item in logs]
     indexes = [index_row(index) for index in found]
     if form == JSON:
         document = {"states": [to_dict(state) for state in states], "partitions": rows}
@@ -188,18 +188,22 @@ def _replica_rows(state: PartitionDescription) -> Iterable[dict[str, Any]]:
     followers = {follower.broker_id: follower for follower in state.followers}
     for broker in state.replicas:
         follower = followers.get(broker)
-        leads = broker == state.leader
+        is_leader = broker == state.leader
         known = follower is not None and follower.lag_records >= 0
         yield {
             "topic": state.topic,
             "partition": state.partition,
             "epoch": state.leader_epoch,
             "broker": broker,
-            "role": "leader" if leads else "fenced" if follower is not None and follower.fenced else "follower",
+            "role": "leader" if is_leader else "fenced" if follower is not None and follower.fenced else "follower",
             "in_sync": "yes" if broker in state.isr else "eligible" if broker in state.elr else "no",
-            "matched": state.log_end_offset if leads else follower.matched if follower is not None and known else None,
-            "lag_records": 0 if leads else follower.lag_records if follower is not None and known else None,
-            "caught_up_ms": None if leads or follower is None or not known else follower.caught_up_ms,
+            "matched": state.log_end_offset
+            if is_leader
+            else follower.matched
+            if follower is not None and known
+            else None,
+            "lag_records": 0 if is_leader else follower.lag_records if follower is not None and known else None,
+            "caught_up_ms": None if is_leader or follower is None or not known else follower.caught_up_ms,
         }
 
 
@@ -250,7 +254,7 @@ def list_offsets(
     at_ms = None if at is None else parse_time_ms(at.removeprefix("@"), SystemClock().wall_ms())
     if not names:
         names, regex = (".*",), True
-    rows = target.run(_offsets, names, numbers, at_ms, regex=regex)
+    rows = target.run(_offset_rows, names, numbers, at_ms, regex=regex)
     columns = [
         *PARTITION_KEY,
         Column("FIRST", "log_start_offset", number=True),
@@ -262,13 +266,15 @@ def list_offsets(
     emit(form, {"partitions": rows}, rows, columns)
 
 
-async def _offsets(
+async def _offset_rows(
     client: Client, names: Sequence[str], numbers: list[int] | None, at_ms: int | None, *, regex: bool
 ) -> list[dict[str, Any]]:
     tps = await find_partitions(client, names, numbers, regex=regex)
     admin = client.admin
-    low, high, end = [await admin.list_offsets(dict.fromkeys(tps, at)) for at in ("earliest", "latest", "log_end")]
-    timed = {} if at_ms is None else await admin.list_offsets(dict.fromkeys(tps, at_ms))
+    low, high, end = [
+        await admin.list_offsets(dict.fromkeys(tps, position)) for position in ("earliest", "latest", "log_end")
+    ]
+    by_time = {} if at_ms is None else await admin.list_offsets(dict.fromkeys(tps, at_ms))
     return [
         {
             "topic": tp.topic,
@@ -276,7 +282,7 @@ async def _offsets(
             "log_start_offset": low[tp].offset,
             "high_watermark": high[tp].offset,
             "log_end_offset": end[tp].offset,
-            "offset_at_time": timed[tp].offset if tp in timed and timed[tp].offset >= 0 else None,
+            "offset_at_time": by_time[tp].offset if tp in by_time and by_time[tp].offset >= 0 else None,
         }
         for tp in tps
     ]
@@ -308,7 +314,7 @@ def delete_records(
 
     async def work(client: Client) -> Results:
         tps = await find_partitions(client, [topic], numbers, regex=False)
-        before = await _before(client, tps, spec.kind, spec.value)
+        before = await _cutoff_offsets(client, tps, spec.kind, spec.value)
         if spec.kind is From.TIME:
             note(f"{topic}: the cutoff is {describe_time(spec.value)}")
         await preview_deletion(client, topic, before)
@@ -322,13 +328,15 @@ def delete_records(
     return target.run(work).finish(form)
 
 
-async def _before(client: Client, tps: Sequence[TopicPartition], kind: From, value: int) -> dict[TopicPartition, int]:
+async def _cutoff_offsets(
+    client: Client, tps: Sequence[TopicPartition], kind: From, value: int
+) -> dict[TopicPartition, int]:
     """Return the first offset to keep in each partition."""
     if kind is From.OFFSET:
         return dict.fromkeys(tps, value)
     ends = await client.admin.list_offsets(dict.fromkeys(tps, "latest"))
-    timed = ends if kind is From.END else await client.admin.list_offsets(dict.fromkeys(tps, value))
-    return {tp: timed[tp].offset if timed[tp].offset >= 0 else ends[tp].offset for tp in tps}
+    by_time = ends if kind is From.END else await client.admin.list_offsets(dict.fromkeys(tps, value))
+    return {tp: by_time[tp].offset if by_time[tp].offset >= 0 else ends[tp].offset for tp in tps}
 
 
 async def _delete(
@@ -360,20 +368,20 @@ async def elect_leaders(
     """
     results = Results()
     states = await partition_states(client, names, numbers, regex=regex, changing=True)
-    away = [TopicPartition(s.topic, s.partition) for s in states if s.leader != s.replicas[0]]
-    if away and not dry_run:
-        confirm(f"Move the leadership of {len(away)} of {len(states)} partitions?", yes=yes)
+    not_preferred = [TopicPartition(s.topic, s.partition) for s in states if s.leader != s.replicas[0]]
+    if not_preferred and not dry_run:
+        confirm(f"Move the leadership of {len(not_preferred)} of {len(states)} partitions?", yes=yes)
     outcomes = await client.admin.elect_leaders(
-        away, timeout_ms=client.settings.request_timeout_ms, validate_only=dry_run, raise_errors=False
+        not_preferred, timeout_ms=client.settings.request_timeout_ms, validate_only=dry_run, raise_errors=False
     )
     for state in states:
         outcome = outcomes.get(tp := TopicPartition(state.topic, state.partition))
         if outcome is None or (outcome.error is None and not outcome.changed):
             results.add(str(tp), "unchanged", leader=state.replicas[0])
         else:
-            done = "would move" if dry_run else "moved"
+            result = "would move" if dry_run else "moved"
             leader = state.replicas[0] if outcome.error is None else state.leader
-            results.add(str(tp), done, outcome.error, leader=leader)
+            results.add(str(tp), result, outcome.error, leader=leader)
     return results.finish(form)
 
 
@@ -411,29 +419,33 @@ def recover(
 
     async def work(client: Client) -> Results:
         states = await partition_states(client, names, numbers, regex=regex, changing=True)
-        accepted = next((b for b in (await client.admin.describe_cluster()).brokers if b.broker_id == broker), None)
-        if accepted is None:
+        description = next((b for b in (await client.admin.describe_cluster()).brokers if b.broker_id == broker), None)
+        if description is None:
             raise UnknownBroker(f"there is no broker {broker}")
-        lost = [state for state in states if state.leader is None]
-        if not lost:
+        leaderless = [state for state in states if state.leader is None]
+        if not leaderless:
             note("all selected partitions have a leader; nothing to recover")
         elif not dry_run:
-            confirm(_question(lost, broker), yes=yes)
-        return await _recover_each(client, lost, accepted, reason, client.settings.request_timeout_ms, dry_run=dry_run)
+            confirm(_explain_recovery(leaderless, broker), yes=yes)
+        return await _recover_each(
+            client, leaderless, description, reason, client.settings.request_timeout_ms, dry_run=dry_run
+        )
 
     return target.run(work).finish(form)
 
 
-def _question(lost: Sequence[PartitionDescription], broker: int) -> str:
-    for state in lost:
+def _explain_recovery(leaderless: Sequence[PartitionDescription], broker: int) -> str:
+    """Print why each partition has no leader, and return the confirmation prompt."""
+    for state in leaderless:
         for problem in state.problems:
             note(f"{state.topic}-{state.partition}: {problem.reason}")
-    return f"Make broker {broker} the leader of {len(lost)} partitions and lose the acknowledged records that it lacks?"
+    count = len(leaderless)
+    return f"Make broker {broker} the leader of {count} partitions and lose the acknowledged records that it lacks?"
 
 
 async def _recover_each(
     client: Client,
-    lost: Sequence[PartitionDescription],
+    leaderless: Sequence[PartitionDescription],
     broker: BrokerDescription,
     reason: str,
     timeout_ms: int,
@@ -441,17 +453,17 @@ async def _recover_each(
     dry_run: bool,
 ) -> Results:
     results = Results()
-    for state in lost:
+    for state in leaderless:
         name = f"{state.topic}-{state.partition}"
         try:
-            done = await client.admin.recover_partition(
+            response = await client.admin.recover_partition(
                 state, broker, reason, timeout_ms=timeout_ms, validate_only=dry_run
             )
         except FlyqError as error:
             results.add(name, "recovered", error, leader=None, leader_epoch=state.leader_epoch)
         else:
-            word = "would be recovered" if dry_run else "recovered"
-            results.add(name, word, leader=done.leader, leader_epoch=done.leader_epoch)
+            result = "would be recovered" if dry_run else "recovered"
+            results.add(name, result, leader=response.leader, leader_epoch=response.leader_epoch)
     return results
 
 
@@ -475,15 +487,15 @@ def acknowledge_loss(
     async def work(client: Client) -> Results:
         results = Results()
         states = await partition_states(client, names, numbers, regex=regex, changing=True)
-        marked = {f"{state.topic}-{state.partition}": state for state in states if state.data_loss_possible}
-        if not marked:
+        with_data_loss = {f"{state.topic}-{state.partition}": state for state in states if state.data_loss_possible}
+        if not with_data_loss:
             note("no selected partition reports a data loss; nothing to acknowledge")
         elif not dry_run:
-            confirm(f"Stop reporting the possible data loss of {', '.join(marked)}?", yes=yes)
-        word = "would be acknowledged" if dry_run else "acknowledged"
-        for name, state in marked.items():
+            confirm(f"Stop reporting the possible data loss of {', '.join(with_data_loss)}?", yes=yes)
+        result = "would be acknowledged" if dry_run else "acknowledged"
+        for name, state in with_data_loss.items():
             call = client.admin.acknowledge_loss(state, timeout_ms=target.settings.timeout_ms, validate_only=dry_run)
-            results.add(name, word, await error_from(call), recovery_epoch=state.recovery_epoch)
+            results.add(name, result, await error_from(call), recovery_epoch=state.recovery_epoch)
         return results
 
     return target.run(work).finish(form)

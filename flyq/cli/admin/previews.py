@@ -20,7 +20,7 @@ _CONCURRENT_TOPICS = 32
 
 
 def describe_time(at_ms: int) -> str:
-    """A time with its distance from now, which exposes a wrong unit or time zone."""
+    """Format a time with its distance from now, so that the user notices a wrong unit or time zone."""
     seconds = (SystemClock().wall_ms() - at_ms) / 1000
     return f"{format_time_ms(at_ms)} ({short_seconds(abs(seconds))} {'ago' if seconds >= 0 else 'in the future'})"
 
@@ -28,7 +28,7 @@ def describe_time(at_ms: int) -> str:
 async def offset_ranges(
     client: Client, topic: str, partitions: Iterable[TopicPartition] | None = None
 ) -> dict[TopicPartition, range]:
-    """The readable offsets of a topic's partitions, by default of all. Raises `FlyqError`."""
+    """Return the readable offset range of the given partitions, or of all partitions. Raises `FlyqError`."""
     if partitions is None:
         description = (await client.admin.describe_topics([topic]))[topic]
         partitions = [TopicPartition(topic, part.partition) for part in description.partitions]
@@ -50,8 +50,8 @@ async def preview_deletion(client: Client, topic: str, before: Mapping[TopicPart
 
 async def preview_topic_deletions(client: Client, topics: Sequence[str]) -> None:
     """Preview topics concurrently, so that the timeouts of offline topics do not add up."""
-    for at in range(0, len(topics), _CONCURRENT_TOPICS):
-        await asyncio.gather(*(preview_deletion(client, topic) for topic in topics[at : at + _CONCURRENT_TOPICS]))
+    for start in range(0, len(topics), _CONCURRENT_TOPICS):
+        await asyncio.gather(*(preview_deletion(client, topic) for topic in topics[start : start + _CONCURRENT_TOPICS]))
 
 
 def show_deletion(
@@ -70,7 +70,7 @@ def show_deletion(
 
 
 def show_retention(configs: Mapping[str, str]) -> None:
-    """Print the date that a new, normalized `retention.ms` resolves to."""
+    """Print the cutoff date for a new `retention.ms`, which must already be normalized."""
     text, now_ms = configs.get("retention.ms", ""), SystemClock().wall_ms()
     if text.isdecimal() and len(text) < 20 and int(text) < now_ms:
         note(f"retention.ms={text}: retention can delete records older than {describe_time(now_ms - int(text))}")

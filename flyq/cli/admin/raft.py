@@ -49,47 +49,47 @@ async def status(client: Client, form: str) -> None:
     emit(form, {"nodes": rows}, rows, columns)
 
 
-def node_rows(found: dict[int, DescribeRaftResponse | FlyqError]) -> list[dict[str, Any]]:
+def node_rows(by_node: dict[int, DescribeRaftResponse | FlyqError]) -> list[dict[str, Any]]:
     """Build a row for each Raft node, including voters that never registered.
 
     `behind` is the number of entries that the node lacks, according to the leader.
     """
-    answers = {node: answer for node, answer in found.items() if not isinstance(answer, FlyqError)}
-    leading = [answer for answer in answers.values() if answer.role == "leader"]
-    leader = max(leading, key=lambda answer: answer.term, default=None)
-    matched = {each.node_id: each.matched for each in (*leader.voters, *leader.observers)} if leader else {}
-    voters = {voter.node_id for answer in answers.values() for voter in answer.voters}
+    responses = {node: response for node, response in by_node.items() if not isinstance(response, FlyqError)}
+    leaders = [response for response in responses.values() if response.role == "leader"]
+    leader = max(leaders, key=lambda response: response.term, default=None)
+    matched = {progress.node_id: progress.matched for progress in (*leader.voters, *leader.observers)} if leader else {}
+    voters = {voter.node_id for response in responses.values() for voter in response.voters}
     rows = []
-    for node in sorted(voters | set(found)):
-        answer = answers.get(node)
-        error = found.get(node)
-        has = matched.get(node, -1)
+    for node in sorted(voters | set(by_node)):
+        response = responses.get(node)
+        error = by_node.get(node)
+        match_index = matched.get(node, -1)
         rows.append(
             {
                 "node": node,
-                "role": answer.role if answer else None,
-                "leader": answer.leader if answer else None,
-                "term": answer.term if answer else None,
-                "commit": answer.commit if answer else None,
-                "applied": answer.applied if answer else None,
-                "last": answer.last if answer else None,
-                "base": answer.base if answer else None,
-                "behind": leader.last - has if leader is not None and has >= 0 else None,
-                "votes": answer.full if answer else None,
-                "lease": answer.has_lease if answer else None,
-                "pending_proposals": answer.pending_proposals if answer else None,
-                "writer_stalled": answer.writer_stalled if answer else None,
-                "differs_from": answer.differs_from if answer else None,
-                "error": error_document(error) if isinstance(error, FlyqError) else _never(node, found),
+                "role": response.role if response else None,
+                "leader": response.leader if response else None,
+                "term": response.term if response else None,
+                "commit": response.commit if response else None,
+                "applied": response.applied if response else None,
+                "last": response.last if response else None,
+                "base": response.base if response else None,
+                "behind": leader.last - match_index if leader is not None and match_index >= 0 else None,
+                "votes": response.full if response else None,
+                "lease": response.has_lease if response else None,
+                "pending_proposals": response.pending_proposals if response else None,
+                "writer_stalled": response.writer_stalled if response else None,
+                "differs_from": response.differs_from if response else None,
+                "error": error_document(error) if isinstance(error, FlyqError) else _never_joined_error(node, by_node),
             }
         )
     return rows
 
 
-def _never(node: int, found: dict[int, DescribeRaftResponse | FlyqError]) -> dict[str, Any] | None:
+def _never_joined_error(node: int, by_node: dict[int, DescribeRaftResponse | FlyqError]) -> dict[str, Any] | None:
     return (
         None
-        if node in found
+        if node in by_node
         else error_document(NotAvailable("the broker is listed in cluster.brokers but has never joined"))
     )
 
@@ -108,12 +108,12 @@ async def transfer(client: Client, node: int | None, dry_run: bool, yes: bool, f
     if not dry_run:
         confirm("Transfer Raft leadership?", yes=yes)
     timeout_ms = min(10_000, client.settings.request_timeout_ms)
-    done = await client.admin.transfer_raft(node, timeout_ms=timeout_ms, validate_only=dry_run)
+    response = await client.admin.transfer_raft(node, timeout_ms=timeout_ms, validate_only=dry_run)
     error = None
-    if node is not None and done.leader != node:
+    if node is not None and response.leader != node:
         error = NotAvailable(
-            f"broker {done.leader} became the Raft leader instead of {node}; see flyq admin raft status"
+            f"broker {response.leader} became the Raft leader instead of {node}; see flyq admin raft status"
         )
-    word = "unchanged" if done.before == done.leader else "would move" if dry_run else "moved"
-    results.add("raft", word, error, before=done.before, leader=done.leader)
+    result = "unchanged" if response.before == response.leader else "would move" if dry_run else "moved"
+    results.add("raft", result, error, before=response.before, leader=response.leader)
     return results.finish(form)

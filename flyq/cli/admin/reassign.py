@@ -59,7 +59,7 @@ def _parse_throttle(context: click.Context, option: click.Parameter, text: str |
 
 def move_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add `--throttle` (passed as bytes per second, or None) and `--wait`."""
-    limit = "Limit what each broker sends to new replicas per second, such as 50MiB. 0 removes the limit."
+    limit = "Limit the bytes per second that each broker sends to new replicas, such as 50MiB. 0 removes the limit."
     function = click.option("--wait", is_flag=True, help="Show progress until the replicas have moved.")(function)
     return click.option("--throttle", metavar="SIZE", callback=_parse_throttle, help=limit)(function)
 
@@ -73,12 +73,12 @@ async def run_plan(
         return _document("unchanged", plan)
     if form != JSON:
         emit_table(_rows(plan), _COLUMNS)
-    added = sum(len(set(one.target) - set(one.original)) for one in plan)
-    removed = sum(len(set(one.original) - set(one.target)) for one in plan)
-    size = format_size(sum(one.remaining_bytes or 0 for one in plan))
+    added = sum(len(set(move.target) - set(move.original)) for move in plan)
+    removed = sum(len(set(move.original) - set(move.target)) for move in plan)
+    size = format_size(sum(move.remaining_bytes or 0 for move in plan))
     note(f"{added} replica(s) to add, {removed} to delete, about {size} to copy")
-    if fewer := sum(len(one.target) < len(one.original) for one in plan):
-        note(f"flyq: warning: {fewer} partition(s) will have fewer replicas and tolerate fewer failures")
+    if shrinking := sum(len(move.target) < len(move.original) for move in plan):
+        note(f"flyq: warning: {shrinking} partition(s) will have fewer replicas and tolerate fewer failures")
     if dry_run:
         return _document("would start", plan)
     confirm(f"Reassign {len(plan)} partition(s)?", yes=yes)
@@ -86,7 +86,7 @@ async def run_plan(
     if not wait:
         note("follow the progress with: flyq admin partitions list-reassignments")
         return _document("started", plan)
-    targets = {one.topic_partition: one.target for one in plan}
+    targets = {move.topic_partition: move.target for move in plan}
     await wait_with_progress(admin, targets)
     if missed := await admin.reassign_partitions(targets, validate_only=True):
         raise MetadataConflict(f"the reassignment of {missed[0].topic_partition} was cancelled or changed")
@@ -108,7 +108,9 @@ async def wait_with_progress(admin: Admin, partitions: Iterable[TopicPartition])
         while True:
             problems: dict[TopicPartition | None, str]
             try:
-                running = {tp: one for one in await admin.list_reassignments() if (tp := one.topic_partition) in wanted}
+                running = {
+                    tp: move for move in await admin.list_reassignments() if (tp := move.topic_partition) in wanted
+                }
             except FlyqError as error:
                 if not error.retriable:
                     raise
@@ -116,11 +118,11 @@ async def wait_with_progress(admin: Admin, partitions: Iterable[TopicPartition])
             else:
                 if not running:
                     return
-                problems = {tp: f"{tp}: {one.problem}" for tp, one in running.items() if one.problem}
-                sizes.update({tp: one.size_bytes for tp, one in running.items() if one.size_bytes is not None})
-                total, left = sum(sizes.values()), sum(one.remaining_bytes or 0 for one in running.values())
-                done = f"{len(wanted) - len(running)} of {len(wanted)} partitions"
-                bar.update(task, description=done, total=total, completed=total - left)
+                problems = {tp: f"{tp}: {move.problem}" for tp, move in running.items() if move.problem}
+                sizes.update({tp: move.size_bytes for tp, move in running.items() if move.size_bytes is not None})
+                total, remaining = sum(sizes.values()), sum(move.remaining_bytes or 0 for move in running.values())
+                progress_text = f"{len(wanted) - len(running)} of {len(wanted)} partitions"
+                bar.update(task, description=progress_text, total=total, completed=total - remaining)
             for key, problem in problems.items():
                 if key not in warned:
                     note(f"flyq: warning: {problem}")
@@ -129,7 +131,7 @@ async def wait_with_progress(admin: Admin, partitions: Iterable[TopicPartition])
 
 
 def _rows(reassignments: Iterable[Reassignment]) -> list[dict[str, Any]]:
-    return [msgspec.structs.asdict(one) for one in reassignments]
+    return [msgspec.structs.asdict(move) for move in reassignments]
 
 
 def _document(result: str, reassignments: Iterable[Reassignment]) -> dict[str, Any]:
@@ -156,13 +158,13 @@ async def _cancel(admin: Admin, running: list[Reassignment], dry_run: bool, yes:
         emit_table(_rows(running), _COLUMNS)
     if not dry_run:
         confirm(f"Cancel {len(running)} reassignment(s) and delete their new replicas?", yes=yes)
-    done = set(await admin.cancel_reassignments([one.topic_partition for one in running], validate_only=dry_run))
+    cancelled = set(await admin.cancel_reassignments([move.topic_partition for move in running], validate_only=dry_run))
     result = "would be cancelled" if dry_run else "cancelled"
-    return _document(result, [one for one in running if one.topic_partition in done])
+    return _document(result, [move for move in running if move.topic_partition in cancelled])
 
 
 def _parse_brokers(text: str) -> list[int]:
-    # Part by part, because dropping a repeated id would silently lower the replication factor.
+    # Parse each part separately: removing a repeated ID would silently lower the replication factor.
     return [broker for part in text.split(",") for broker in parse_numbers(part, "--replicas") or ()]
 
 
@@ -212,11 +214,11 @@ def reassign(
             plan = await admin.plan_reassignments(topics, drain=drained)
         else:
             plan = await admin.list_reassignments(topics)
-        plan = [one for one in plan if numbers is None or one.partition in numbers]
+        plan = [move for move in plan if numbers is None or move.partition in numbers]
         if cancel:
             return await _cancel(admin, plan, dry_run, yes, form)
         if not actions and throttle is None and not dry_run:
-            await wait_with_progress(admin, [one.topic_partition for one in plan])
+            await wait_with_progress(admin, [move.topic_partition for move in plan])
             return _document("ended", plan)
         confirmed = yes or not actions
         return await run_plan(admin, plan, throttle=throttle, dry_run=dry_run, yes=confirmed, wait=wait, form=form)

@@ -45,28 +45,28 @@ async def describe(
     """
     states = await partition_states(client, [topic], numbers)
     logs = await client.admin.describe_logs([topic], details=True, raise_errors=False)
-    copies = {(found.log.partition, found.broker_id): found.log for found in logs}
+    replica_logs = {(found.log.partition, found.broker_id): found.log for found in logs}
     rows: list[dict[str, Any]] = []
     failed: list[tuple[dict[str, Any], FlyqError]] = []
-    shown = 0
-    for partition, holder, log in chosen(states, copies, broker, all_replicas=all_replicas):
+    succeeded = 0
+    for partition, broker_id, log in select_replicas(states, replica_logs, broker, all_replicas=all_replicas):
         if isinstance(log, FlyqError):
-            failed.append(({"topic": topic, "partition": partition, "broker": holder}, log))
+            failed.append(({"topic": topic, "partition": partition, "broker": broker_id}, log))
         else:
-            shown += 1
-            rows += [_row(topic, partition, holder, log, segment) for segment in log.segments]
-    errors = [{**where, "error": error_document(error)} for where, error in failed]
+            succeeded += 1
+            rows += [_row(topic, partition, broker_id, log, segment) for segment in log.segments]
+    errors = [{**replica, "error": error_document(error)} for replica, error in failed]
     now_ms = SystemClock().wall_ms()
     emit(form, {"segments": rows, "errors": errors}, [_cells(row, now_ms) for row in rows], COLUMNS)
-    for where, error in failed:
-        at = f" on broker {where['broker']}" if where["broker"] is not None else ""
-        note(f"flyq: error: {topic}-{where['partition']}{at}: {error.message}")
-    return exit_code_of_many([*(error for _, error in failed), *[None] * shown]) if failed else OK
+    for replica, error in failed:
+        on_broker = f" on broker {replica['broker']}" if replica["broker"] is not None else ""
+        note(f"flyq: error: {topic}-{replica['partition']}{on_broker}: {error.message}")
+    return exit_code_of_many([*(error for _, error in failed), *[None] * succeeded]) if failed else OK
 
 
-def chosen(
+def select_replicas(
     states: Sequence[PartitionDescription],
-    copies: Mapping[tuple[int, int], LogInfo],
+    replica_logs: Mapping[tuple[int, int], LogInfo],
     broker: int | None,
     *,
     all_replicas: bool,
@@ -77,54 +77,59 @@ def chosen(
     """
     found: list[tuple[int, int | None, LogInfo | FlyqError]] = []
     for state in states:
-        holders: list[int] = state.replicas if all_replicas or broker is not None else []
+        broker_ids: list[int] = state.replicas if all_replicas or broker is not None else []
         if broker is not None:
-            holders = [holder for holder in holders if holder == broker]
+            broker_ids = [broker_id for broker_id in broker_ids if broker_id == broker]
         elif not all_replicas:
             if state.leader is None:
-                why = state.problems[0].reason if state.problems else "none is elected"
-                error = NotLeader(f"the partition has no leader ({why}); use --all-replicas to show its replicas")
+                reason = state.problems[0].reason if state.problems else "none is elected"
+                error = NotLeader(f"the partition has no leader ({reason}); use --all-replicas to show its replicas")
                 found.append((state.partition, None, error))
                 continue
-            holders = [state.leader]
-        found += [(state.partition, holder, _copy(copies, state.partition, holder)) for holder in holders]
+            broker_ids = [state.leader]
+        found += [
+            (state.partition, broker_id, _replica_log(replica_logs, state.partition, broker_id))
+            for broker_id in broker_ids
+        ]
     if not found:
-        known = ", ".join(map(str, sorted({holder for state in states for holder in state.replicas})))
+        known = ", ".join(map(str, sorted({broker_id for state in states for broker_id in state.replicas})))
         raise UnknownBroker(f"broker {broker} has no replica; replicas are on {known}")
     return found
 
 
-def _copy(copies: Mapping[tuple[int, int], LogInfo], partition: int, holder: int) -> LogInfo | FlyqError:
-    log = copies.get((partition, holder))
+def _replica_log(
+    replica_logs: Mapping[tuple[int, int], LogInfo], partition: int, broker_id: int
+) -> LogInfo | FlyqError:
+    log = replica_logs.get((partition, broker_id))
     if log is None:
-        return BrokerUnreachable(f"broker {holder} did not respond")
+        return BrokerUnreachable(f"broker {broker_id} did not respond")
     return error_of(log) or log
 
 
-def compacted(log: LogInfo, segment: SegmentInfo) -> int:
+def compacted_offset(log: LogInfo, segment: SegmentInfo) -> int:
     """Return the offset up to which the segment is compacted, clamped to the segment's range."""
     return min(max(log.compacted_to, segment.base_offset), segment.next_offset)
 
 
-def _known(value: int) -> int | None:
+def _none_if_negative(value: int) -> int | None:
     return value if value >= 0 else None
 
 
-def _row(topic: str, partition: int, holder: int | None, log: LogInfo, segment: SegmentInfo) -> dict[str, Any]:
+def _row(topic: str, partition: int, broker_id: int | None, log: LogInfo, segment: SegmentInfo) -> dict[str, Any]:
     return {
         "topic": topic,
         "partition": partition,
-        "broker": holder,
+        "broker": broker_id,
         "base_offset": segment.base_offset,
         "next_offset": segment.next_offset,
         "size": segment.size,
-        "records": _known(segment.records),
-        "first_timestamp": _known(segment.first_timestamp),
-        "max_timestamp": _known(segment.max_timestamp),
-        "created_ms": _known(segment.created_ms),
-        "modified_ms": _known(segment.modified_ms),
+        "records": _none_if_negative(segment.records),
+        "first_timestamp": _none_if_negative(segment.first_timestamp),
+        "max_timestamp": _none_if_negative(segment.max_timestamp),
+        "created_ms": _none_if_negative(segment.created_ms),
+        "modified_ms": _none_if_negative(segment.modified_ms),
         "state": "sealed" if segment.sealed else "active",
-        "compacted_to": compacted(log, segment),
+        "compacted_to": compacted_offset(log, segment),
         "index_strategy": segment.index_strategy,
         "index_entries": segment.index_entries,
         "index_bytes": segment.index_bytes,
@@ -135,12 +140,12 @@ def _row(topic: str, partition: int, holder: int | None, log: LogInfo, segment: 
 
 
 def _cells(row: dict[str, Any], now_ms: int) -> dict[str, Any]:
-    to, base, following = row["compacted_to"], row["base_offset"], row["next_offset"]
-    clean = "-" if to <= base else "all" if to >= following else f"below {to}"
+    compacted_to, base, next_offset = row["compacted_to"], row["base_offset"], row["next_offset"]
+    compacted_text = "-" if compacted_to <= base else "all" if compacted_to >= next_offset else f"below {compacted_to}"
     return {
         **row,
         **{name: _age(row[name], now_ms) for name in ("created_ms", "modified_ms")},
-        "compacted": clean,
+        "compacted": compacted_text,
         "files": ", ".join(word for word in ("stale", "open", "mapped") if row[word]) or "-",
     }
 

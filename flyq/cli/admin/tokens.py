@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from flyq.cli.admin.acls import OPERATIONS
-from flyq.cli.admin.users import one_change
+from flyq.cli.admin.users import apply_change
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import change_options, confirm, dry_run_option, format_option, target_options, with_client
 from flyq.cli.common.output import JSON, Column, emit, emit_json, note
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 NEVER = "never"
-_LEAST_MS = 1_000
+_MIN_LIFETIME_MS = 1_000
 
 scope_option = click.option(
     "-s",
@@ -125,13 +125,13 @@ def alter_token(
 ) -> int:
     """Change a token's scope, expiry or note."""
     expires_ms = None if expires is None else _expires_ms(expires)
-    wanted = [Operation(scope) for scope in scopes] or None
-    return one_change(
+    operations = [Operation(scope) for scope in scopes] or None
+    return apply_change(
         target,
         token_id,
         "changed",
         lambda client: client.admin.alter_token(
-            token_id, expires_ms=expires_ms, scopes=wanted, note=text, validate_only=dry_run
+            token_id, expires_ms=expires_ms, scopes=operations, note=text, validate_only=dry_run
         ),
         dry_run=dry_run,
     ).finish(form)
@@ -144,7 +144,7 @@ def alter_token(
 def delete_token(target: Target, token_id: str, dry_run: bool, yes: bool, form: str) -> int:
     """Revoke a token."""
     confirm(f"Delete token {token_id}?", yes=yes or dry_run)
-    return one_change(
+    return apply_change(
         target,
         token_id,
         "deleted",
@@ -161,6 +161,6 @@ def _expires_ms(text: str) -> int:
     if text == NEVER:
         return 0
     duration_ms = parse_duration_ms(text, months_plausible=True)
-    if duration_ms < _LEAST_MS:
+    if duration_ms < _MIN_LIFETIME_MS:
         raise UsageError(f"a token lifetime of {duration_ms} ms is too short; use a duration such as 30d")
     return SystemClock().wall_ms() + duration_ms

@@ -65,7 +65,7 @@ async def list_(client: Client, names: tuple[str, ...], regex: bool, form: str) 
         Column("LEADERLESS", "leaderless", number=True),
     )
     emit(form, {"topics": rows, "errors": results.failed()}, rows, columns)
-    return results.finish_quietly()
+    return results.report_errors()
 
 
 def _topic_row(topic: TopicInfo) -> dict[str, Any]:
@@ -100,7 +100,7 @@ async def describe(client: Client, names: tuple[str, ...], regex: bool, form: st
     else:
         for document in documents:
             _print_description(document)
-    return results.finish_quietly()
+    return results.report_errors()
 
 
 def _description(topic: TopicDescription) -> dict[str, Any]:
@@ -137,8 +137,8 @@ def _print_description(document: dict[str, Any]) -> None:
         Column("IN SYNC", "isr", number_list),
     )
     emit_table(document["partitions"], columns)
-    if marked := [part["partition"] for part in document["partitions"] if part["data_loss_possible"]]:
-        print(f"data-loss: acknowledged records may be lost in partition {number_list(marked)}")
+    if with_data_loss := [part["partition"] for part in document["partitions"] if part["data_loss_possible"]]:
+        print(f"data-loss: acknowledged records may be lost in partition {number_list(with_data_loss)}")
 
 
 @topics.command(epilog=EXIT_CODES)
@@ -183,9 +183,9 @@ def create(
 
     results = Results()
     for outcome in target.run(work).values():
-        there = if_not_exists and isinstance(outcome.error, TopicExists)
-        done = "exists" if there else "would be created" if dry_run else "created"
-        results.add(outcome.name, done, None if there else outcome.error)
+        exists = if_not_exists and isinstance(outcome.error, TopicExists)
+        result = "exists" if exists else "would be created" if dry_run else "created"
+        results.add(outcome.name, result, None if exists else outcome.error)
     return results.finish(form)
 
 
@@ -253,10 +253,10 @@ async def _set_replication_factor(
     wanted = await select_topics(client, names, regex=regex, changing=True)
     plan = await client.admin.plan_reassignments(wanted, replication_factor=factor)
     await run_plan(client.admin, plan, **options)
-    done = "would be changed" if options["dry_run"] else "changed" if options["wait"] else "started"
-    results, planned = Results(), {one.topic for one in plan}
+    result = "would be changed" if options["dry_run"] else "changed" if options["wait"] else "started"
+    results, planned = Results(), {move.topic for move in plan}
     for name in wanted:
-        results.add(name, done if name in planned else "unchanged")
+        results.add(name, result if name in planned else "unchanged")
     return results
 
 
@@ -271,24 +271,24 @@ async def delete(
 ) -> int:
     """Delete topics with all their records."""
     results = Results()
-    wanted = await select_topics(client, names, regex=regex, changing=True, none_is_fine=if_exists)
-    errors: dict[str, FlyqError | None] = dict(await _why_not(client, wanted)) if wanted else {}
-    there = [name for name in wanted if errors[name] is None]
-    await preview_topic_deletions(client, there)
-    if there and not dry_run:
-        confirm(f"Delete {', '.join(there)} with all records?", yes=yes)
+    wanted = await select_topics(client, names, regex=regex, changing=True, allow_empty=if_exists)
+    errors: dict[str, FlyqError | None] = dict(await _blocking_errors(client, wanted)) if wanted else {}
+    existing = [name for name in wanted if errors[name] is None]
+    await preview_topic_deletions(client, existing)
+    if existing and not dry_run:
+        confirm(f"Delete {', '.join(existing)} with all records?", yes=yes)
         outcomes = await client.admin.delete_topics(
-            there, timeout_ms=client.settings.request_timeout_ms, raise_errors=False
+            existing, timeout_ms=client.settings.request_timeout_ms, raise_errors=False
         )
         errors |= {name: outcome.error for name, outcome in outcomes.items()}
     for name in wanted:
         absent = if_exists and isinstance(errors[name], UnknownTopic)
-        done = "not there" if absent else "would be deleted" if dry_run else "deleted"
-        results.add(name, done, None if absent else errors[name])
+        result = "not there" if absent else "would be deleted" if dry_run else "deleted"
+        results.add(name, result, None if absent else errors[name])
     return results.finish(form)
 
 
-async def _why_not(client: Client, names: Sequence[str]) -> dict[str, FlyqError | None]:
+async def _blocking_errors(client: Client, names: Sequence[str]) -> dict[str, FlyqError | None]:
     """Map each topic to the error that prevents changing it (such as being missing or internal), or to None."""
     found = await client.admin.describe_topics(names, raise_errors=False)
     errors: dict[str, FlyqError | None] = dict.fromkeys(names)
@@ -312,7 +312,7 @@ async def purge(client: Client, names: tuple[str, ...], regex: bool, dry_run: bo
     """Delete all current records but keep the topics."""
     results = Results()
     wanted = await select_topics(client, names, regex=regex, changing=True)
-    errors = await _why_not(client, wanted)
+    errors = await _blocking_errors(client, wanted)
     ranges: dict[str, dict[TopicPartition, range]] = {}
     for name in wanted:
         if errors[name] is None:

@@ -39,7 +39,7 @@ no_password_option = click.option(
 )
 
 NEW_PASSWORD = "FLYQ_NEW_PASSWORD"
-_MOST = 4 * KIB
+_MAX_PASSWORD_BYTES = 4 * KIB
 
 
 @click.group(epilog=EXIT_CODES)
@@ -55,10 +55,10 @@ def users() -> None:
 @with_client
 async def list_users(client: Client, form: str) -> int:
     """List users."""
-    found = await client.admin.describe_users()
+    descriptions = await client.admin.describe_users()
     rows = [
         {"user": name, "password": user.password, "tokens": user.tokens, "created_ms": user.created_ms}
-        for name, user in found.items()
+        for name, user in descriptions.items()
     ]
     columns = (
         Column("USER", "user"),
@@ -85,7 +85,7 @@ def create_user(
     The user has no permissions until an ACL grants them.
     """
     password = _password(password_file, no_password=no_password)
-    return one_change(
+    return apply_change(
         target,
         name,
         "created",
@@ -109,7 +109,7 @@ def alter_user(
     Connections that used the old password must reauthenticate.
     """
     password = _password(password_file, no_password=no_password)
-    return one_change(
+    return apply_change(
         target,
         name,
         "changed",
@@ -146,7 +146,7 @@ def reset_password(name: str, broker_config: str, password_file: str | None, dry
 def delete_user(target: Target, name: str, dry_run: bool, yes: bool, form: str) -> int:
     """Delete a user with its tokens, ACLs and quota."""
     confirm(f"Delete user {name} with its tokens, ACLs and quota?", yes=yes or dry_run)
-    return one_change(
+    return apply_change(
         target, name, "deleted", lambda client: client.admin.delete_user(name, validate_only=dry_run), dry_run=dry_run
     ).finish(form)
 
@@ -157,12 +157,14 @@ def _password(path: str | None, *, no_password: bool) -> str | None:
     return None if no_password else new_password(path)
 
 
-def one_change(
-    target: Target, name: str, done: str, change: Callable[[Client], Awaitable[None]], *, dry_run: bool
+def apply_change(
+    target: Target, name: str, result: str, change: Callable[[Client], Awaitable[None]], *, dry_run: bool
 ) -> Results:
     """Apply one change and return its result. Failure to connect is raised instead of recorded."""
     results = Results()
-    results.add(name, f"would be {done}" if dry_run else done, target.run(lambda client: error_from(change(client))))
+    results.add(
+        name, f"would be {result}" if dry_run else result, target.run(lambda client: error_from(change(client)))
+    )
     return results
 
 
@@ -179,9 +181,9 @@ def new_password(path: str | None) -> str:
 
 def _read_password(path: str | None) -> str:
     if path is not None:
-        return _checked(_first_line(path), f"the file {path}" if path != "-" else "standard input")
+        return _check_password(_first_line(path), f"the file {path}" if path != "-" else "standard input")
     if NEW_PASSWORD in os.environ:
-        return _checked(os.environ[NEW_PASSWORD].rstrip("\r\n"), NEW_PASSWORD)
+        return _check_password(os.environ[NEW_PASSWORD].rstrip("\r\n"), NEW_PASSWORD)
     if not sys.stdin.isatty():
         raise UsageError(f"no password: pass --password-file FILE (- for standard input) or set {NEW_PASSWORD}")
     return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
@@ -192,8 +194,8 @@ def _first_line(path: str) -> str:
     transcoder = Utf8Transcoder("the password file")
     data = b""
     try:
-        while b"\n" not in data and len(data) <= _MOST and (more := source.read(_MOST)):
-            data += transcoder.feed(more)
+        while b"\n" not in data and len(data) <= _MAX_PASSWORD_BYTES and (chunk := source.read(_MAX_PASSWORD_BYTES)):
+            data += transcoder.feed(chunk)
         data += transcoder.feed(b"", final=b"\n" not in data)
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}") from None
@@ -203,9 +205,9 @@ def _first_line(path: str) -> str:
     return decode_text(data.partition(b"\n")[0], "the password file").rstrip("\r")
 
 
-def _checked(password: str, source: str) -> str:
+def _check_password(password: str, source: str) -> str:
     if not password:
         raise UsageError(f"{source} contains no password")
-    if len(password) > _MOST:
+    if len(password) > _MAX_PASSWORD_BYTES:
         raise UsageError(f"the password in {source} is too long")
     return password

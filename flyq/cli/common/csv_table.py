@@ -40,11 +40,11 @@ def read_table(text: str, columns: Sequence[str], required: Sequence[str]) -> It
     Raises:
         UsageError: The header or a row is invalid.
     """
-    delimiter, header_line, names = _layout(text, columns, required)
+    delimiter, header_line, names = _detect_layout(text, columns, required)
     if ignored := [name[:100] for name in names if name and name not in columns]:
         note(f"flyq: warning: ignoring the column{'s' * (len(ignored) > 1)} {', '.join(map(repr, ignored[:10]))}")
     for line, cells in _rows(text, delimiter):
-        if line <= header_line or _names(cells) == names:
+        if line <= header_line or _column_names(cells) == names:
             continue
         pairs = list(zip_longest(names, cells))
         if any((cell is None and name in columns) if name else cell and cell.strip() for name, cell in pairs):
@@ -62,25 +62,25 @@ def whole_number(cell: str, column: str) -> int:
     return int(match[1])
 
 
-def _layout(text: str, columns: Sequence[str], required: Sequence[str]) -> tuple[str, int, list[str]]:
+def _detect_layout(text: str, columns: Sequence[str], required: Sequence[str]) -> tuple[str, int, list[str]]:
     """Detect the delimiter, the header's line number (0 if there is none) and the column names."""
     expected = f"expected a CSV header with the columns {','.join(columns)}"
     for delimiter in _DELIMITERS:
         for index, (line, names) in enumerate(_first_rows(text, delimiter)):
-            filled = list(filter(None, names))
-            if set(filled) >= set(required):
-                _check_header(filled, columns, expected)
+            non_empty = list(filter(None, names))
+            if set(non_empty) >= set(required):
+                _check_header(non_empty, columns, expected)
                 return delimiter, line, names
-            if index == 0 and len(filled) == len(required) and filled[-1][0].isdigit():
+            if index == 0 and len(non_empty) == len(required) and non_empty[-1][0].isdigit():
                 return delimiter, 0, list(required)
-            if len(filled) >= len(required):
-                break  # data, which must not be skipped as a title
+            if len(non_empty) >= len(required):
+                break  # this row holds data, so it must not be skipped as a title
     first = text[:200].partition("\n")[0].strip()
     raise UsageError(f"{expected}, or rows of {','.join(required)}; found {first!r}")
 
 
 def _check_header(names: list[str], columns: Sequence[str], expected: str) -> None:
-    """Refuse a repeated column, and an unknown one that may be meant as an absent optional column."""
+    """Reject a repeated column, and an unknown column that looks like a misspelling of a missing one."""
     for column in columns:
         if names.count(column) > 1:
             raise UsageError(f"{expected}; the column {column!r} is repeated")
@@ -94,10 +94,10 @@ def _check_header(names: list[str], columns: Sequence[str], expected: str) -> No
 def _first_rows(text: str, delimiter: str) -> Iterator[tuple[int, list[str]]]:
     with contextlib.suppress(UsageError):  # quoted cells are invalid with the wrong delimiter
         for line, cells in islice(_rows(text, delimiter), _MAX_TITLE_ROWS):
-            yield line, _names(cells)
+            yield line, _column_names(cells)
 
 
-def _names(cells: Sequence[str]) -> list[str]:
+def _column_names(cells: Sequence[str]) -> list[str]:
     return [cell.strip().lower() for cell in cells]
 
 
@@ -105,8 +105,8 @@ def _rows(text: str, delimiter: str) -> Iterator[tuple[int, list[str]]]:
     reader = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter, strict=True)
     try:
         for cells in reader:
-            filled = [cell for cell in cells if cell.strip()]
-            if len(filled) > 1 or (filled and not filled[0].startswith("#")):
+            non_empty = [cell for cell in cells if cell.strip()]
+            if len(non_empty) > 1 or (non_empty and not non_empty[0].startswith("#")):
                 yield reader.line_num, cells
     except csv.Error as error:
         raise UsageError(f"line {reader.line_num} of the file is not valid CSV: {error}") from None

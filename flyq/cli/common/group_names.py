@@ -55,7 +55,7 @@ def member_bytes(text: str) -> bytes:
         member = text.encode() if text.isascii() and member_text(text.encode()) == text else b""
     if not member:
         raise UsageError(
-            f"a member ID must be hexadecimal or a Kafka client's, as shown by describe --members, not {text!r}"
+            f"a member ID must be hexadecimal or a Kafka member ID, as shown by describe --members, not {text!r}"
         )
     return member
 

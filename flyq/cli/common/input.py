@@ -17,7 +17,7 @@ from flyq.model.errors import UsageError
 from flyq.model.limits import KIB
 
 CHUNK = 256 * KIB
-_AHEAD = 4
+_READ_AHEAD_CHUNKS = 4
 """Maximum number of chunks read ahead of the event loop."""
 
 
@@ -35,19 +35,19 @@ async def chunks(source: io.RawIOBase) -> AsyncIterator[bytes]:
     """Yield data as it arrives, then close `source` unless it is standard input. Raises `OSError`."""
     loop = asyncio.get_running_loop()
     queue: asyncio.Queue[bytes | OSError] = asyncio.Queue()
-    room = threading.Semaphore(_AHEAD)
-    left = threading.Event()
+    free_slots = threading.Semaphore(_READ_AHEAD_CHUNKS)
+    stopped = threading.Event()
 
     def read() -> None:
         try:
-            while not left.is_set():
-                room.acquire()
+            while not stopped.is_set():
+                free_slots.acquire()
                 item = _next_item(source)
                 loop.call_soon_threadsafe(queue.put_nowait, item)
                 if not item or isinstance(item, OSError):
                     return
         except RuntimeError:
-            return  # the loop has ended
+            return  # the event loop is closed
         finally:
             if source is not _raw_stdin():
                 source.close()
@@ -61,10 +61,10 @@ async def chunks(source: io.RawIOBase) -> AsyncIterator[bytes]:
             if not item:
                 return
             yield item
-            room.release()
+            free_slots.release()
     finally:
-        left.set()
-        room.release()
+        stopped.set()
+        free_slots.release()
 
 
 def _raw_stdin() -> io.RawIOBase:

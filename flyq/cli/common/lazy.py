@@ -12,20 +12,20 @@ from flyq.model.nearest import did_you_mean
 
 
 class LazyGroup(click.Group):
-    """A group whose `commands_at` maps a name to `(module:attribute, one line of help)`."""
+    """A group whose `lazy_commands` maps a name to `(module:attribute, one line of help)`."""
 
-    def __init__(self, *args: Any, commands_at: Mapping[str, tuple[str, str]] | None = None, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, lazy_commands: Mapping[str, tuple[str, str]] | None = None, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._at = dict(commands_at or {})
+        self._lazy_commands = dict(lazy_commands or {})
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names in declaration order."""
-        return [*self._at]
+        return [*self._lazy_commands]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name not in self._at:
+        if cmd_name not in self._lazy_commands:
             return super().get_command(ctx, cmd_name)
-        module, _, attribute = self._at[cmd_name][0].partition(":")
+        module, _, attribute = self._lazy_commands[cmd_name][0].partition(":")
         command = getattr(import_module(module), attribute)
         assert isinstance(command, click.Command)
         return command
@@ -42,4 +42,4 @@ class LazyGroup(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands without importing them."""
         with formatter.section("Commands"):
-            formatter.write_dl([(name, summary) for name, (_, summary) in self._at.items()])
+            formatter.write_dl([(name, summary) for name, (_, summary) in self._lazy_commands.items()])

@@ -109,16 +109,16 @@ def usage_errors(option: str) -> Iterator[None]:
 
 def parse_configs(pairs: Iterable[str]) -> dict[str, str]:
     """Parse `-c key=value` options. Raises `UsageError`."""
-    found: dict[str, str] = {}
+    configs: dict[str, str] = {}
     for pair in pairs:
         key, separator, value = pair.partition("=")
         key = key.strip()
         if not separator or not key:
             raise UsageError(f"-c takes key=value, not {pair!r}")
-        if key in found:
+        if key in configs:
             raise UsageError(f"-c {key} is given twice")
-        found[key] = value
-    return found
+        configs[key] = value
+    return configs
 
 
 def parse_topic_configs(pairs: Iterable[str]) -> dict[str, str]:
@@ -136,22 +136,22 @@ def parse_topic_configs(pairs: Iterable[str]) -> dict[str, str]:
     return configs
 
 
-def parse_numbers(text: str | None, what: str = "-p") -> list[int] | None:
+def parse_numbers(text: str | None, option: str = "-p") -> list[int] | None:
     """Parse a list such as `0,2,5` or `0-3`. Raises `UsageError`."""
     if text is None:
         return None
-    found: dict[int, None] = {}
+    numbers: dict[int, None] = {}
     for part in text.split(","):
         match = re.fullmatch(r"([0-9]{1,9})(?:-([0-9]{1,9}))?", part.strip())
         if match is None:
-            raise UsageError(f"{what} takes numbers such as 0,2,5 or 0-3, not {text!r}")
+            raise UsageError(f"{option} takes numbers such as 0,2,5 or 0-3, not {text!r}")
         first, last = int(match[1]), int(match[2] or match[1])
         if last < first:
-            raise UsageError(f"{what} {part} is an empty range; write {last}-{first}")
+            raise UsageError(f"{option} {part} is an empty range; write {last}-{first}")
         if last - first >= 100_000:
-            raise UsageError(f"{what} {part} contains too many numbers")
-        found.update(dict.fromkeys(range(first, last + 1)))
-    return list(found)
+            raise UsageError(f"{option} {part} contains too many numbers")
+        numbers.update(dict.fromkeys(range(first, last + 1)))
+    return list(numbers)
 
 
 def matching(names: Sequence[str], known: Iterable[str], *, regex: bool) -> list[str]:

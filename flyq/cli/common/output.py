@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from flyq.cli.common.terminal import shown_json
+from flyq.cli.common.terminal import escape_json
 from flyq.model.names import terminal_text
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ def emit(form: str, document: Mapping[str, Any], rows: Sequence[Mapping[str, Any
 
 def emit_json(document: Any) -> None:
     text = msgspec.json.format(msgspec.json.encode(document), indent=2).decode()
-    sys.stdout.write((shown_json(text) if sys.stdout.isatty() else text) + "\n")
+    sys.stdout.write((escape_json(text) if sys.stdout.isatty() else text) + "\n")
 
 
 def emit_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[Column]) -> None:
@@ -76,11 +76,11 @@ def make_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[Column], *, 
         overflow: OverflowMethod = "ellipsis" if one_line else "fold"
         table.add_column(column.title, justify=justify, overflow=overflow, no_wrap=one_line)
     for row in rows:
-        table.add_row(*(Text(shown(row[column.key], column.show)) for column in columns))
+        table.add_row(*(Text(format_cell(row[column.key], column.show)) for column in columns))
     return table
 
 
-def shown(value: Any, show: Callable[[Any], str]) -> str:
+def format_cell(value: Any, show: Callable[[Any], str]) -> str:
     """Format a cell, replacing unprintable characters: topic names and messages are untrusted."""
     if value is None:
         return "-"
@@ -89,12 +89,12 @@ def shown(value: Any, show: Callable[[Any], str]) -> str:
 
 def to_dict(message: Message) -> dict[str, Any]:
     """Convert a message to a dict, including the default-valued fields that encoding omits."""
-    return {name: _plain(getattr(message, name)) for name in message.__struct_fields__}
+    return {name: _to_builtins(getattr(message, name)) for name in message.__struct_fields__}
 
 
-def _plain(value: Any) -> Any:
+def _to_builtins(value: Any) -> Any:
     if isinstance(value, list):
-        return [_plain(item) for item in value]
+        return [_to_builtins(item) for item in value]
     return to_dict(value) if hasattr(value, "__struct_fields__") else value
 
 
@@ -116,11 +116,11 @@ def short_seconds(seconds: float) -> str:
     """Format a duration with at most two units: `0.3 s`, `12 s`, `4 m 10 s`, `2 h 5 m`, `3 d 4 h`."""
     if seconds < 10:
         return f"{seconds:.1f} s" if seconds else "0 s"
-    whole = round(seconds)
-    if whole < 60:
-        return f"{whole} s"
-    if whole < 3600:
-        return f"{whole // 60} m {whole % 60} s"
-    if whole < 86_400:
-        return f"{whole // 3600} h {whole % 3600 // 60} m"
-    return f"{whole // 86_400} d {whole % 86_400 // 3600} h"
+    rounded = round(seconds)
+    if rounded < 60:
+        return f"{rounded} s"
+    if rounded < 3600:
+        return f"{rounded // 60} m {rounded % 60} s"
+    if rounded < 86_400:
+        return f"{rounded // 3600} h {rounded % 3600 // 60} m"
+    return f"{rounded // 86_400} d {rounded % 86_400 // 3600} h"

@@ -15,15 +15,15 @@ class Progress:
     """Counts records and bytes, and redraws the progress line on a terminal at most ten times a second."""
 
     def __init__(
-        self, what: str, *, enabled: bool = True, total: int | None = None, clock: Clock | None = None
+        self, label: str, *, enabled: bool = True, total: int | None = None, clock: Clock | None = None
     ) -> None:
         self.records = 0
         self.size = 0
-        self._what = what
+        self._label = label
         self._total = total
         self._clock = clock or SystemClock()
-        self._drawing = enabled and sys.stderr.isatty()
-        self._started = self._drawn = self._clock.monotonic()
+        self._enabled = enabled and sys.stderr.isatty()
+        self._started = self._drawn_at = self._clock.monotonic()
 
     def __enter__(self) -> Progress:
         self._started = self._clock.monotonic()
@@ -32,7 +32,7 @@ class Progress:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if self._drawing:
+        if self._enabled:
             self._write("\r\x1b[K")
 
     @property
@@ -43,14 +43,14 @@ class Progress:
     def add(self, records: int, size: int) -> None:
         self.records += records
         self.size += size
-        if self._drawing and (now := self._clock.monotonic()) - self._drawn >= _INTERVAL:
-            self._drawn = now
-            self._write(f"\r\x1b[K{self._what} {self.line()}")
+        if self._enabled and (now := self._clock.monotonic()) - self._drawn_at >= _INTERVAL:
+            self._drawn_at = now
+            self._write(f"\r\x1b[K{self._label} {self.line()}")
 
     def line(self) -> str:
-        """`1,000 records, 97.7 KiB, 10,000 records/s, 1.0 MB/s`"""
-        share = f" of {self._total:,}" if self._total else ""
-        return f"{self.records:,}{share} records, {format_size(self.size)}, {self.rates()}"
+        """Format the totals, such as `1,000 records, 97.7 KiB, 10,000 records/s, 1.0 MB/s`."""
+        of_total = f" of {self._total:,}" if self._total else ""
+        return f"{self.records:,}{of_total} records, {format_size(self.size)}, {self.rates()}"
 
     def rates(self) -> str:
         """Format records and megabytes (10^6 bytes) per second."""

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from flyq.cli.common.terminal import json_line, shown_line, shown_text
+from flyq.cli.common.terminal import escape_line, escape_text, json_line
 from flyq.client.records import ConsumerRecord
 from flyq.model.errors import UsageError
 from flyq.records.json_form import json_bytes, json_headers
@@ -38,10 +38,10 @@ _TOKENS: dict[str, Formatter] = {
 }
 
 
-_ON_TERMINAL: dict[str, Formatter] = _TOKENS | {
-    "k": lambda record: shown_line(record.key or b""),
-    "v": lambda record: shown_text(record.value or b""),
-    "h": lambda record: shown_line(_headers(record)),
+_TERMINAL_TOKENS: dict[str, Formatter] = _TOKENS | {
+    "k": lambda record: escape_line(record.key or b""),
+    "v": lambda record: escape_text(record.value or b""),
+    "h": lambda record: escape_line(_headers(record)),
 }
 
 
@@ -58,7 +58,7 @@ def formatter(text: str, *, terminal: bool = False) -> Formatter:
         return lambda record: json_line(record_document(record), terminal=terminal)
     if "%" not in text:
         raise UsageError(f"-f takes value, json or a format string such as '%k:%v\\n', not {text!r}")
-    pieces = parse_tokens(text, _ON_TERMINAL if terminal else _TOKENS)
+    pieces = parse_tokens(text, _TERMINAL_TOKENS if terminal else _TOKENS)
     return lambda record: b"".join([piece if isinstance(piece, bytes) else piece(record) for piece in pieces])
 
 

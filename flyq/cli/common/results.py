@@ -24,7 +24,7 @@ _AS_TEXT = {
 
 
 def error_document(error: FlyqError | None) -> dict[str, Any] | None:
-    """`{"code", "name", "message"}`, None for no error."""
+    """Return an error's JSON form, or None if there is no error."""
     if error is None:
         return None
     return {"code": error.code, "name": type(error).__name__, "message": error.message}
@@ -45,21 +45,21 @@ async def error_from(call: Awaitable[object]) -> FlyqError | None:
 
 
 class Results:
-    """Rows `{"name", "result", "error", ...}` in the order of the items."""
+    """One row of `name`, `result`, `error` and any details for each item that a command acts on."""
 
     def __init__(self) -> None:
         self.rows: list[dict[str, Any]] = []
         self.errors: list[FlyqError | None] = []
 
-    def add(self, name: str, result: str, error: FlyqError | None = None, **facts: Any) -> None:
+    def add(self, name: str, result: str, error: FlyqError | None = None, **details: Any) -> None:
         """Record an item's `result`, such as `created`. With an error, the result is `failed`."""
         self.errors.append(error)
         self.rows.append(
-            {"name": name, "result": "failed" if error else result, **facts, "error": error_document(error)}
+            {"name": name, "result": "failed" if error else result, **details, "error": error_document(error)}
         )
 
     def failed(self) -> list[dict[str, Any]]:
-        """`{"name", "error"}` of each item that failed."""
+        """Return the name and error of each failed item."""
         return [{"name": row["name"], "error": row["error"]} for row in self.rows if row["error"] is not None]
 
     def finish(self, form: str) -> int:
@@ -69,10 +69,10 @@ class Results:
         else:
             for row in self.rows:
                 if row["error"] is None:
-                    print(f"{row['name']}: {_AS_TEXT.get(row['result'], row['result'])}{_facts(row)}")
-        return self.finish_quietly()
+                    print(f"{row['name']}: {_AS_TEXT.get(row['result'], row['result'])}{_details_text(row)}")
+        return self.report_errors()
 
-    def finish_quietly(self) -> int:
+    def report_errors(self) -> int:
         """Print only the errors, and return the exit code."""
         for row, error in zip(self.rows, self.errors, strict=True):
             if error is not None:
@@ -80,6 +80,6 @@ class Results:
         return exit_code_of_many(self.errors)
 
 
-def _facts(row: Mapping[str, Any]) -> str:
-    facts = {key: value for key, value in row.items() if key not in ("name", "result", "error")}
-    return f" ({', '.join(f'{key} {value}' for key, value in facts.items())})" if facts else ""
+def _details_text(row: Mapping[str, Any]) -> str:
+    details = {key: value for key, value in row.items() if key not in ("name", "result", "error")}
+    return f" ({', '.join(f'{key} {value}' for key, value in details.items())})" if details else ""

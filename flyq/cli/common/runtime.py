@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 
-_TOLD = frozenset(
+_WARNING_EVENTS = frozenset(
     {
         "fetch_failed", "fetch_recovered", "offset_reset", "log_truncated", "possible_duplicate",
         "commit_failed", "group_trouble", "partitions_lost",
@@ -44,7 +44,7 @@ def loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
 
 
 def run_async(main: Coroutine[Any, Any, T]) -> T:
-    """Run a command to its end. Ctrl-C cancels it, waits for its clean-up, and raises KeyboardInterrupt."""
+    """Run a command's coroutine. Ctrl-C cancels it, waits for its clean-up, and raises KeyboardInterrupt."""
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         return runner.run(main)
 
@@ -53,7 +53,7 @@ def utc_now() -> datetime:
     return datetime.fromtimestamp(SystemClock().wall_ms() / 1000, UTC)
 
 
-def quiet_client() -> None:
+def silence_client_log() -> None:
     """Silence the client's logger; commands report errors and warnings themselves."""
     log = logging.getLogger("flyq.client")
     log.propagate = False
@@ -79,7 +79,7 @@ class Target(NamedTuple):
         """Yield a connected client. Raises `BrokerUnreachable` with the addresses that were tried."""
         from flyq.client.api import connect
 
-        quiet_client()
+        silence_client_log()
         settings = self.settings
         async with connect(
             settings.bootstrap_servers,
@@ -90,7 +90,7 @@ class Target(NamedTuple):
             user=settings.user,
             password=settings.password,
             token=settings.token,
-            on_state=_tell,
+            on_state=_warn_of_event,
         ) as client:
             yield client
 
@@ -104,13 +104,13 @@ class Target(NamedTuple):
         return run_async(main())
 
 
-def _tell(event: StateEvent) -> None:
+def _warn_of_event(event: StateEvent) -> None:
     """Warn about client events that matter to the user but do not end the command."""
-    if event.kind in _TOLD:
+    if event.kind in _WARNING_EVENTS:
         note(f"flyq: warning: {event.message}")
 
 
 def make_target(config_file: str | None, bootstrap_servers: str | None, timeout: str | None) -> Target:
-    """The effective client settings. Raises `ConfigError`."""
+    """Resolve the client settings from the flags, environment and file. Raises `ConfigError`."""
     flags = {"client.bootstrap_servers": bootstrap_servers, "client.timeout_ms": timeout}
     return Target(load_settings(config_file, os.environ, flags).section("client"))

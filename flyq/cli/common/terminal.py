@@ -11,9 +11,9 @@ from typing import Any
 
 import msgspec
 
-_HIDDEN = "\x00-\x08\x0b-\x1f\x7f-\x9f\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\udc80-\udcff"
-_IN_TEXT = re.compile(f"[{_HIDDEN}]")
-_ON_A_LINE = re.compile(f"[\t\n{_HIDDEN}]")
+_UNSAFE = "\x00-\x08\x0b-\x1f\x7f-\x9f\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\udc80-\udcff"
+_UNSAFE_IN_TEXT = re.compile(f"[{_UNSAFE}]")
+_UNSAFE_IN_LINE = re.compile(f"[\t\n{_UNSAFE}]")
 
 
 def escaped(character: str) -> str:
@@ -21,26 +21,26 @@ def escaped(character: str) -> str:
     return "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
 
 
-def shown_text(data: bytes) -> bytes:
+def escape_text(data: bytes) -> bytes:
     """Escape unsafe characters as `\\xNN`, keeping newlines and tabs."""
-    return _shown(_IN_TEXT, data)
+    return _escape(_UNSAFE_IN_TEXT, data)
 
 
-def shown_line(data: bytes) -> bytes:
+def escape_line(data: bytes) -> bytes:
     """Escape unsafe characters, newlines and tabs as `\\xNN`."""
-    return _shown(_ON_A_LINE, data)
+    return _escape(_UNSAFE_IN_LINE, data)
 
 
-def _shown(hidden: re.Pattern[str], data: bytes) -> bytes:
-    return hidden.sub(lambda found: escaped(found[0]), data.decode("utf-8", "surrogateescape")).encode()
+def _escape(unsafe: re.Pattern[str], data: bytes) -> bytes:
+    return unsafe.sub(lambda match: escaped(match[0]), data.decode("utf-8", "surrogateescape")).encode()
 
 
 def json_line(document: Any, *, terminal: bool) -> bytes:
     """Encode one line of JSON. On a terminal, also escape the unsafe characters that the encoder leaves as they are."""
     data = msgspec.json.encode(document)
-    return (shown_json(data.decode()).encode() if terminal else data) + b"\n"
+    return (escape_json(data.decode()).encode() if terminal else data) + b"\n"
 
 
-def shown_json(text: str) -> str:
+def escape_json(text: str) -> str:
     """Escape unsafe characters in JSON text as `\\uNNNN`, which does not change its value."""
-    return _IN_TEXT.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return _UNSAFE_IN_TEXT.sub(lambda match: f"\\u{ord(match[0]):04x}", text)

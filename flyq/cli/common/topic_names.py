@@ -16,20 +16,20 @@ if TYPE_CHECKING:
 
 
 async def select_topics(
-    client: Client, names: Sequence[str], *, regex: bool, changing: bool = False, none_is_fine: bool = False
+    client: Client, names: Sequence[str], *, regex: bool, changing: bool = False, allow_empty: bool = False
 ) -> list[str]:
     """Return the named topics or, with `regex`, the matching ones.
 
     Commands that modify topics set `changing`, so that patterns skip internal topics. Raises `UnknownTopic` if no
-    topic matches, unless `none_is_fine` is set.
+    topic matches, unless `allow_empty` is set.
     """
     if not regex:
         return matching(names, (), regex=False)
     known = [topic.name for topic in await client.admin.list_topics()]
     found = matching(names, [name for name in known if not (changing and is_internal(name))], regex=True)
-    if not found and not none_is_fine:
-        what = "modifiable topic" if changing else "topic"
-        raise UnknownTopic(f"no {what} matches the expression; see flyq admin topics list")
+    if not found and not allow_empty:
+        noun = "modifiable topic" if changing else "topic"
+        raise UnknownTopic(f"no {noun} matches the expression; see flyq admin topics list")
     return found
 
 
@@ -41,11 +41,11 @@ async def find_partitions(
         topics = await select_topics(client, topics, regex=True, changing=changing)
     found = []
     for name, topic in (await client.admin.describe_topics(topics)).items():
-        there = sorted(part.partition for part in topic.partitions)
-        missing = sorted(set(numbers or ()) - set(there))
+        existing = sorted(part.partition for part in topic.partitions)
+        missing = sorted(set(numbers or ()) - set(existing))
         if missing:
-            raise UnknownPartition(f"{name} has partitions 0 to {len(there) - 1}, not {missing[0]}")
-        found += [TopicPartition(name, number) for number in (there if numbers is None else numbers)]
+            raise UnknownPartition(f"{name} has partitions 0 to {len(existing) - 1}, not {missing[0]}")
+        found += [TopicPartition(name, number) for number in (existing if numbers is None else numbers)]
     return found
 
 

@@ -59,13 +59,13 @@ def _check_offset(offset: int, low: _Offsets, high: _Offsets, *, until_end: bool
 async def _last_records(consumer: Consumer, tp: TopicPartition, count: int, low: int, high: int) -> tuple[int, int]:
     """Return the start and end offsets of the last `count` records, allowing for gaps left by compaction.
 
-    From an undecodable batch backwards, each offset counts as one record; the later read reports the error.
+    If a batch cannot be decoded, the remaining records are assumed to have no gaps. The main read reports the error.
     """
-    start, left = high, count
+    start, remaining = high, count
     try:
         async for record in consumer.backwards(count, tp):
             high = max(high, record.offset + 1)  # records may have arrived since the end offset was fetched
-            start, left = record.offset, left - 1
+            start, remaining = record.offset, remaining - 1
     except (CorruptBatch, CorruptLog, UnsupportedCodec):
-        return max(low, start - left), high
+        return max(low, start - remaining), high
     return start, high

@@ -26,8 +26,8 @@ from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.consume.bounds import find_bounds
 from flyq.cli.consume.group import GroupEnd, check_spec, group_consumer, until_sigterm
 from flyq.cli.consume.offset_spec import From, OffsetSpec, parse_offset_spec
-from flyq.cli.consume.offsets_lines import OffsetsLines, output_lines
-from flyq.cli.consume.where import NEWEST, ORDERS, Where, parse_where, write_found
+from flyq.cli.consume.offsets_lines import RecordPrinter, stdout_printer
+from flyq.cli.consume.where import NEWEST, ORDERS, Where, parse_where, write_matches
 from flyq.cli.produce.record_lines import parse_header
 from flyq.client.records import ConsumerRecord
 from flyq.host.clock import SystemClock
@@ -43,7 +43,7 @@ FORMAT_HELP = (
     "timestamp, %s value length, \\n, \\t."
 )
 _POLL_MS = 500
-_BATCH = 10_000
+_MAX_POLL_RECORDS = 10_000
 
 
 class Job(NamedTuple):
@@ -58,14 +58,14 @@ class Job(NamedTuple):
     key: bytes | None
     headers: Sequence[tuple[str, bytes | None]]
     skip_corrupt: bool
-    offsets: OffsetsLines
+    printer: RecordPrinter
     group: bytes | None = None
     instance: str | None = None
     commit: bool = True
     where: Where | None = None
 
-    def wants(self, record: ConsumerRecord) -> bool:
-        """Does the record pass --key and --header?"""
+    def matches(self, record: ConsumerRecord) -> bool:
+        """Return whether the record matches --key and --header."""
         if self.key is not None and record.key != self.key:
             return False
         return all(
@@ -146,7 +146,7 @@ def consume(
         raise UsageError("--where cannot be combined with -o or -g")
     if where is None and order is not None:
         raise UsageError("--order requires --where; use flyq tail for the newest records")
-    found_by = None if where is None else parse_where(where)._replace(newest_first=order == NEWEST)
+    lookup = None if where is None else parse_where(where)._replace(newest_first=order == NEWEST)
     spec = parse_offset_spec(offset or ("end" if group is None else "stored"), SystemClock().wall_ms())
     if group is not None:
         check_spec(spec)
@@ -162,11 +162,11 @@ def consume(
         None if key is None else argument_bytes(key),
         [parse_header(text) for text in headers],
         skip_corrupt,
-        output_lines(record_format),
+        stdout_printer(record_format),
         None if group is None else group_bytes(group),
         instance,
         not no_commit,
-        found_by,
+        lookup,
     )
     target.run(_consume, job, progress=not no_progress and (not sys.stdout.isatty()))
 
@@ -175,7 +175,7 @@ async def _consume(client: Client, job: Job, *, progress: bool) -> None:
     tps = await find_partitions(client, job.topics, job.partitions, regex=job.regex)
     with Progress("consumed", enabled=progress) as counter:
         if job.where is not None:
-            await write_found(client, job.where, tps, job.wants, job.offsets, job.limit, counter)
+            await write_matches(client, job.where, tps, job.matches, job.printer, job.limit, counter)
         elif job.group is None:
             await _read(client, job, tps, counter)
         else:
@@ -199,9 +199,11 @@ async def _read(client: Client, job: Job, tps: Sequence[TopicPartition], counter
 async def _read_in_group(
     client: Client, job: Job, group: bytes, tps: Sequence[TopicPartition], counter: Progress
 ) -> None:
-    chosen = job.partitions is not None
-    made = group_consumer(client, tps, group, job.instance, job.spec, chosen=chosen, commit=job.commit)
-    async with until_sigterm(), made as consumer:
+    manual_assignment = job.partitions is not None
+    new_consumer = group_consumer(
+        client, tps, group, job.instance, job.spec, manual_assignment=manual_assignment, commit=job.commit
+    )
+    async with until_sigterm(), new_consumer as consumer:
         end = None
         if job.until_end:
             end = GroupEnd(consumer, await consumer.beginning_offsets(tps), await consumer.end_offsets(tps))
@@ -222,11 +224,11 @@ async def copy_records(
     counter: Progress,
 ) -> None:
     """Write records until the limit or `at_end`, dropping those at or after their partition's stop offset."""
-    left = job.limit
+    remaining = job.limit
     while not await at_end():
         try:
-            most = _BATCH if left is None else min(left, _BATCH)
-            found = await consumer.getmany(timeout_ms=_POLL_MS, max_records=most)
+            max_records = _MAX_POLL_RECORDS if remaining is None else min(remaining, _MAX_POLL_RECORDS)
+            found = await consumer.getmany(timeout_ms=_POLL_MS, max_records=max_records)
         except (CorruptBatch, CorruptLog, UnsupportedCodec) as error:
             if isinstance(error, CorruptLog) and not error.details.get("conversion"):
                 raise  # skipping disk corruption could also skip intact records
@@ -235,18 +237,18 @@ async def copy_records(
             for tp, offset in consumer.skip_corrupt().items():
                 note(f"flyq: warning: {error.message.partition(';')[0]}; {tp} resumes at offset {offset}")
             continue
-        except (OffsetOutOfRange, UnknownTopicId) as error:  # deleted while it was read
+        except (OffsetOutOfRange, UnknownTopicId) as error:  # the records or the topic were deleted meanwhile
             raise type(error)(f"{error.message.partition(';')[0]}; run the command again", error.details) from None
         for tp, records in found.items():
             stop = stops.get(tp)
-            wanted = [r for r in records if (stop is None or r.offset < stop) and job.wants(r)][:left]
-            await job.offsets.learn(client, wanted)
-            sys.stdout.buffer.write(b"".join(map(job.offsets.write, wanted)))
+            wanted = [r for r in records if (stop is None or r.offset < stop) and job.matches(r)][:remaining]
+            await job.printer.fetch_topic_names(client, wanted)
+            sys.stdout.buffer.write(b"".join(map(job.printer.write, wanted)))
             counter.add(len(wanted), sum(len(record.value or b"") for record in wanted))
-            if left is not None:
-                left -= len(wanted)
+            if remaining is not None:
+                remaining -= len(wanted)
         sys.stdout.buffer.flush()
-        if left == 0:
+        if remaining == 0:
             return
 
 

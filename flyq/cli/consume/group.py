@@ -37,14 +37,14 @@ def group_consumer(
     instance: str | None,
     spec: OffsetSpec,
     *,
-    chosen: bool,
+    manual_assignment: bool,
     commit: bool,
 ) -> Consumer:
-    """Create a group member subscribed to the topics of `tps` or, with `chosen`, assign exactly `tps` manually."""
-    topics = [] if chosen else list(dict.fromkeys(tp.topic for tp in tps))
+    """Create a consumer that subscribes to the topics of `tps` or, with `manual_assignment`, is assigned `tps`."""
+    topics = [] if manual_assignment else list(dict.fromkeys(tp.topic for tp in tps))
     consumer = client.consumer(
         *topics,
-        partitions=tps if chosen else (),
+        partitions=tps if manual_assignment else (),
         group_id=group,
         group_instance_id=instance,
         enable_auto_commit=commit,
@@ -58,11 +58,11 @@ def group_consumer(
 async def until_sigterm() -> AsyncIterator[None]:
     """Treat SIGTERM like Ctrl-C, so that the consumer commits its offsets and leaves the group."""
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
-    told = False
+    terminated = False
 
     def stop() -> None:
-        nonlocal told
-        told = True
+        nonlocal terminated
+        terminated = True
         if task is not None:
             task.cancel()
 
@@ -70,7 +70,7 @@ async def until_sigterm() -> AsyncIterator[None]:
     try:
         yield
     except asyncio.CancelledError:
-        if told:
+        if terminated:
             raise click.Abort from None
         raise
     finally:
@@ -89,17 +89,17 @@ class GroupEnd:
 
     async def is_reached(self) -> bool:
         """Check the partitions that had not yet reached their end."""
-        mine = self._consumer.assignment
-        await self._strike([tp for tp in self._ends if tp in mine])
-        others = [tp for tp in self._ends if tp not in mine]
+        assigned = self._consumer.assignment
+        await self._remove_finished([tp for tp in self._ends if tp in assigned])
+        others = [tp for tp in self._ends if tp not in assigned]
         if others:
-            for tp, at in (await self._consumer.committed(*others)).items():
-                if at is not None and at.offset >= self._ends[tp]:
+            for tp, committed in (await self._consumer.committed(*others)).items():
+                if committed is not None and committed.offset >= self._ends[tp]:
                     del self._ends[tp]
         return not self._ends
 
-    async def _strike(self, mine: Iterable[TopicPartition]) -> None:
-        for tp in mine:
+    async def _remove_finished(self, assigned: Iterable[TopicPartition]) -> None:
+        for tp in assigned:
             try:
                 if await self._consumer.position(tp) >= self._ends[tp]:
                     del self._ends[tp]

@@ -20,7 +20,7 @@ class From(enum.Enum):
 
 
 class OffsetSpec(NamedTuple):
-    """`value` is an offset, a number of records before the end, or a time in ms; `until_ms` bounds TIME."""
+    """A start position. `value` is an offset, a record count or a time in ms; `until_ms` ends a time range."""
 
     kind: From
     value: int = 0
@@ -51,16 +51,16 @@ def _time_range(text: str, now_ms: int) -> OffsetSpec:
     try:
         return OffsetSpec(From.TIME, parse_time_ms(text, now_ms))
     except UsageError as error:
-        alone = error
-    for at in (match.start() for match in re.finditer(":", text)):
+        single_time_error = error
+    for colon in (match.start() for match in re.finditer(":", text)):
         try:
-            since, until = parse_time_ms(text[:at], now_ms), parse_time_ms(text[at + 1 :], now_ms)
+            since, until = parse_time_ms(text[:colon], now_ms), parse_time_ms(text[colon + 1 :], now_ms)
         except UsageError:
             continue
         if until < since:
             raise UsageError(f"-o @{text}: the second time is before the first")
         return OffsetSpec(From.TIME, since, until)
-    raise alone
+    raise single_time_error
 
 
 def start_offset(spec: OffsetSpec, low: int, high: int, at_time: int | None = None) -> int:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from flyq.client.api import Client
 
 
-class OffsetsLines:
+class RecordPrinter:
     """A record formatter that decodes `__consumer_offsets` records and leaves other topics to `plain`.
 
     `-f value` prints the decoded commit, `-f json` adds it as `committed`, and format strings get the raw bytes.
@@ -30,7 +30,7 @@ class OffsetsLines:
         self._plain = plain
         self._names: dict[int, str] = {}
 
-    async def learn(self, client: Client, records: Iterable[ConsumerRecord]) -> None:
+    async def fetch_topic_names(self, client: Client, records: Iterable[ConsumerRecord]) -> None:
         """Fetch the names of any unknown topic IDs in these records. Call this before `write`."""
         found = [decoded(record) for record in records if record.topic == OFFSETS_TOPIC]
         if any(offset is not None and offset.topic_id not in self._names for offset in found):
@@ -40,7 +40,7 @@ class OffsetsLines:
                     self._names.setdefault(offset.topic_id, "")  # deleted topic: do not look it up again
 
     async def print_records(self, client: Client, records: Sequence[ConsumerRecord]) -> None:
-        await self.learn(client, records)
+        await self.fetch_topic_names(client, records)
         sys.stdout.buffer.write(b"".join(map(self.write, records)))
         sys.stdout.buffer.flush()
 
@@ -48,16 +48,16 @@ class OffsetsLines:
         if record.topic != OFFSETS_TOPIC or self._form not in ("value", "json"):
             return self._plain(record)
         offset = decoded(record)
-        shown = None if offset is None else committed_document(offset, self._names)
+        document = None if offset is None else committed_document(offset, self._names)
         if self._form == "json":
-            return json_line(record_document(record) | {"committed": shown}, terminal=self._terminal)
-        return self._plain(record) if shown is None else json_line(shown, terminal=self._terminal)
+            return json_line(record_document(record) | {"committed": document}, terminal=self._terminal)
+        return self._plain(record) if document is None else json_line(document, terminal=self._terminal)
 
 
-def output_lines(form: str) -> OffsetsLines:
+def stdout_printer(form: str) -> RecordPrinter:
     """Create the formatter for the current standard output. Raises `UsageError` for an invalid `-f`."""
     terminal = sys.stdout.isatty()
-    return OffsetsLines(form, formatter(form, terminal=terminal), terminal=terminal)
+    return RecordPrinter(form, formatter(form, terminal=terminal), terminal=terminal)
 
 
 def decoded(record: ConsumerRecord) -> OffsetRecord | None:
@@ -70,8 +70,8 @@ def decoded(record: ConsumerRecord) -> OffsetRecord | None:
 
 def committed_document(offset: OffsetRecord, names: Mapping[int, str]) -> dict[str, Any]:
     """Return a commit as JSON values. `offset` is null for a deleted offset, and `topic` for a deleted topic."""
-    shown = offset.as_dict(names.get(offset.topic_id) or None)
-    shown["group"] = id_text(offset.group)
+    document = offset.as_dict(names.get(offset.topic_id) or None)
+    document["group"] = id_text(offset.group)
     if offset.entry is not None:
-        shown["metadata"] = id_text(offset.entry.metadata)
-    return shown
+        document["metadata"] = id_text(offset.entry.metadata)
+    return document

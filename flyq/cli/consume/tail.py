@@ -16,7 +16,7 @@ from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.consume.command import FORMAT_HELP, Job, copy_records
 from flyq.cli.consume.offset_spec import parse_offset_spec
-from flyq.cli.consume.offsets_lines import output_lines
+from flyq.cli.consume.offsets_lines import stdout_printer
 from flyq.cli.produce.record_lines import parse_header
 from flyq.client.records import ConsumerRecord
 from flyq.model.ids import TopicPartition
@@ -25,14 +25,14 @@ if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.client.consumer.consumer import Consumer
 
-MOST_LINES = 1_000_000
+MAX_LINES = 1_000_000
 """Bounds memory: records are read newest first and written oldest first, so all must be buffered."""
 
 
 @click.command(epilog=EXIT_CODES)
 @click.argument("topics", nargs=-1, required=True, metavar="TOPIC...")
 @click.option(
-    "-n", "--lines", type=click.IntRange(0, MOST_LINES), default=10, show_default=True, help="Total number of records."
+    "-n", "--lines", type=click.IntRange(0, MAX_LINES), default=10, show_default=True, help="Total number of records."
 )
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new records until Ctrl-C.")
 @click.option("-p", "--partitions", metavar="P,...", help="Only these partitions.")
@@ -67,7 +67,7 @@ def tail(
         key=None if key is None else argument_bytes(key),
         headers=[parse_header(text) for text in headers],
         skip_corrupt=False,
-        offsets=output_lines(record_format),
+        printer=stdout_printer(record_format),
     )
     target.run(_tail, job, lines, follow=follow)
 
@@ -78,7 +78,7 @@ async def _tail(client: Client, job: Job, lines: int, *, follow: bool) -> None:
         await consumer.assign(tps)
         positions = await consumer.end_offsets(tps)
         newest = await _newest(consumer, job, lines, tps)
-        await job.offsets.print_records(client, newest[::-1])
+        await job.printer.print_records(client, newest[::-1])
         if follow:
             await _follow(client, consumer, job, positions, newest)
 
@@ -88,7 +88,7 @@ async def _newest(consumer: Consumer, job: Job, lines: int, tps: Sequence[TopicP
     filtered = job.key is not None or bool(job.headers)
     found: list[ConsumerRecord] = []
     async for record in consumer.backwards(sys.maxsize if filtered and lines else lines, *tps):
-        if job.wants(record):
+        if job.matches(record):
             found.append(record)
             if len(found) == lines:
                 break

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from flyq.cli.common.input import argument_bytes
 from flyq.cli.common.progress import Progress
-from flyq.cli.consume.offsets_lines import OffsetsLines
+from flyq.cli.consume.offsets_lines import RecordPrinter
 from flyq.model.errors import ConfigError, UsageError
 from flyq.model.index_fields import parse_index_field
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from flyq.client.records import ConsumerRecord
     from flyq.model.ids import TopicPartition
 
-_AT_ONCE = 500
+_WRITE_BATCH_RECORDS = 500
 
 
 OLDEST, NEWEST = "oldest", "newest"
@@ -55,39 +55,39 @@ def parse_where(text: str) -> Where:
     return Where(field, argument_bytes(value), prefix=False)
 
 
-async def write_found(
+async def write_matches(
     client: Client,
     where: Where,
     tps: Sequence[TopicPartition],
-    wants: Callable[[ConsumerRecord], bool],
-    lines: OffsetsLines,
+    matches: Callable[[ConsumerRecord], bool],
+    printer: RecordPrinter,
     limit: int | None,
     counter: Progress,
 ) -> None:
     """Write up to `limit` matching records in the requested order, one topic at a time."""
-    left = limit
+    remaining = limit
     for topic in dict.fromkeys(tp.topic for tp in tps):
         numbers = [tp.partition for tp in tps if tp.topic == topic]
-        some: list[ConsumerRecord] = []
+        batch: list[ConsumerRecord] = []
         found = client.lookup(
             topic, where.field, where.value, prefix=where.prefix, newest_first=where.newest_first, partitions=numbers
         )
         async for record in found:
-            if left is not None and left <= len(some):
+            if remaining is not None and remaining <= len(batch):
                 break
-            if wants(record):
-                some.append(record)
-            if len(some) == _AT_ONCE:
-                left = await _write(client, lines, some, left, counter)
-                some = []
-        left = await _write(client, lines, some, left, counter)
-        if left == 0:
+            if matches(record):
+                batch.append(record)
+            if len(batch) == _WRITE_BATCH_RECORDS:
+                remaining = await _write(client, printer, batch, remaining, counter)
+                batch = []
+        remaining = await _write(client, printer, batch, remaining, counter)
+        if remaining == 0:
             return
 
 
 async def _write(
-    client: Client, lines: OffsetsLines, records: Sequence[ConsumerRecord], left: int | None, counter: Progress
+    client: Client, printer: RecordPrinter, records: Sequence[ConsumerRecord], remaining: int | None, counter: Progress
 ) -> int | None:
-    await lines.print_records(client, records)
+    await printer.print_records(client, records)
     counter.add(len(records), sum(len(record.value or b"") for record in records))
-    return None if left is None else left - len(records)
+    return None if remaining is None else remaining - len(records)

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING
 
 from flyq.cli.common.exit_codes import FAILED, INTERRUPTED, OK
 from flyq.cli.common.progress import Progress
-from flyq.cli.common.runtime import loop_factory, quiet_client
-from flyq.cli.demo.files import Rebuilt, SourceFile, messages_of, source_files
-from flyq.cli.demo.outage import Kill, say
+from flyq.cli.common.runtime import loop_factory, silence_client_log
+from flyq.cli.demo.files import ReceivedFiles, SourceFile, messages_of, source_files
+from flyq.cli.demo.outage import LeaderKill, print_line
 from flyq.host.clock import SystemClock
 from flyq.host.temporary import temporary_directory
 from flyq.model.errors import FlyqError
@@ -34,81 +34,83 @@ if TYPE_CHECKING:
 TOPIC = "standard-library"
 PARTITIONS = 6
 REPLICAS = 3
-LEAST_FILES = 500
+MIN_FILES = 500
 KILL_AT = 0.35
 """Fraction of a phase after which a leader is killed."""
 KILL_BEFORE = 0.6
 """Fraction at which a phase waits for the kill, so that even a fast machine cannot finish first."""
-_SILENCE_SECONDS = 30
+_IDLE_TIMEOUT_SECONDS = 30
 _DELIVERY_MS = 60_000
-_LINES_BETWEEN_NOTES = 200_000
-_FILES_AT_ONCE = 32
+_REPORT_EVERY_RECORDS = 200_000
+_CONCURRENT_FILES = 32
 _TERMINATED = 143
 _SIGNALS = {signal.SIGTERM, getattr(signal, "SIGHUP", signal.SIGTERM)}
 
 
-async def produce(client: Client, files: Sequence[SourceFile], progress: Progress, kill: Kill) -> int:
+async def produce(client: Client, files: Sequence[SourceFile], progress: Progress, kill: LeaderKill) -> int:
     """Send every line of every file, and return the record count once all are acknowledged.
 
     Files are sent concurrently, each in one call to keep its lines in order.
     """
-    waiting = iter(files)
+    unsent = iter(files)
     size = sum(len(file.data) for file in files)
-    noted = 0
+    last_reported = 0
 
     async def send_files(producer: Producer) -> None:
-        nonlocal noted
-        for file in waiting:
+        nonlocal last_reported
+        for file in unsent:
             messages = messages_of(file)
             partitions = set()
             for result in await producer.send_many(TOPIC, messages):
                 if isinstance(result, FlyqError):
                     raise result
                 partitions.add(result.partition)
-            for partition in partitions:  # just one: all records of a file have the same key
+            for partition in partitions:  # only one, because all records of a file have the same key
                 kill.outage.served(partition)
             progress.add(len(messages), len(file.data))
             if progress.size >= size * KILL_AT:
                 kill.begin({})
             if progress.size >= size * KILL_BEFORE:
-                await kill.struck()
-            if progress.records - noted >= _LINES_BETWEEN_NOTES:
-                noted = progress.records
-                note(f"  sent {noted:,} records")
+                await kill.wait_killed()
+            if progress.records - last_reported >= _REPORT_EVERY_RECORDS:
+                last_reported = progress.records
+                note(f"  sent {last_reported:,} records")
 
     async with client.producer(acks="all", delivery_timeout_ms=_DELIVERY_MS) as producer:
-        await asyncio.gather(*(send_files(producer) for _ in range(_FILES_AT_ONCE)))
+        await asyncio.gather(*(send_files(producer) for _ in range(_CONCURRENT_FILES)))
     return progress.records
 
 
-async def consume(client: Client, count: int, progress: Progress, kill: Kill) -> Rebuilt:
+async def consume(client: Client, count: int, progress: Progress, kill: LeaderKill) -> ReceivedFiles:
     """Read the topic's `count` records. Prefetching is kept small so that it does not hide a leader's outage."""
-    rebuilt = Rebuilt()
+    received = ReceivedFiles()
     tps = [TopicPartition(TOPIC, number) for number in range(PARTITIONS)]
     async with client.consumer(
         TOPIC, auto_offset_reset="earliest", prefetch_bytes=2 * MIB, max_partition_fetch_bytes=256 * KIB
     ) as consumer:
         ends = await consumer.end_offsets(tps)
-        noted = 0
-        while left := {tp: ends[tp] - at for tp in tps if (at := await consumer.position(tp)) < ends[tp]}:
+        last_reported = 0
+        while remaining := {
+            tp: ends[tp] - position for tp in tps if (position := await consumer.position(tp)) < ends[tp]
+        }:
             if progress.records >= count * KILL_AT:
-                kill.begin({tp.partition: size for tp, size in left.items()})
+                kill.begin({tp.partition: size for tp, size in remaining.items()})
             if progress.records >= count * KILL_BEFORE:
-                await kill.struck()
-            found = await consumer.getmany(timeout_ms=_SILENCE_SECONDS * 1000)
+                await kill.wait_killed()
+            found = await consumer.getmany(timeout_ms=_IDLE_TIMEOUT_SECONDS * 1000)
             if not found:
                 raise FlyqError(
-                    f"no records arrived for {_SILENCE_SECONDS} s; received {progress.records:,} of {count:,}"
+                    f"no records arrived for {_IDLE_TIMEOUT_SECONDS} s; received {progress.records:,} of {count:,}"
                 )
             for tp, records in found.items():
                 kill.outage.served(tp.partition)
                 for record in records:
-                    rebuilt.add(record)
+                    received.add(record)
                 progress.add(len(records), sum(len(record.value or b"") for record in records))
-            if progress.records - noted >= _LINES_BETWEEN_NOTES:
-                noted = progress.records
-                note(f"  read {noted:,} of {count:,} records")
-    return rebuilt
+            if progress.records - last_reported >= _REPORT_EVERY_RECORDS:
+                last_reported = progress.records
+                note(f"  read {last_reported:,} of {count:,} records")
+    return received
 
 
 def note(text: str) -> None:
@@ -121,49 +123,49 @@ async def round_trip(cluster: LocalCluster, files: Sequence[SourceFile]) -> int:
     """Produce and consume, killing a leader in each phase. Print the summary last, and return the exit code."""
     async with cluster.connect("demo") as client:
         await client.admin.create_topics({TOPIC: {"num_partitions": PARTITIONS, "replication_factor": REPLICAS}})
-        async with Kill(cluster, TOPIC, "producing") as first:
+        async with LeaderKill(cluster, TOPIC, "producing") as first:
             with Progress("sent", total=None) as sending:
                 count = await produce(client, files, sending, first)
                 sent = sending.rates()
-            say(f"produced {count:,} records into {PARTITIONS} partitions of {REPLICAS} replicas each: {sent}")
-        async with Kill(cluster, TOPIC, "consuming", spare=[first.broker_id]) as second:
+            print_line(f"produced {count:,} records into {PARTITIONS} partitions of {REPLICAS} replicas each: {sent}")
+        async with LeaderKill(cluster, TOPIC, "consuming", excluded=[first.broker_id]) as second:
             with Progress("read", total=count) as reading:
-                rebuilt = await consume(client, count, reading, second)
+                received = await consume(client, count, reading, second)
                 read = reading.rates()
-            say(f"consumed {reading.records:,} records: {read}")
+            print_line(f"consumed {reading.records:,} records: {read}")
     for kill in (first, second):
-        say(kill.verdict())
-    return verify(files, rebuilt, count, reading.records)
+        print_line(kill.summary())
+    return verify(files, received, count, reading.records)
 
 
-def verify(files: Sequence[SourceFile], rebuilt: Rebuilt, sent: int, read: int) -> int:
+def verify(files: Sequence[SourceFile], received: ReceivedFiles, sent: int, read: int) -> int:
     """Print the comparison's result and return the exit code."""
-    mismatches, missing = rebuilt.mismatches(files), rebuilt.missing(files)
-    say(f"records missing: {missing}, duplicates: {rebuilt.duplicates}, out of order: {rebuilt.out_of_order}")
+    mismatches, missing = received.mismatches(files), received.missing(files)
+    print_line(f"records missing: {missing}, duplicates: {received.duplicates}, out of order: {received.out_of_order}")
     for name in mismatches[:20]:
-        say(f"content differs: {os.fsdecode(name)}")
+        print_line(f"content differs: {os.fsdecode(name)}")
     if read != sent:
-        say(f"{sent:,} records were sent, {read:,} received")
+        print_line(f"{sent:,} records were sent, {read:,} received")
     elif not mismatches:
-        say("every file came back byte for byte (SHA-256)")
-    say(f"demo: {len(files)} files, {sent} records, {len(mismatches)} mismatches")
-    whole = read == sent and not mismatches and not missing
-    return OK if whole and len(files) >= LEAST_FILES else FAILED
+        print_line("every file came back byte for byte (SHA-256)")
+    print_line(f"demo: {len(files)} files, {sent} records, {len(mismatches)} mismatches")
+    intact = read == sent and not mismatches and not missing
+    return OK if intact and len(files) >= MIN_FILES else FAILED
 
 
 async def run(root: str) -> int:
     """Run the demo and return its exit code. On failure or `FlyqError`, print the tails of the broker logs."""
-    quiet_client()
+    silence_client_log()
     files = list(source_files(root))
     size = sum(len(file.data) for file in files)
-    say(f"{len(files):,} files, {size / 1e6:,.1f} MB of Python below {root}")
+    print_line(f"{len(files):,} files, {size / 1e6:,.1f} MB of Python below {root}")
     clock = SystemClock()
     began = clock.monotonic()
     with temporary_directory("flyq-demo-") as directory:
         cluster = LocalCluster(directory, REPLICAS)
         try:
             async with cluster:
-                say(f"{REPLICAS} brokers serve at {cluster.bootstrap} after {clock.monotonic() - began:.1f} s")
+                print_line(f"{REPLICAS} brokers serve at {cluster.bootstrap} after {clock.monotonic() - began:.1f} s")
                 code = await cluster.guard(round_trip(cluster, files))
         except FlyqError:
             print(cluster.log_tails(), file=sys.stderr)
@@ -182,12 +184,12 @@ async def _until_signal(root: str) -> int:
     try:
         return await run(root)
     finally:
-        for number in _SIGNALS:  # a loop that is closed may leave its handlers behind
+        for number in _SIGNALS:  # closing the loop does not always remove its signal handlers
             loop.remove_signal_handler(number)
 
 
 def main() -> int:
-    """Run on this machine's standard library."""
+    """Run the demo with this machine's standard library as input."""
     try:
         with asyncio.Runner(loop_factory=loop_factory()) as runner:
             return runner.run(_until_signal(sysconfig.get_path("stdlib")))

@@ -18,11 +18,11 @@ from flyq.records.message import Message
 if TYPE_CHECKING:
     from flyq.client.records import ConsumerRecord
 
-_FOREIGN = {"site-packages", "dist-packages", "__pycache__"}
+_EXCLUDED_DIRECTORIES = {"site-packages", "dist-packages", "__pycache__"}
 
 
 class SourceFile(NamedTuple):
-    """A file of the standard library: its path below the root, and its bytes."""
+    """A file of the standard library: its path relative to the root, and its bytes."""
 
     name: bytes
     data: bytes
@@ -31,7 +31,7 @@ class SourceFile(NamedTuple):
 def source_files(root: str) -> Iterator[SourceFile]:
     """Yield every readable `.py` file below `root`, except installed packages."""
     for directory, directories, names in os.walk(root):
-        directories[:] = sorted(set(directories) - _FOREIGN)
+        directories[:] = sorted(set(directories) - _EXCLUDED_DIRECTORIES)
         for name in sorted(names):
             path = Path(directory) / name
             if name.endswith(".py") and path.is_file():
@@ -56,76 +56,76 @@ def messages_of(file: SourceFile) -> list[Message]:
     return [Message(line, file.name, [("line", b"%d" % number)]) for number, line in enumerate(lines, 1)]
 
 
-class _Lines:
+class _FileState:
     """Tracks the received lines of one file."""
 
-    __slots__ = ("digest", "early", "is_broken", "next")
+    __slots__ = ("after_gap", "digest", "is_broken", "next")
 
     def __init__(self, first: int) -> None:
         self.digest = hashlib.sha256()
         self.next = first
-        self.early: set[int] = set()
+        self.after_gap: set[int] = set()
         """Line numbers received after a gap."""
         self.is_broken = False
 
 
-class Rebuilt:
+class ReceivedFiles:
     """Hashes the received files, and counts duplicate and out-of-order lines."""
 
     def __init__(self) -> None:
         self.duplicates = 0
         self.out_of_order = 0
         """Records that arrived after a later line of their file."""
-        self.foreign = 0
+        self.unnumbered = 0
         """Records without a line number."""
-        self._files: dict[bytes, _Lines] = {}
+        self._files: dict[bytes, _FileState] = {}
 
     def add(self, record: ConsumerRecord) -> None:
         name = record.key or b""
-        found = self._files.get(name)
-        if found is None:
-            found = self._files[name] = _Lines(0 if record.value is None else 1)
+        state = self._files.get(name)
+        if state is None:
+            state = self._files[name] = _FileState(0 if record.value is None else 1)
         number = dict(record.headers).get("line") or b""
-        if number == b"%d" % found.next and not found.early:
-            found.next += 1
+        if number == b"%d" % state.next and not state.after_gap:
+            state.next += 1
         else:
-            self._add_odd(found, number)
-        found.digest.update(record.value or b"")
+            self._add_out_of_sequence(state, number)
+        state.digest.update(record.value or b"")
 
-    def _add_odd(self, found: _Lines, number: bytes) -> None:
+    def _add_out_of_sequence(self, state: _FileState, number: bytes) -> None:
         """Track a line that is not the next one, or that fills a gap."""
-        found.is_broken = True
+        state.is_broken = True
         if not number.isdigit():
-            self.foreign += 1
+            self.unnumbered += 1
             return
         line = int(number)
-        if line < found.next or line in found.early:
+        if line < state.next or line in state.after_gap:
             self.duplicates += 1
             return
-        if found.early and line < max(found.early):
+        if state.after_gap and line < max(state.after_gap):
             self.out_of_order += 1
-        found.early.add(line)
-        while found.next in found.early:
-            found.early.remove(found.next)
-            found.next += 1
+        state.after_gap.add(line)
+        while state.next in state.after_gap:
+            state.after_gap.remove(state.next)
+            state.next += 1
 
     def missing(self, files: Sequence[SourceFile]) -> int:
         """Count the records of `files` that were not received."""
         count = 0
         for file in files:
-            found, lines = self._files.get(file.name), max(1, len(split_lines(file.data)))
+            state, lines = self._files.get(file.name), max(1, len(split_lines(file.data)))
             first = 1 if file.data else 0
-            came = 0 if found is None else found.next - first + len(found.early)
-            count += max(0, lines - came)
+            received_lines = 0 if state is None else state.next - first + len(state.after_gap)
+            count += max(0, lines - received_lines)
         return count
 
     def mismatches(self, files: Sequence[SourceFile]) -> list[bytes]:
         """Return the names of files that differ, are missing, or were never sent."""
-        wrong = {
+        different = {
             file.name
             for file in files
             if file.name not in self._files
             or self._files[file.name].digest.digest() != hashlib.sha256(file.data).digest()
         }
-        broken = {name for name, found in self._files.items() if found.is_broken}
-        return sorted(wrong | broken | (set(self._files) - {file.name for file in files}))
+        broken = {name for name, state in self._files.items() if state.is_broken}
+        return sorted(different | broken | (set(self._files) - {file.name for file in files}))

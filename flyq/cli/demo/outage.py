@@ -20,10 +20,10 @@ class Outage:
 
     def __init__(self, clock: Clock | None = None) -> None:
         self._clock = clock or SystemClock()
-        self._since: dict[int, float] = {}
+        self._last_served: dict[int, float] = {}
         """For each affected partition, the time of its last response or of the kill, whichever is later."""
         self._awaited: set[int] | None = None
-        self._back = asyncio.Event()
+        self._recovered = asyncio.Event()
         self.seconds = 0.0
         """The longest gap so far."""
         self.partition = -1
@@ -31,49 +31,49 @@ class Outage:
 
     def killed(self, partitions: Iterable[int]) -> None:
         """Start measuring: the leader of these partitions is being killed."""
-        self._since = dict.fromkeys(partitions, self._clock.monotonic())
+        self._last_served = dict.fromkeys(partitions, self._clock.monotonic())
 
     def served(self, partition: int) -> None:
         """Record an acknowledgement or a read on a partition."""
-        since = self._since.get(partition)
+        since = self._last_served.get(partition)
         if since is None:
             return
-        now = self._since[partition] = self._clock.monotonic()
+        now = self._last_served[partition] = self._clock.monotonic()
         if now - since > self.seconds or self.partition < 0:
             self.seconds, self.partition = now - since, partition
         if self._awaited is not None:
             self._awaited.discard(partition)
             if not self._awaited:
-                self._back.set()
+                self._recovered.set()
 
-    async def over(self) -> None:
+    async def wait_recovered(self) -> None:
         """Wait until each affected partition responds again.
 
         Call this after failover. Earlier responses do not count: they may have been in flight during the kill.
         """
-        self._awaited = set(self._since)
-        await self._back.wait()
+        self._awaited = set(self._last_served)
+        await self._recovered.wait()
 
 
-class Kill:
+class LeaderKill:
     """An async context manager that kills one leader with SIGKILL during a phase of the demo.
 
     A normal exit waits until failover is complete, the broker has restarted and every replica is in sync.
     """
 
     def __init__(
-        self, cluster: LocalCluster, topic: str, doing: str, spare: Iterable[int] = (), clock: Clock | None = None
+        self, cluster: LocalCluster, topic: str, phase: str, excluded: Iterable[int] = (), clock: Clock | None = None
     ) -> None:
         self.broker_id = -1
-        self.doing = doing
+        self.phase = phase
         self.outage = Outage(clock)
-        self._cluster, self._topic, self._spare = cluster, topic, frozenset(spare)
+        self._cluster, self._topic, self._excluded = cluster, topic, frozenset(excluded)
         self._clock = clock or SystemClock()
-        self._struck = asyncio.Event()
+        self._killed = asyncio.Event()
         self._finished = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
-    async def __aenter__(self) -> Kill:
+    async def __aenter__(self) -> LeaderKill:
         return self
 
     async def __aexit__(
@@ -82,7 +82,7 @@ class Kill:
         self._finished.set()
         if self._task is None:
             if error is None:
-                raise FlyqError(f"{self.doing} ended before a broker was killed: too few records")
+                raise FlyqError(f"{self.phase} ended before a broker was killed: too few records")
             return
         if error is not None:
             self._task.cancel()
@@ -91,63 +91,63 @@ class Kill:
         await self._task
 
     def begin(self, unfinished: Mapping[int, int]) -> None:
-        """Kill the non-`spare` leader of the partition with the most work left. Only the first call has an effect."""
+        """Kill the leader of the partition with the most work left, skipping `excluded` brokers. Acts only once."""
         if self._task is None:
             self._task = asyncio.ensure_future(self._run(unfinished))
 
-    async def struck(self) -> None:
+    async def wait_killed(self) -> None:
         """Wait until the broker is dead."""
-        await self._struck.wait()
+        await self._killed.wait()
 
     async def _run(self, unfinished: Mapping[int, int]) -> None:
         try:
-            began, led = await self._strike(unfinished)
+            began, led = await self._kill_leader(unfinished)
         finally:
-            self._struck.set()
+            self._killed.set()
         await self._cluster.wait_for_failover(self._topic, led, self.broker_id)
         await self._until_served()
-        say(f"  {self.doing}: failover complete; restarting broker {self.broker_id}")
+        print_line(f"  {self.phase}: failover complete; restarting broker {self.broker_id}")
         await self._cluster.restart(self.broker_id)
         await self._cluster.wait_in_sync(self._topic)
         seconds = self._clock.monotonic() - began
-        say(f"  {self.doing}: every replica is in sync again, {seconds:.1f} s after the kill")
+        print_line(f"  {self.phase}: every replica is in sync again, {seconds:.1f} s after the kill")
 
-    async def _strike(self, unfinished: Mapping[int, int]) -> tuple[float, list[int]]:
+    async def _kill_leader(self, unfinished: Mapping[int, int]) -> tuple[float, list[int]]:
         """Kill the broker. Return the time of the kill and the partitions that it led."""
         states = await self._cluster.partitions(self._topic)
         leaders = {state.partition: state.leader for state in states if state.leader is not None}
-        chosen = [(unfinished.get(p, 0), p) for p, leader in leaders.items() if leader not in self._spare]
-        if not chosen:
+        candidates = [(unfinished.get(p, 0), p) for p, leader in leaders.items() if leader not in self._excluded]
+        if not candidates:
             raise FlyqError(f"no other broker leads a partition of {self._topic}")
-        self.broker_id = leaders[max(chosen)[1]]
+        self.broker_id = leaders[max(candidates)[1]]
         led = sorted(p for p, leader in leaders.items() if leader == self.broker_id)
         began = self._clock.monotonic()
         self.outage.killed(led)
         await self._cluster.kill(self.broker_id)
         names = ", ".join(map(str, led))
-        say(f"  {self.doing}: kill -9 of broker {self.broker_id}, which leads partitions {names}")
+        print_line(f"  {self.phase}: kill -9 of broker {self.broker_id}, which leads partitions {names}")
         return began, led
 
     async def _until_served(self) -> None:
         """Wait until the affected partitions respond again or the phase ends."""
-        waiting = [asyncio.ensure_future(self.outage.over()), asyncio.ensure_future(self._finished.wait())]
+        waiting = [asyncio.ensure_future(self.outage.wait_recovered()), asyncio.ensure_future(self._finished.wait())]
         try:
             await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for one in waiting:
-                one.cancel()
+            for task in waiting:
+                task.cancel()
 
-    def verdict(self) -> str:
+    def summary(self) -> str:
         """Return a summary line. Raises `FlyqError` if no affected partition was used, so nothing was measured."""
         if self.outage.partition < 0:
-            raise FlyqError(f"{self.doing}: no partition of broker {self.broker_id} was used after the kill")
+            raise FlyqError(f"{self.phase}: no partition of broker {self.broker_id} was used after the kill")
         return (
-            f"time without service while {self.doing}: {self.outage.seconds:.2f} s "
+            f"time without service while {self.phase}: {self.outage.seconds:.2f} s "
             f"(broker {self.broker_id} killed, partition {self.outage.partition})"
         )
 
 
-def say(text: str) -> None:
+def print_line(text: str) -> None:
     """Print a line on standard output, first clearing the progress display from the terminal."""
     if sys.stderr.isatty():
         sys.stderr.write("\r\x1b[K")

@@ -17,14 +17,14 @@ from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import Finding
 from flyq.model.times import format_time_ms
 
-MOST_OF_A_FILE = 4 * 1024 * 1024
-MOST_IN_ALL = 32 * 1024 * 1024
-_CUT = "\n... truncated at the bundle size limit\n"
+MAX_FILE_BYTES = 4 * 1024 * 1024
+MAX_TOTAL_BYTES = 32 * 1024 * 1024
+_TRUNCATION_NOTE = "\n... truncated at the bundle size limit\n"
 
 
 def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
     """Return the bundle's contents by file name."""
-    whole: Any = msgspec.to_builtins(facts, str_keys=True, builtin_types=(bytes,))
+    document: Any = msgspec.to_builtins(facts, str_keys=True, builtin_types=(bytes,))
     found = {
         "README.txt": (
             f"flyq doctor {facts.version}, {format_time_ms(facts.now_ms)}\n"
@@ -32,19 +32,19 @@ def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
             "Contains topic and group names, addresses and settings; no records, keys or passwords.\n"
         ),
         "findings.json": _json([finding.row() for finding in findings]),
-        "addresses.json": _json({"bootstrap": whole["bootstrap"], "advertised": whole["advertised"]}),
-        "cluster.json": _json(whole["cluster"]),
-        "brokers.json": _json(whole["brokers"]),
-        "raft.json": _json(whole["raft"]),
-        "partitions.json": _json(whole["partitions"]),
-        "topics.json": _json(whole["topics"]),
-        "configs.json": _json(whole["cluster_configs"]),
-        "groups.json": _json(whole["groups"]),
-        "compaction.json": _json([{"broker": broker, **info} for broker, info in whole["compaction"]]),
-        "indexes.json": _json([{"broker": broker, **info} for broker, info in whole["indexes"]]),
+        "addresses.json": _json({"bootstrap": document["bootstrap"], "advertised": document["advertised"]}),
+        "cluster.json": _json(document["cluster"]),
+        "brokers.json": _json(document["brokers"]),
+        "raft.json": _json(document["raft"]),
+        "partitions.json": _json(document["partitions"]),
+        "topics.json": _json(document["topics"]),
+        "configs.json": _json(document["cluster_configs"]),
+        "groups.json": _json(document["groups"]),
+        "compaction.json": _json([{"broker": broker, **info} for broker, info in document["compaction"]]),
+        "indexes.json": _json([{"broker": broker, **info} for broker, info in document["indexes"]]),
         "health.json": _json(_health(facts)),
         "versions.json": _json(_versions(facts)),
-        "not_told.json": _json(whole["failed_checks"]),  # released name; scripts may read it
+        "not_told.json": _json(document["failed_checks"]),  # released name; scripts may read it
     }
     return found | {f"metrics/broker-{broker}.txt": text for broker, text in sorted(facts.metrics.items())}
 
@@ -75,17 +75,17 @@ def _json(value: Any) -> str:
 
 def pack(contents: Mapping[str, str]) -> bytes:
     """Build the zip. Oversized files are truncated with a note; files that do not fit are listed in LEFT_OUT.txt."""
-    out, room = io.BytesIO(), MOST_IN_ALL
+    out, bytes_left = io.BytesIO(), MAX_TOTAL_BYTES
     left_out: list[str] = []
     with zipfile.ZipFile(out, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, text in contents.items():
             data = text.encode("utf-8", "replace")
-            if len(data) > MOST_OF_A_FILE:
-                data = data[: MOST_OF_A_FILE - len(_CUT)] + _CUT.encode()
-            if len(data) > room:
+            if len(data) > MAX_FILE_BYTES:
+                data = data[: MAX_FILE_BYTES - len(_TRUNCATION_NOTE)] + _TRUNCATION_NOTE.encode()
+            if len(data) > bytes_left:
                 left_out.append(name)
                 continue
-            room -= len(data)
+            bytes_left -= len(data)
             archive.writestr(name, data)
         if left_out:
             archive.writestr("LEFT_OUT.txt", "\n".join(left_out) + "\n")

@@ -6,12 +6,12 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
-from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, some
+from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate
 from flyq.model import reasons as codes
 from flyq.model.group_lag import is_late
 from flyq.model.messages.core import TopicDescription
 
-RAFT_BEHIND = 10_000
+MAX_RAFT_LAG = 10_000
 """Tolerated lag in Raft entries; a healthy follower is only a few behind."""
 INDEX_STALE_SECONDS = 600
 """Time allowed for a background index build. Matches the FlyqIndexStale alert."""
@@ -35,34 +35,34 @@ def raft(facts: Facts) -> Iterator[Finding]:
     """Check that a controller is elected and that all voters respond and keep up."""
     if facts.cluster is None:
         return
-    voters = sorted({voter.node_id for told in facts.raft.values() for voter in told.voters})
-    leaders = sorted(node for node, told in facts.raft.items() if told.role == "leader" and told.has_lease)
+    voters = sorted({voter.node_id for status in facts.raft.values() for voter in status.voters})
+    leaders = sorted(node for node, status in facts.raft.items() if status.role == "leader" and status.has_lease)
     if facts.cluster.controller is None or not leaders:
-        seen = "no controller is elected: metadata changes and leader elections are unavailable"
-        yield Finding(ERROR, codes.NO_CONTROLLER, "raft", seen, "start a majority of the voters")
-    silent = [voter for voter in voters if voter not in facts.raft]
-    if silent:
-        left = len(voters) - len(silent)
-        spare = left - (len(voters) // 2 + 1)
-        brokers = f"broker{'s' if len(silent) > 1 else ''} {', '.join(map(str, silent))}"
+        observation = "no controller is elected: metadata changes and leader elections are unavailable"
+        yield Finding(ERROR, codes.NO_CONTROLLER, "raft", observation, "start a majority of the voters")
+    unresponsive = [voter for voter in voters if voter not in facts.raft]
+    if unresponsive:
+        responding = len(voters) - len(unresponsive)
+        tolerated = responding - (len(voters) // 2 + 1)
+        brokers = f"broker{'s' if len(unresponsive) > 1 else ''} {', '.join(map(str, unresponsive))}"
         names = f"{brokers} (of {len(voters)} voters) did not respond"
-        if spare < 0:
+        if tolerated < 0:
             yield Finding(ERROR, codes.QUORUM, "raft", f"{names}: fewer than a majority are left", "start them")
         else:
-            more = "one more failure loses the quorum" if spare == 0 else f"{spare} more can fail"
-            yield Finding(WARNING, codes.VOTER_MISSING, "raft", f"{names}: {more}", "start them")
-    newest = max((told.commit for told in facts.raft.values()), default=0)
-    for node, told in sorted(facts.raft.items()):
-        if newest - told.applied > RAFT_BEHIND:
-            seen = f"it has applied {told.applied:,} of {newest:,} metadata commands"
+            margin = "one more failure loses the quorum" if tolerated == 0 else f"{tolerated} more can fail"
+            yield Finding(WARNING, codes.VOTER_MISSING, "raft", f"{names}: {margin}", "start them")
+    newest = max((status.commit for status in facts.raft.values()), default=0)
+    for node, status in sorted(facts.raft.items()):
+        if newest - status.applied > MAX_RAFT_LAG:
+            observation = f"it has applied {status.applied:,} of {newest:,} metadata commands"
             advice = "wait if the broker has just started; otherwise check its disk and CPU"
-            yield Finding(WARNING, codes.RAFT_BEHIND, f"broker {node}", seen, advice)
-        if told.writer_stalled:
-            seen = "the broker cannot write the metadata journal, so it cannot vote or follow changes"
-            yield Finding(ERROR, codes.WRITER_STALLED, f"broker {node}", seen, "check the broker's disk")
-    if leaders and not silent:
-        seen = f"broker {leaders[0]} leads term {facts.raft[leaders[0]].term}, all {len(voters)} voters respond"
-        yield Finding(OK, codes.QUORUM, "raft", seen)
+            yield Finding(WARNING, codes.RAFT_BEHIND, f"broker {node}", observation, advice)
+        if status.writer_stalled:
+            observation = "the broker cannot write the metadata journal, so it cannot vote or follow changes"
+            yield Finding(ERROR, codes.WRITER_STALLED, f"broker {node}", observation, "check the broker's disk")
+    if leaders and not unresponsive:
+        observation = f"broker {leaders[0]} leads term {facts.raft[leaders[0]].term}, all {len(voters)} voters respond"
+        yield Finding(OK, codes.QUORUM, "raft", observation)
 
 
 def partitions(facts: Facts) -> Iterator[Finding]:
@@ -74,15 +74,15 @@ def partitions(facts: Facts) -> Iterator[Finding]:
             reasons.setdefault(problem.kind, problem.reason)
     for kind, names in found.items():
         code = kind if kind in codes.CODES else codes.NOT_TOLD
-        seen = f"{some(names)}: {reasons[kind]}"
-        what = f"{len(names)} partition{'' if len(names) == 1 else 's'}"
-        yield Finding(_SEVERITY.get(kind, ERROR), code, what, seen, _ADVICE.get(kind, "see the runbook"))
+        observation = f"{abbreviate(names)}: {reasons[kind]}"
+        subject = f"{len(names)} partition{'' if len(names) == 1 else 's'}"
+        yield Finding(_SEVERITY.get(kind, ERROR), code, subject, observation, _ADVICE.get(kind, "see the runbook"))
     cluster = facts.cluster
     if found or cluster is None or "partitions" in facts.failed_checks:
         return
     if cluster.controller is not None:  # without a controller, partition state may be stale
-        seen = f"{cluster.partitions} have a leader and all their replicas"
-        yield Finding(OK, codes.UNDER_REPLICATED, "partitions", seen)
+        observation = f"{cluster.partitions} have a leader and all replicas in sync"
+        yield Finding(OK, codes.UNDER_REPLICATED, "partitions", observation)
 
 
 def groups(facts: Facts) -> Iterator[Finding]:
@@ -90,10 +90,16 @@ def groups(facts: Facts) -> Iterator[Finding]:
     if facts.cluster is None or "groups" in facts.failed_checks:
         return
     live = {broker.broker_id for broker in facts.cluster.brokers if not broker.fenced}
-    orphans = [_text(group.group) for group in facts.groups if group.coordinator not in live]
-    if orphans:
+    without_coordinator = [_text(group.group) for group in facts.groups if group.coordinator not in live]
+    if without_coordinator:
         advice = "a coordinator should be elected within seconds; if not, check the raft and broker findings"
-        yield Finding(ERROR, codes.COORDINATOR, f"{len(orphans)} groups", f"{some(orphans)}: no coordinator", advice)
+        yield Finding(
+            ERROR,
+            codes.COORDINATOR,
+            f"{len(without_coordinator)} groups",
+            f"{abbreviate(without_coordinator)}: no coordinator",
+            advice,
+        )
     elif facts.groups:
         yield Finding(OK, codes.COORDINATOR, "groups", f"{len(facts.groups)} have a coordinator")
 
@@ -104,72 +110,76 @@ def _text(group: bytes) -> str:
 
 def group_lag(facts: Facts) -> Iterator[Finding]:
     """Report groups that are far behind, each with its worst partition."""
-    late: dict[bytes, tuple[float, str]] = {}
-    for at in facts.behind:
-        if at.seconds is not None and is_late(at.seconds):
-            where = f"{at.topic}-{at.partition} ({at.lag:,} records)"
-            seen = f"{_text(at.group)} is {short_seconds(at.seconds)} behind in {where}"
-            late[at.group] = max(late.get(at.group, (0.0, "")), (at.seconds, seen))
-    if late:
-        seen = some([seen for _, seen in sorted(late.values(), reverse=True)])
+    lagging: dict[bytes, tuple[float, str]] = {}
+    for position in facts.lagging:
+        if position.seconds is not None and is_late(position.seconds):
+            location = f"{position.topic}-{position.partition} ({position.lag:,} records)"
+            observation = f"{_text(position.group)} is {short_seconds(position.seconds)} behind in {location}"
+            lagging[position.group] = max(lagging.get(position.group, (0.0, "")), (position.seconds, observation))
+    if lagging:
+        observation = abbreviate([observation for _, observation in sorted(lagging.values(), reverse=True)])
         advice = "check members with flyq admin groups describe; start consumers, or delete the group if it is unused"
-        yield Finding(WARNING, codes.CONSUMER_LAG, f"{len(late)} group{'s' if len(late) > 1 else ''}", seen, advice)
+        yield Finding(
+            WARNING, codes.CONSUMER_LAG, f"{len(lagging)} group{'s' if len(lagging) > 1 else ''}", observation, advice
+        )
 
 
 def indexes(facts: Facts) -> Iterator[Finding]:
     """Report corrupt, missing or outdated indexes: as information while rebuilding, as a warning if overdue."""
-    lasting: list[str] = []
+    overdue: list[str] = []
     building: list[str] = []
     for broker, index in facts.indexes:
-        why = index.gaps[0].reason if index.gaps else "incomplete"
-        seen = f"{index.kind} of {index.topic}-{index.partition} on broker {broker} ({why})"
+        reason = index.gaps[0].reason if index.gaps else "incomplete"
+        observation = f"{index.kind} of {index.topic}-{index.partition} on broker {broker} ({reason})"
         if index.stale_ms > INDEX_STALE_SECONDS * 1000:
-            lasting.append(seen)
+            overdue.append(observation)
         elif index.rebuilding:
-            building.append(seen)
-    if lasting:
+            building.append(observation)
+    if overdue:
         advice = "check the broker's CPU and disk; see flyq admin indexes describe for gaps and rebuild to repair them"
-        seen = f"not complete for {INDEX_STALE_SECONDS // 60} minutes: {some(lasting)}"
-        yield Finding(WARNING, codes.INDEX_STALE, _count(lasting), seen, advice)
+        observation = f"not complete for {INDEX_STALE_SECONDS // 60} minutes: {abbreviate(overdue)}"
+        yield Finding(WARNING, codes.INDEX_STALE, _count_text(overdue), observation, advice)
     if building:
         advice = "wait; flyq admin indexes list shows the progress"
-        yield Finding(INFO, codes.INDEX_STALE, _count(building), f"being built: {some(building)}", advice)
+        yield Finding(INFO, codes.INDEX_STALE, _count_text(building), f"being built: {abbreviate(building)}", advice)
 
 
-def _count(indexes: list[str]) -> str:
+def _count_text(indexes: list[str]) -> str:
     return f"{len(indexes)} index{'es' if len(indexes) > 1 else ''}"
 
 
 def compaction(facts: Facts) -> Iterator[Finding]:
-    """Logs that could not be compacted."""
+    """Report logs whose compaction failed."""
     for broker, info in facts.compaction:
         if info.failure:
-            what = f"{info.topic}-{info.partition} on broker {broker}"
+            subject = f"{info.topic}-{info.partition} on broker {broker}"
             advice = "the broker retries every minute; flyq admin compaction run retries now"
-            yield Finding(WARNING, codes.COMPACTION, what, f"compaction failed: {info.failure}", advice)
+            yield Finding(WARNING, codes.COMPACTION, subject, f"compaction failed: {info.failure}", advice)
 
 
 def configurations(facts: Facts) -> Iterator[Finding]:
-    """Settings that lose acknowledged records more easily than people expect."""
-    several = facts.cluster is not None and len(facts.cluster.brokers) > 1
+    """Report topic settings that put acknowledged records at risk."""
+    multi_broker = facts.cluster is not None and len(facts.cluster.brokers) > 1
     topics = [topic for topic in facts.topics if not topic.error and topic.partitions and not topic.internal]
-    single = [t.name for t in topics if several and _replicas(t) == 1]
-    alone = [t.name for t in topics if _replicas(t) >= 3 and _value(t, "min.insync.replicas") == "1"]
-    loose = [t.name for t in topics if _replicas(t) <= 2 and _value(t, "flush.policy") == "os"]
-    loose_many = [t.name for t in topics if _replicas(t) >= 3 and _value(t, "flush.policy") == "os"]
+    unreplicated = [t.name for t in topics if multi_broker and _replicas(t) == 1]
+    min_isr_one = [t.name for t in topics if _replicas(t) >= 3 and _value(t, "min.insync.replicas") == "1"]
+    unflushed = [t.name for t in topics if _replicas(t) <= 2 and _value(t, "flush.policy") == "os"]
+    unflushed_replicated = [t.name for t in topics if _replicas(t) >= 3 and _value(t, "flush.policy") == "os"]
     factor = min(3, len(facts.cluster.brokers)) if facts.cluster is not None else 1
     advice = f"run flyq admin topics alter TOPIC --replication-factor {factor}"
-    yield from _risk(WARNING, single, "replication factor 1: a disk failure loses all records", advice)
+    yield from _risk(WARNING, unreplicated, "replication factor 1: a disk failure loses all records", advice)
     advice = "set min.insync.replicas=2"
-    yield from _risk(WARNING, alone, "min.insync.replicas=1: acks=all may be satisfied by a single replica", advice)
-    seen = "flush.policy=os with few replicas: a power failure loses acknowledged records"
-    yield from _risk(WARNING, loose, seen, "set flush.policy=group")
-    seen = "flush.policy=os: a power failure on all brokers at once loses acknowledged records"
-    yield from _risk(INFO, loose_many, seen, "set flush.policy=group, unless this risk is acceptable")
+    yield from _risk(
+        WARNING, min_isr_one, "min.insync.replicas=1: acks=all may be satisfied by a single replica", advice
+    )
+    observation = "flush.policy=os with few replicas: a power failure loses acknowledged records"
+    yield from _risk(WARNING, unflushed, observation, "set flush.policy=group")
+    observation = "flush.policy=os: a power failure on all brokers at once loses acknowledged records"
+    yield from _risk(INFO, unflushed_replicated, observation, "set flush.policy=group, unless this risk is acceptable")
 
 
-def _risk(severity: str, names: list[str], seen: str, advice: str) -> Iterable[Finding]:
-    return [Finding(severity, codes.RISKY_CONFIG, f"topic {some(names)}", seen, advice)] if names else []
+def _risk(severity: str, names: list[str], observation: str, advice: str) -> Iterable[Finding]:
+    return [Finding(severity, codes.RISKY_CONFIG, f"topic {abbreviate(names)}", observation, advice)] if names else []
 
 
 def _replicas(topic: TopicDescription) -> int:
@@ -184,7 +194,7 @@ def _value(topic: TopicDescription, key: str) -> str:
 def failed_checks(facts: Facts) -> Iterator[Finding]:
     """Report failed requests, except those to brokers that already have a finding for not responding."""
     advice = "resolve the other findings and run flyq doctor again"
-    silent = tuple(f" of broker {number}" for number, broker in facts.brokers.items() if broker.about is None)
-    for what, why in sorted(facts.failed_checks.items()):
-        if not what.endswith(silent):
-            yield Finding(WARNING, codes.NOT_TOLD, what, f"could not be checked: {why}", advice)
+    unresponsive = tuple(f" of broker {number}" for number, broker in facts.brokers.items() if broker.about is None)
+    for subject, reason in sorted(facts.failed_checks.items()):
+        if not subject.endswith(unresponsive):
+            yield Finding(WARNING, codes.NOT_TOLD, subject, f"could not be checked: {reason}", advice)

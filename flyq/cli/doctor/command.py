@@ -55,8 +55,8 @@ def doctor(target: Target, bundle: str | None, ignore: str | None, form: str) ->
     """
     ignored = _codes(ignore)
     facts = run_async(collect(target, metrics=bundle is not None))
-    found = [finding for finding in findings(facts) if finding.code not in ignored or not finding.wrong]
-    wrong = sum(finding.wrong for finding in found)
+    found = [finding for finding in findings(facts) if finding.code not in ignored or not finding.is_problem]
+    wrong = sum(finding.is_problem for finding in found)
     rows = [finding.row() for finding in found]
     document: dict[str, Any] = {"healthy": not wrong, "findings": rows}
     emit(form, document, [{**row, "entry": row["code"] if row["runbook"] else "-"} for row in rows], COLUMNS)
@@ -64,7 +64,7 @@ def doctor(target: Target, bundle: str | None, ignore: str | None, form: str) ->
         data = pack(files(facts, found))
         write_durably(OsFileSystem(), bundle if "/" in bundle else f"./{bundle}", data)
         note(f"{bundle}: {format_size(len(data))}")
-    if not any(one.broker_id is not None for one in facts.bootstrap):
+    if not any(probe.broker_id is not None for probe in facts.bootstrap):
         return UNREACHABLE
     return UNHEALTHY if wrong else OK
 

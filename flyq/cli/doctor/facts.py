@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from flyq.cli.common.runtime import Target
-from flyq.cli.exporter.snapshot import ClusterPoller, Position, chosen
+from flyq.cli.exporter.snapshot import ClusterPoller, Position, compile_name_filter
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.host import accelerator
 from flyq.host.clock import SystemClock
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from flyq.client.cluster.connection import Connection
 
 _PROBE_SECONDS = 5.0
-_QUESTION_SECONDS = 12.0
+_REQUEST_SECONDS = 12.0
 """Bounds a request and its retries. Some requests never complete in a cluster without a controller."""
 
 
@@ -53,7 +53,7 @@ class Probe(msgspec.Struct):
 
 
 class BrokerFacts(msgspec.Struct):
-    """A broker's diagnostics, or the error in fetching them.
+    """A broker's diagnostics (`about`), or the error in fetching them. The bundle contains these field names.
 
     The broker's clock is `ahead_ms` ahead of the local clock, plus or minus `unsure_ms`.
     """
@@ -68,7 +68,7 @@ class BrokerFacts(msgspec.Struct):
 class Facts(msgspec.Struct):
     """All collected diagnostics.
 
-    `cluster` is None if the cluster could not be described. `partitions` holds only unhealthy partitions, `behind`
+    `cluster` is None if the cluster could not be described. `partitions` holds only unhealthy partitions, `lagging`
     only group positions with lag, and `indexes` only indexes with gaps, each with its broker ID. `failed_checks` maps
     each failed request to its error.
     """
@@ -84,7 +84,7 @@ class Facts(msgspec.Struct):
     topics: list[TopicDescription] = []
     cluster_configs: dict[str, ConfigValue] = {}
     groups: list[GroupListing] = []
-    behind: list[Position] = []
+    lagging: list[Position] = []
     compaction: list[tuple[int, CompactionInfo]] = []
     indexes: list[tuple[int, IndexInfo]] = []
     metrics: dict[int, str] = {}
@@ -99,11 +99,11 @@ async def collect(target: Target, *, metrics: bool) -> Facts:
     addresses = parse_bootstrap(target.settings.bootstrap_servers)
     tls = await asyncio.to_thread(target.tls)
     facts.bootstrap = list(await asyncio.gather(*(probe(address, seconds, ssl=tls) for address in addresses)))
-    if not any(one.broker_id is not None for one in facts.bootstrap):
+    if not any(item.broker_id is not None for item in facts.bootstrap):
         return facts
     try:
         async with target.connect() as client:
-            await _ask_all(client, facts, seconds, tls)
+            await _query_cluster(client, facts, seconds, tls)
             if metrics:
                 await _read_metrics(client, facts)
     except FlyqError as error:
@@ -114,92 +114,92 @@ async def collect(target: Target, *, metrics: bool) -> Facts:
 async def probe(address: Address, seconds: float, expected: int | None = None, ssl: SSLContext | None = None) -> Probe:
     """Connect, complete the handshake and disconnect."""
     loop = asyncio.get_running_loop()
-    found, began = Probe(str(address), expected), loop.time()
+    result, began = Probe(str(address), expected), loop.time()
     try:
         connection = await ClientConnection.open(
             address.host, address.port, client_id="flyq-doctor", ssl=ssl, timeout=seconds
         )
     except FlyqError as error:
-        found.error, found.error_name = error.message, type(error).__name__
+        result.error, result.error_name = error.message, type(error).__name__
     else:
         hello = connection.hello
-        found.broker_id, found.cluster_id, found.version = hello.broker_id, hello.cluster_id, hello.broker_version
+        result.broker_id, result.cluster_id, result.version = hello.broker_id, hello.cluster_id, hello.broker_version
         await connection.aclose()
-    found.took_ms = round((loop.time() - began) * 1000, 1)
-    return found
+    result.took_ms = round((loop.time() - began) * 1000, 1)
+    return result
 
 
-async def _ask_all(client: Client, facts: Facts, seconds: float, tls: SSLContext | None) -> None:
+async def _query_cluster(client: Client, facts: Facts, seconds: float, tls: SSLContext | None) -> None:
     admin = client.admin
-    facts.cluster = await _asked(facts, "cluster", admin.describe_cluster())
-    questions: dict[str, tuple[Awaitable[Any], Any]] = {
+    facts.cluster = await _request_or_default(facts, "cluster", admin.describe_cluster())
+    requests: dict[str, tuple[Awaitable[Any], Any]] = {
         "raft": (admin.describe_raft(), {}),
-        "brokers": (admin.ask_brokers(_about), {}),
+        "brokers": (admin.ask_brokers(_describe_broker), {}),
         "partitions": (admin.describe_partitions(unhealthy_only=True), []),
         "topics": (admin.describe_topics(raise_errors=False), {}),
         "configurations": (admin.describe_cluster_configs(), {}),
         "groups": (admin.list_groups(), []),
-        "lag of groups": (_behind(client), []),
+        "lag of groups": (_lagging_positions(client), []),
         "compaction": (admin.compaction_by_broker(compacted_only=True), {}),
         "indexes": (_indexes(client), []),
     }
     known = facts.cluster.brokers if facts.cluster is not None else []
-    answers, facts.advertised = await asyncio.gather(
-        asyncio.gather(*(_asked(facts, what, *question) for what, question in questions.items())),
-        asyncio.gather(*(probe(Address(at.host, at.port), seconds, at.broker_id, tls) for at in known)),
+    responses, facts.advertised = await asyncio.gather(
+        asyncio.gather(*(_request_or_default(facts, name, *request) for name, request in requests.items())),
+        asyncio.gather(*(probe(Address(info.host, info.port), seconds, info.broker_id, tls) for info in known)),
     )
-    raft, brokers, facts.partitions, topics, facts.cluster_configs, facts.groups, facts.behind, compaction, indexes = (
-        answers
+    raft, brokers, facts.partitions, topics, facts.cluster_configs, facts.groups, facts.lagging, compaction, indexes = (
+        responses
     )
     facts.indexes = [(found.broker_id, found.index) for found in indexes if found.index.gap_count]
     facts.topics = list(topics.values())
-    for node, told in raft.items():
-        if isinstance(told, FlyqError):
-            facts.failed_checks[f"raft of broker {node}"] = told.message
+    for node, status in raft.items():
+        if isinstance(status, FlyqError):
+            facts.failed_checks[f"raft of broker {node}"] = status.message
         else:
-            facts.raft[node] = told
-    for broker, answer in brokers.items():
-        if isinstance(answer, FlyqError):
-            answer = BrokerFacts(error=answer.message, error_name=type(answer).__name__)
-        facts.brokers[broker] = answer
-    for broker, copies in compaction.items():
-        facts.compaction += [] if isinstance(copies, FlyqError) else [(broker, one.info) for one in copies]
+            facts.raft[node] = status
+    for broker, response in brokers.items():
+        if isinstance(response, FlyqError):
+            response = BrokerFacts(error=response.message, error_name=type(response).__name__)
+        facts.brokers[broker] = response
+    for broker, replicas in compaction.items():
+        facts.compaction += [] if isinstance(replicas, FlyqError) else [(broker, item.info) for item in replicas]
 
 
-async def _asked(facts: Facts, what: str, question: Awaitable[Any], otherwise: Any = None) -> Any:
+async def _request_or_default(facts: Facts, name: str, request: Awaitable[Any], default: Any = None) -> Any:
     try:
-        async with asyncio.timeout(_QUESTION_SECONDS):
-            return await question
+        async with asyncio.timeout(_REQUEST_SECONDS):
+            return await request
     except FlyqError as error:
-        facts.failed_checks[what] = error.message
+        facts.failed_checks[name] = error.message
     except TimeoutError:
-        facts.failed_checks[what] = f"no response within {_QUESTION_SECONDS:g} s"
-    return otherwise
+        facts.failed_checks[name] = f"no response within {_REQUEST_SECONDS:g} s"
+    return default
 
 
-async def _behind(client: Client) -> list[Position]:
+async def _lagging_positions(client: Client) -> list[Position]:
     """Return the group positions with lag, measured as the exporter does."""
-    look = await ClusterPoller(chosen(".*", "", ".*", "")).poll(client)
-    if look.sample.errors:
-        raise NotAvailable("; ".join(look.sample.errors))
-    return [position for position in look.positions if position.lag]
+    snapshot = await ClusterPoller(compile_name_filter(".*", "", ".*", "")).poll(client)
+    if snapshot.sample.errors:
+        raise NotAvailable("; ".join(snapshot.sample.errors))
+    return [position for position in snapshot.positions if position.lag]
 
 
 async def _indexes(client: Client) -> list[BrokerIndex]:
     return await client.admin.describe_indexes(await client.admin.describe_partitions())
 
 
-async def _about(connection: Connection) -> BrokerFacts:
+async def _describe_broker(connection: Connection) -> BrokerFacts:
     clock = SystemClock()
     before = clock.wall_ms()
     try:
         async with asyncio.timeout(_PROBE_SECONDS):
-            answer, _ = await connection.start_call(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest())
+            response, _ = await connection.start_call(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest())
     except TimeoutError:
         raise BrokerUnreachable(f"no response within {_PROBE_SECONDS:g} s") from None
     after = clock.wall_ms()
-    assert isinstance(answer, b.DescribeBrokerResponse)
-    return BrokerFacts(answer, answer.wall_ms - (before + after) / 2, (after - before) / 2)
+    assert isinstance(response, b.DescribeBrokerResponse)
+    return BrokerFacts(response, response.wall_ms - (before + after) / 2, (after - before) / 2)
 
 
 async def _read_metrics(client: Client, facts: Facts) -> None:
@@ -212,8 +212,8 @@ async def _read_metrics(client: Client, facts: Facts) -> None:
 
 async def _metrics(connection: Connection) -> str:
     try:
-        async with asyncio.timeout(_QUESTION_SECONDS):
+        async with asyncio.timeout(_REQUEST_SECONDS):
             _, payload = await connection.start_call(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(metrics=True))
     except TimeoutError:
-        raise BrokerUnreachable(f"no response within {_QUESTION_SECONDS:g} s") from None
+        raise BrokerUnreachable(f"no response within {_REQUEST_SECONDS:g} s") from None
     return bytes(payload).decode("utf-8", "replace")

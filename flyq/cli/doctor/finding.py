@@ -10,7 +10,7 @@ from flyq.model.reasons import runbook
 OK, INFO, WARNING, ERROR = "ok", "info", "warning", "error"
 SEVERITIES = (ERROR, WARNING, INFO, OK)
 """Most severe first. Only errors and warnings count as problems."""
-_NAMED = 5
+_MAX_LISTED_NAMES = 5
 
 
 class Finding(NamedTuple):
@@ -23,7 +23,7 @@ class Finding(NamedTuple):
     advice: str = ""
 
     @property
-    def wrong(self) -> bool:
+    def is_problem(self) -> bool:
         """Whether the finding needs an operator's attention."""
         return self.severity in (ERROR, WARNING)
 
@@ -35,7 +35,7 @@ def by_severity(findings: Iterable[Finding]) -> list[Finding]:
     return sorted(findings, key=lambda finding: SEVERITIES.index(finding.severity))
 
 
-def some(names: Sequence[str]) -> str:
-    """`a, b and 7 more`"""
-    shown = ", ".join(names[:_NAMED])
-    return shown if len(names) <= _NAMED else f"{shown} and {len(names) - _NAMED} more"
+def abbreviate(names: Sequence[str]) -> str:
+    """List the first few names, such as `a, b and 7 more`."""
+    shown = ", ".join(names[:_MAX_LISTED_NAMES])
+    return shown if len(names) <= _MAX_LISTED_NAMES else f"{shown} and {len(names) - _MAX_LISTED_NAMES} more"

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from flyq.cli.exporter.snapshot import ClusterPoller
     from flyq.client.api import Client
 
-_SHORTEST_MS = 1_000
+_MIN_INTERVAL_MS = 1_000
 _EVERYTHING, _NOTHING = ".*", ""
 
 
@@ -56,11 +56,11 @@ def exporter(
     Polls the cluster once per --interval, regardless of scrapes. flyq_up is 0 while no broker responds. Metrics
     have both FlyQ and kafka_exporter names. Stop with SIGINT or SIGTERM.
     """
-    from flyq.cli.exporter.snapshot import ClusterPoller, chosen
+    from flyq.cli.exporter.snapshot import ClusterPoller, compile_name_filter
 
     with usage_errors("--interval"):
-        pause = max(_SHORTEST_MS, parse_duration_ms(interval)) / 1000
-    poller = ClusterPoller(chosen(topics, exclude_topics, groups, exclude_groups))
+        pause = max(_MIN_INTERVAL_MS, parse_duration_ms(interval)) / 1000
+    poller = ClusterPoller(compile_name_filter(topics, exclude_topics, groups, exclude_groups))
     run_async(_until_stopped(Exporter(target, poller, _address(listen), pause)))
 
 
@@ -100,31 +100,31 @@ class Exporter:
         self._page, self._content_type = b"", ""
         self._client: Client | None = None
         self._stack = AsyncExitStack()
-        self._trouble = ""
+        self._last_error = ""
 
     async def run(self) -> None:
         """Run until cancelled. Raises `FlyqError` if the listen address cannot be bound."""
         loop = asyncio.get_running_loop()
         try:
             began = loop.time()
-            await self._renew()
-            async with AsyncExitStack() as served:
-                await self._listen(served)
+            await self._refresh()
+            async with AsyncExitStack() as server_stack:
+                await self._listen(server_stack)
                 while True:
                     await asyncio.sleep(max(0.0, began + self._pause - loop.time()))
                     began = loop.time()
-                    await self._renew()
+                    await self._refresh()
         finally:
             await self._stack.aclose()
 
-    async def _listen(self, served: AsyncExitStack) -> None:
+    async def _listen(self, server_stack: AsyncExitStack) -> None:
         from aiohttp import web
 
         application = web.Application()
-        application.add_routes([web.get("/metrics", self._read)])
+        application.add_routes([web.get("/metrics", self._handle_metrics)])
         runner = web.AppRunner(application, access_log=None, handle_signals=False, shutdown_timeout=1.0)
         await runner.setup()
-        served.push_async_callback(runner.cleanup)
+        server_stack.push_async_callback(runner.cleanup)
         host, port = self._address
         try:
             for address in await listen_addresses(host):
@@ -133,36 +133,36 @@ class Exporter:
             raise FlyqError(f"cannot listen on {self._address}: {error.strerror or error}") from None
         note(f"the exporter is ready at http://{self._address}/metrics")
 
-    async def _read(self, _: web.Request) -> web.Response:
+    async def _handle_metrics(self, _: web.Request) -> web.Response:
         from aiohttp import web
 
         return web.Response(body=self._page, headers={"Content-Type": self._content_type, "Cache-Control": "no-store"})
 
-    async def _renew(self) -> None:
+    async def _refresh(self) -> None:
         """Poll the cluster and render the metrics page, even if no broker responds."""
         from flyq.cli.exporter.metrics import snapshots
         from flyq.telemetry.metrics import render
 
         loop = asyncio.get_running_loop()
-        began, look, trouble = loop.time(), None, ""
+        began, snapshot, message = loop.time(), None, ""
         try:
-            look = await self._poller.poll(await self._connected())
+            snapshot = await self._poller.poll(await self._get_client())
         except FlyqError as error:
-            trouble = error.message
-        if trouble and not self._trouble:
-            note(f"flyq: warning: {trouble}")
-        elif self._trouble and not trouble:
+            message = error.message
+        if message and not self._last_error:
+            note(f"flyq: warning: {message}")
+        elif self._last_error and not message:
             note("the cluster is reachable again")
-        self._trouble = trouble
+        self._last_error = message
         seconds = loop.time() - began
-        self._page, self._content_type = await asyncio.to_thread(lambda: render(snapshots(look, seconds)))
+        self._page, self._content_type = await asyncio.to_thread(lambda: render(snapshots(snapshot, seconds)))
 
-    async def _connected(self) -> Client:
+    async def _get_client(self) -> Client:
         """Return the client, reconnecting after a failed poll because the cluster may have been replaced.
 
         If reconnecting fails, keep the old client: it knows brokers beyond the bootstrap addresses.
         """
-        if self._client is None or self._trouble:
+        if self._client is None or self._last_error:
             stack = AsyncExitStack()
             try:
                 client = await stack.enter_async_context(self._target.connect())

@@ -80,27 +80,27 @@ ALL: dict[str, Metric] = METRICS | {metric.name: metric for metrics in SECTIONS.
 """Exporter and broker metrics by name."""
 
 Samples = Iterable[tuple[tuple[str, ...], float]]
-Told = Iterator[tuple[str, Samples]]
+NamedSamples = Iterator[tuple[str, Samples]]
 
 
-def snapshots(look: ClusterSnapshot | None, seconds: float) -> list[Snapshot]:
-    """Compute all metrics for a poll that took `seconds`. `look` is None if the poll failed."""
-    told: list[tuple[str, Samples]] = [
-        ("flyq_up", [((), int(look is not None))]),
+def snapshots(snapshot: ClusterSnapshot | None, seconds: float) -> list[Snapshot]:
+    """Compute all metrics for a poll that took `seconds`. `snapshot` is None if the poll failed."""
+    named_samples: list[tuple[str, Samples]] = [
+        ("flyq_up", [((), int(snapshot is not None))]),
         ("flyq_exporter_look_duration_seconds", [((), seconds)]),
         ("flyq_build_info", [((__version__,), 1)]),
     ]
-    if look is not None:
-        for part in (_cluster, _partitions, _groups, _kafka_topics, _kafka_groups):
-            told += part(look)
-    return [gauge_snapshot(name, ALL[name].meaning, samples, ALL[name].labels) for name, samples in told]
+    if snapshot is not None:
+        for section in (_cluster, _partitions, _groups, _kafka_topics, _kafka_groups):
+            named_samples += section(snapshot)
+    return [gauge_snapshot(name, ALL[name].meaning, samples, ALL[name].labels) for name, samples in named_samples]
 
 
-def _cluster(look: ClusterSnapshot) -> Told:
-    cluster, silent = look.sample.cluster, look.sample.silent
-    complete = not look.sample.errors and not silent
+def _cluster(snapshot: ClusterSnapshot) -> NamedSamples:
+    cluster, silent = snapshot.sample.cluster, snapshot.sample.silent
+    complete = not snapshot.sample.errors and not silent
     yield "flyq_exporter_complete", [((), int(complete))]
-    yield "flyq_exporter_left_out", [((what,), count) for what, count in look.left_out.items()]
+    yield "flyq_exporter_left_out", [((kind,), count) for kind, count in snapshot.left_out.items()]
     live = [broker.broker_id for broker in cluster.brokers if broker.port and not broker.fenced]
     for name, number in (
         ("flyq_cluster_brokers", len(live)),
@@ -123,58 +123,69 @@ def _cluster(look: ClusterSnapshot) -> Told:
     )
 
 
-def _partitions(look: ClusterSnapshot) -> Told:
-    logs = look.sample.logs
-    known = [(_labels(state), logs[key]) for state in look.states if (key := (state.topic_id, state.partition)) in logs]
-    yield "flyq_partition_log_start_offset", [(at, log.log_start_offset) for at, log in known]
-    yield "flyq_partition_high_watermark", [(at, log.high_watermark) for at, log in known]
-    yield "flyq_partition_log_end_offset", [(at, log.log_end_offset) for at, log in known]
-    yield "kafka_topic_partition_current_offset", [(at, log.high_watermark) for at, log in known]
-    yield "kafka_topic_partition_oldest_offset", [(at, log.log_start_offset) for at, log in known]
-    problems = {(*_labels(state), problem.kind): 1.0 for state in look.states for problem in state.problems}
+def _partitions(snapshot: ClusterSnapshot) -> NamedSamples:
+    logs = snapshot.sample.logs
+    known = [
+        (_labels(state), logs[key]) for state in snapshot.states if (key := (state.topic_id, state.partition)) in logs
+    ]
+    yield "flyq_partition_log_start_offset", [(labels, log.log_start_offset) for labels, log in known]
+    yield "flyq_partition_high_watermark", [(labels, log.high_watermark) for labels, log in known]
+    yield "flyq_partition_log_end_offset", [(labels, log.log_end_offset) for labels, log in known]
+    yield "kafka_topic_partition_current_offset", [(labels, log.high_watermark) for labels, log in known]
+    yield "kafka_topic_partition_oldest_offset", [(labels, log.log_start_offset) for labels, log in known]
+    problems = {(*_labels(state), problem.kind): 1.0 for state in snapshot.states for problem in state.problems}
     yield "flyq_partition_problem", problems.items()
 
 
-def _groups(look: ClusterSnapshot) -> Told:
-    rows = _rows(look)
-    yield "flyq_consumer_group_committed_offset", [(at, row.committed) for at, row in rows]
-    yield "flyq_consumer_group_lag", [(at, row.lag) for at, row in rows if row.lag is not None]
-    yield "flyq_consumer_group_lag_seconds", [(at, row.seconds) for at, row in rows if row.seconds is not None]
-    listings = look.sample.listings
+def _groups(snapshot: ClusterSnapshot) -> NamedSamples:
+    rows = _rows(snapshot)
+    yield "flyq_consumer_group_committed_offset", [(labels, row.committed) for labels, row in rows]
+    yield "flyq_consumer_group_lag", [(labels, row.lag) for labels, row in rows if row.lag is not None]
+    yield "flyq_consumer_group_lag_seconds", [(labels, row.seconds) for labels, row in rows if row.seconds is not None]
+    listings = snapshot.sample.listings
     yield "flyq_consumer_group_members", [((group_text(group.group),), group.members) for group in listings]
     yield "flyq_consumer_group_state", [((group_text(group.group), group.state), 1) for group in listings]
 
 
-def _kafka_topics(look: ClusterSnapshot) -> Told:
+def _kafka_topics(snapshot: ClusterSnapshot) -> NamedSamples:
     counts: dict[str, int] = {}
-    for state in look.states:
+    for state in snapshot.states:
         counts[state.topic] = counts.get(state.topic, 0) + 1
     yield "kafka_topic_partitions", [((topic,), count) for topic, count in counts.items()]
-    states = [(_labels(state), state) for state in look.states]
-    one = "kafka_topic_partition_"
-    yield f"{one}leader", [(at, state.leader) for at, state in states if state.leader is not None]
-    yield f"{one}leader_is_preferred", [(at, int(state.leader in state.replicas[:1])) for at, state in states]
-    yield f"{one}replicas", [(at, len(state.replicas)) for at, state in states]
-    yield f"{one}in_sync_replica", [(at, len(state.isr)) for at, state in states]
-    yield f"{one}under_replicated_partition", [(at, int(s.under_replicated)) for at, s in states]
+    states = [(_labels(state), state) for state in snapshot.states]
+    prefix = "kafka_topic_partition_"
+    yield f"{prefix}leader", [(labels, state.leader) for labels, state in states if state.leader is not None]
+    yield (
+        f"{prefix}leader_is_preferred",
+        [(labels, int(state.leader in state.replicas[:1])) for labels, state in states],
+    )
+    yield f"{prefix}replicas", [(labels, len(state.replicas)) for labels, state in states]
+    yield f"{prefix}in_sync_replica", [(labels, len(state.isr)) for labels, state in states]
+    yield f"{prefix}under_replicated_partition", [(labels, int(s.under_replicated)) for labels, s in states]
 
 
-def _kafka_groups(look: ClusterSnapshot) -> Told:
-    rows = _rows(look)
+def _kafka_groups(snapshot: ClusterSnapshot) -> NamedSamples:
+    rows = _rows(snapshot)
     by_topic: dict[tuple[str, ...], list[Position]] = {}
-    for at, row in rows:
-        by_topic.setdefault(at[:2], []).append(row)
+    for labels, row in rows:
+        by_topic.setdefault(labels[:2], []).append(row)
     group = "kafka_consumergroup_"
-    yield f"{group}members", [((group_text(one.group),), one.members) for one in look.sample.listings]
-    yield f"{group}current_offset", [(at, row.committed) for at, row in rows]
-    yield f"{group}current_offset_sum", [(at, sum(row.committed for row in its)) for at, its in by_topic.items()]
-    yield f"{group}lag", [(at, row.lag) for at, row in rows if row.lag is not None]
-    lags = [(at, [row.lag for row in its if row.lag is not None], len(its)) for at, its in by_topic.items()]
-    yield f"{group}lag_sum", [(at, sum(known)) for at, known, count in lags if len(known) == count]
+    yield f"{group}members", [((group_text(listing.group),), listing.members) for listing in snapshot.sample.listings]
+    yield f"{group}current_offset", [(labels, row.committed) for labels, row in rows]
+    yield (
+        f"{group}current_offset_sum",
+        [(labels, sum(row.committed for row in positions)) for labels, positions in by_topic.items()],
+    )
+    yield f"{group}lag", [(labels, row.lag) for labels, row in rows if row.lag is not None]
+    lags = [
+        (labels, [row.lag for row in positions if row.lag is not None], len(positions))
+        for labels, positions in by_topic.items()
+    ]
+    yield f"{group}lag_sum", [(labels, sum(known)) for labels, known, count in lags if len(known) == count]
 
 
-def _rows(look: ClusterSnapshot) -> list[tuple[tuple[str, ...], Position]]:
-    return [((group_text(row.group), row.topic, str(row.partition)), row) for row in look.positions]
+def _rows(snapshot: ClusterSnapshot) -> list[tuple[tuple[str, ...], Position]]:
+    return [((group_text(row.group), row.topic, str(row.partition)), row) for row in snapshot.positions]
 
 
 def _labels(state: PartitionDescription) -> tuple[str, ...]:

@@ -58,7 +58,7 @@ def dump(path: str, print_data: bool, from_offset: int, count: int | None, form:
 
     With --format json, prints one JSON document per line.
     """
-    left = count
+    remaining = count
     for number, batch in enumerate(_batches(path, from_offset)):
         if number == 0 and form != JSON:
             print("  ".join(f"{title:>{width}}" for title, width in BATCH_COLUMNS))
@@ -66,8 +66,8 @@ def dump(path: str, print_data: bool, from_offset: int, count: int | None, form:
         if print_data:
             row["data"] = [record_row(record) for record in offline.iter_records(batch)]
         _print_batch(row, form)
-        left = None if left is None else left - 1
-        if left == 0:
+        remaining = None if remaining is None else remaining - 1
+        if remaining == 0:
             return
 
 
@@ -164,13 +164,13 @@ def stat(path: str, form: str) -> None:
 @click.option("--index-interval-ms", metavar="TIME", help="Entry interval for sparse-time.  [default: 1s]")
 @dry_run_option
 @format_option
-def reindex(path: str, index_strategy: str, dry_run: bool, form: str, **distances: str | None) -> None:
+def reindex(path: str, index_strategy: str, dry_run: bool, form: str, **intervals: str | None) -> None:
     """Rebuild segment indexes while the broker is stopped.
 
     A broker rebuilds missing or stale indexes when it starts; this command does that work in advance.
     """
     configs = {"index.strategy": index_strategy}
-    configs |= {name.replace("_", "."): text for name, text in distances.items() if text is not None}
+    configs |= {name.replace("_", "."): text for name, text in intervals.items() if text is not None}
     config = parse_topic_config(normalize_config(configs))
     rows = []
     with _locked(path):

@@ -19,7 +19,7 @@ from flyq.storage.tools.offline import DirectoryStat, FoundBatch, SegmentStat
 BATCH_COLUMNS = (
     ("OFFSETS", 21), ("RECORDS", 8), ("BYTES", 9), ("CODEC", 6), ("EPOCH", 5), ("POSITION", 10), ("TIMESTAMP", 24),
 )  # fmt: skip
-"""Title and width: batches are printed as they are read, so widths are fixed."""
+"""Column titles and widths. The widths are fixed because batches are printed as they are read."""
 
 
 def batch_row(batch: FoundBatch) -> dict[str, Any]:
@@ -58,7 +58,7 @@ def batch_line(row: dict[str, Any]) -> str:
 
 
 def record_row(record: StoredRecord) -> dict[str, Any]:
-    """A record, as `flyq consume -f json` writes it, without topic and partition."""
+    """Format a record as `flyq consume -f json` writes it, without topic and partition."""
     return {
         "offset": record.offset,
         "timestamp": record.timestamp,

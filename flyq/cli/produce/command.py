@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from flyq.client.producer.batch import Delivery
     from flyq.client.producer.producer import Producer
 
-_BATCH = 10_000
+_MAX_BATCH_LINES = 10_000
 """Maximum number of lines parsed at a time."""
 _LINGER_MS = 5
-_SHOWN_ERRORS = 10
+_MAX_PRINTED_ERRORS = 10
 
 
 class Job(NamedTuple):
@@ -62,7 +62,7 @@ class Outcome:
         self.partitions: dict[int, list[int]] = {}
         self._counter = counter
 
-    def settle(self, number: int, size: int, delivery: Delivery) -> None:
+    def record_delivery(self, number: int, size: int, delivery: Delivery) -> None:
         """Count the completed delivery of record `number`."""
         error = delivery.exception()
         if error is not None:
@@ -70,8 +70,12 @@ class Outcome:
             return
         self.produced += 1
         result = delivery.result()
-        seen = self.partitions.setdefault(result.partition, [result.offset, result.offset, 0])
-        seen[0], seen[1], seen[2] = min(seen[0], result.offset), max(seen[1], result.offset), seen[2] + 1
+        offsets = self.partitions.setdefault(result.partition, [result.offset, result.offset, 0])
+        offsets[0], offsets[1], offsets[2] = (
+            min(offsets[0], result.offset),
+            max(offsets[1], result.offset),
+            offsets[2] + 1,
+        )
         self._counter.add(1, size)
 
     def fail(self, number: int, error: FlyqError) -> None:
@@ -80,18 +84,18 @@ class Outcome:
         self.first_error = self.first_error or error
         if exit_code_of(error) == UNREACHABLE:
             self.unreachable = error
-        if self.failed <= _SHOWN_ERRORS:
-            note(f"flyq: error: record {number}: {explained(error)}")
+        if self.failed <= _MAX_PRINTED_ERRORS:
+            note(f"flyq: error: record {number}: {message_with_hint(error)}")
 
-    def exit_code(self, ended_by: FlyqError | None) -> int:
-        """Return the command's exit code. `ended_by` is the error that ended it early, if any."""
-        error = ended_by or self.first_error
+    def exit_code(self, fatal_error: FlyqError | None) -> int:
+        """Return the command's exit code. `fatal_error` is the error that ended it early, if any."""
+        error = fatal_error or self.first_error
         if error is None:
             return OK
         return PARTLY_FAILED if self.produced else exit_code_of(error)
 
 
-def explained(error: FlyqError) -> str:
+def message_with_hint(error: FlyqError) -> str:
     """Return the error's message, with a hint if an option would avoid it."""
     hint = "; --create-topic creates it" if isinstance(error, UnknownTopic) else ""
     return error.message + hint
@@ -180,20 +184,20 @@ def produce(
     for number, line in enumerate(job.messages, 1):
         _message(job, number, line)  # validate all arguments before sending anything
     settings = {"acks": acks, "compression": compression, "partitioner": partitioner}
-    ended_by: FlyqError | None = None
+    fatal_error: FlyqError | None = None
     with Progress("produced", enabled=not no_progress and not messages) as counter:
         outcome = Outcome(counter)
         try:
             run_async(_produce(target, job, settings, create_topic, outcome))
         except FlyqError as error:
-            ended_by = error
+            fatal_error = error
         except (KeyboardInterrupt, OSError):
-            _summary(form, topic, outcome)  # what was written must be accounted for, however the command ends
+            _summary(form, topic, outcome)  # report the written records even after an interruption
             raise
-    if ended_by is not None:
-        note(f"flyq: error: {explained(ended_by)}")
+    if fatal_error is not None:
+        note(f"flyq: error: {message_with_hint(fatal_error)}")
     _summary(form, topic, outcome)
-    return outcome.exit_code(ended_by)
+    return outcome.exit_code(fatal_error)
 
 
 async def _produce(target: Target, job: Job, settings: dict[str, Any], create_topic: bool, outcome: Outcome) -> None:
@@ -214,7 +218,7 @@ async def _produce(target: Target, job: Job, settings: dict[str, Any], create_to
 
 
 async def _check_partition(client: Client, topic: str, partition: int) -> None:
-    """Raises `UnknownTopic`, `UnknownPartition`."""
+    """Raise `UnknownTopic` or `UnknownPartition` unless the partition exists."""
     count = len((await client.admin.describe_topics([topic]))[topic].partitions)
     if partition >= count:
         raise UnknownPartition(f"{topic} has partitions 0 to {count - 1}, not {partition}")
@@ -259,58 +263,60 @@ async def _send(producer: Producer, job: Job, message: Message, number: int, out
     except (DeserializeError, UsageError) as error:  # this record cannot be sent; others may
         outcome.fail(number, error)
         return
-    delivery.add_done_callback(partial(outcome.settle, number, size))
+    delivery.add_done_callback(partial(outcome.record_delivery, number, size))
 
 
 async def _batches(job: Job) -> AsyncIterator[list[Message]]:
-    """Yield up to `job.limit` messages in batches of at most `_BATCH`, or 0.1 s worth under --rate.
+    """Yield up to `job.limit` messages in batches. With --rate, a batch holds the messages for 0.1 s.
 
     Raises `UsageError` for an invalid line, after yielding all messages before it.
     """
-    most = _BATCH if job.rate is None else max(1, min(_BATCH, int(job.rate / 10)))
-    left = job.limit
+    max_records = _MAX_BATCH_LINES if job.rate is None else max(1, min(_MAX_BATCH_LINES, int(job.rate / 10)))
+    remaining = job.limit
     if job.messages:
         lines = islice(cycle(job.messages), job.limit) if job.limit else iter(job.messages)
-        while batch := [_message(job, number, line) for number, line in enumerate(islice(lines, most), 1)]:
+        while batch := [_message(job, number, line) for number, line in enumerate(islice(lines, max_records), 1)]:
             yield batch
         return
     splitter = JsonSplitter() if job.json else LineSplitter()
     source = open_input(job.input_file)
     if source.isatty():
         note("enter one record per line; press Ctrl-D to finish")
-    async for data in _with_end(source, text=job.text):
+    async for data in _chunks_then_none(source, text=job.text):
         lines = splitter.finish() if data is None else splitter.feed(data)
         while True:
-            batch, bad = _parsed(job, splitter, lines, most if left is None else min(left, most))
+            batch, parse_error = _parse_batch(
+                job, splitter, lines, max_records if remaining is None else min(remaining, max_records)
+            )
             if batch:
                 yield batch
-            if left is not None:
-                left -= len(batch)
-            if left == 0:
+            if remaining is not None:
+                remaining -= len(batch)
+            if remaining == 0:
                 return
-            if bad is not None:
-                raise bad
+            if parse_error is not None:
+                raise parse_error
             if not batch:
                 break
 
 
-def _parsed(
-    job: Job, splitter: LineSplitter, lines: Iterator[bytes], most: int
+def _parse_batch(
+    job: Job, splitter: LineSplitter, lines: Iterator[bytes], max_records: int
 ) -> tuple[list[Message], UsageError | None]:
-    """Up to `most` messages from the splitter's `lines`, and the error of the next line if it is invalid."""
+    """Parse up to `max_records` of `lines`. If a line is invalid, return its error with the earlier messages."""
     batch: list[Message] = []
     if job.text:
         lines = (line.removesuffix(b"\r") for line in lines if line and not line.isspace())
     try:
-        for line in islice(lines, most):
+        for line in islice(lines, max_records):
             batch.append(_message(job, splitter.count, line))  # noqa: PERF401 - kept if a later line fails
     except UsageError as error:
         return batch, error
     return batch, None
 
 
-async def _with_end(source: RawIOBase, *, text: bool) -> AsyncIterator[bytes | None]:
-    """The chunks of a source, converted to UTF-8 if it is `text`, then None."""
+async def _chunks_then_none(source: RawIOBase, *, text: bool) -> AsyncIterator[bytes | None]:
+    """Yield the chunks of a source, converted to UTF-8 if `text` is set, and then None to mark the end."""
     transcoder = Utf8Transcoder("the input")
     first = True
     async for data in chunks(source):
@@ -326,15 +332,15 @@ def _message(job: Job, number: int, line: bytes) -> Message:
     try:
         message = job.parse(line)
     except UsageError as error:
-        where = "message" if job.messages else "line"
-        raise UsageError(f"{where} {number} {error.message}") from None
+        unit = "message" if job.messages else "line"
+        raise UsageError(f"{unit} {number} {error.message}") from None
     if job.headers:
         message.headers = [*job.headers, *(message.headers or ())]
     return message
 
 
 def _records_of(argument: str, is_json: bool) -> list[bytes]:
-    """A MESSAGE is one record, unless it is a JSON array of records."""
+    """Split a MESSAGE argument into records. Only a JSON array holds more than one."""
     data = argument_bytes(argument)
     if not is_json or not data.lstrip().startswith(b"["):
         return [data]

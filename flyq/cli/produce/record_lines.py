@@ -28,39 +28,39 @@ class LineSplitter:
     """Splits chunks of input into lines without their newline. The last line needs no newline."""
 
     def __init__(self, limit: int = MAX_LINE) -> None:
-        self._rest = bytearray()
+        self._partial = bytearray()
         self._limit = limit
         self.count = 0
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         """Yield the lines that `data` completes. Raises `UsageError` if a line is too long for a record."""
-        if self._rest:
+        if self._partial:
             end = data.find(b"\n")
             if end < 0:
-                self._keep(data)
+                self._append_partial(data)
                 return
-            self._keep(data[:end])
-            yield self._take()
+            self._append_partial(data[:end])
+            yield self._pop_line()
             data = data[end + 1 :]
         *lines, rest = data.split(b"\n")
         for line in lines:
             self.count += 1
             yield line
-        self._keep(rest)
+        self._append_partial(rest)
 
     def finish(self) -> Iterator[bytes]:
         """Yield the last line if it had no newline."""
-        if self._rest:
-            yield self._take()
+        if self._partial:
+            yield self._pop_line()
 
-    def _keep(self, data: bytes) -> None:
-        if len(self._rest) + len(data) > self._limit:
+    def _append_partial(self, data: bytes) -> None:
+        if len(self._partial) + len(data) > self._limit:
             raise UsageError(f"line {self.count + 1} has more than {self._limit} bytes, the maximum record size")
-        self._rest += data
+        self._partial += data
 
-    def _take(self) -> bytes:
-        line = bytes(self._rest)
-        self._rest.clear()
+    def _pop_line(self) -> bytes:
+        line = bytes(self._partial)
+        self._partial.clear()
         self.count += 1
         return line
 
@@ -68,7 +68,7 @@ class LineSplitter:
 def line_parser(form: str, *, key: bytes | None, delimiter: bytes | None, empty_is_null: bool) -> LineParser:
     """Return the line parser for the options -f, -k, -K and -Z. Raises `UsageError`."""
 
-    def nulled(data: bytes | None) -> bytes | None:
+    def null_if_empty(data: bytes | None) -> bytes | None:
         return None if empty_is_null and not data else data
 
     def parse_json_with_key(line: bytes) -> Message:
@@ -80,14 +80,14 @@ def line_parser(form: str, *, key: bytes | None, delimiter: bytes | None, empty_
     if form == "json":  # JSON has its own null, so -Z must not turn "" into a tombstone
         return parse_json if key is None else parse_json_with_key
     if form != "value":
-        return _token_parser(form, key, nulled)
+        return _token_parser(form, key, null_if_empty)
     if delimiter is not None:
-        return _delimited_parser(delimiter, nulled)
-    return lambda line: Message(nulled(line), key)
+        return _delimited_parser(delimiter, null_if_empty)
+    return lambda line: Message(null_if_empty(line), key)
 
 
-def _delimited_parser(typed: bytes, nulled: Callable[[bytes], bytes | None]) -> LineParser:
-    """Escapes in the delimiter are expanded, unless the first line contains it only as it was typed."""
+def _delimited_parser(typed: bytes, null_if_empty: Callable[[bytes], bytes | None]) -> LineParser:
+    """Return the parser for -K. Escapes are expanded, unless the first line has only the unexpanded delimiter."""
     expanded = re.sub(rb"\\([tr0]|x[0-9A-Fa-f]{2})", lambda match: unescape(match[1].decode()), typed)
     delimiter = b""
 
@@ -98,13 +98,13 @@ def _delimited_parser(typed: bytes, nulled: Callable[[bytes], bytes | None]) -> 
         key, separator, value = line.partition(delimiter)
         if not separator:
             raise UsageError(f"has no key delimiter {delimiter!r}")
-        return Message(nulled(value), nulled(key))
+        return Message(null_if_empty(value), null_if_empty(key))
 
     return parse
 
 
 def input_warning(start: bytes, *, text: bool) -> str | None:
-    """A warning if the first chunk of the input has line endings or an encoding that would end up in records."""
+    """Return a warning if the first chunk of the input has line endings or an encoding that would end up in records."""
     if b"\n" not in start and b"\r" in start.rstrip(b"\r\0"):
         return "the input has carriage returns but no newline; only a newline ends a record"
     if text:
@@ -143,7 +143,7 @@ def parse_json(line: bytes) -> Message:
             record = _JSON.decode(line)
         except msgspec.DecodeError:
             # Concatenated files have byte order marks after the first line too.
-            record = _foreign_record(_JSON_OBJECT.decode(line.removeprefix(codecs.BOM_UTF8)))
+            record = _convert_record(_JSON_OBJECT.decode(line.removeprefix(codecs.BOM_UTF8)))
         key, value = bytes_from_raw_json("key", record.key), bytes_from_raw_json("value", record.value or _NULL)
         headers = [(name, bytes_from_raw_json("a header", raw)) for name, raw in record.headers or ()]
     except UnicodeDecodeError:
@@ -154,18 +154,18 @@ def parse_json(line: bytes) -> Message:
         ) from None
     if not record.value and key is None and not headers:
         raise UsageError(f'has no "value" field; {_NO_VALUE_ADVICE}')
-    timestamp = None if record.timestamp == -1 else record.timestamp  # a Kafka record without one
+    timestamp = None if record.timestamp == -1 else record.timestamp  # in Kafka, -1 means no timestamp
     return Message(value, key, headers or None, timestamp)
 
 
-def _foreign_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
+def _convert_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
     """Convert an object that FlyQ did not write. Data in an unknown field must never turn into a tombstone."""
     fields: dict[str, Any] = dict(raw)
     headers = _JSON_HEADERS.decode(raw.get("headers", _NULL))
     if "value" not in fields and "payload" in fields and fields.keys() <= _KCAT_FIELDS:
         fields = {"value": raw["payload"], "key": raw.get("key"), "timestamp": raw.get("ts"), "headers": headers}
         if isinstance(headers, list) and headers and memoryview(headers[0])[0] == ord('"'):
-            fields["headers"] = [headers[at : at + 2] for at in range(0, len(headers), 2)]
+            fields["headers"] = [headers[index : index + 2] for index in range(0, len(headers), 2)]
     if isinstance(headers, dict):
         fields["headers"] = list(headers.items())
     for name in fields:
@@ -179,7 +179,7 @@ def _foreign_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
     return _JSON.decode(msgspec.json.encode({name: fields[name] for name in fields.keys() & _FIELDS}))
 
 
-def _token_parser(form: str, key: bytes | None, nulled: Callable[[bytes], bytes | None]) -> LineParser:
+def _token_parser(form: str, key: bytes | None, null_if_empty: Callable[[bytes], bytes | None]) -> LineParser:
     """Return a parser for a format such as `%k:%v`. A token ends at the next literal, or at the end of the line."""
     pieces = split_tokens(form)
     if pieces and isinstance(pieces[-1], bytes):
@@ -196,8 +196,8 @@ def _token_parser(form: str, key: bytes | None, nulled: Callable[[bytes], bytes 
         if timestamp is not None and not timestamp.isdigit():
             raise UsageError(f"has the timestamp {timestamp[:40]!r}, which is not a number of milliseconds")
         return Message(
-            nulled(found.get("v", b"")),
-            nulled(found["k"]) if "k" in found else key,
+            null_if_empty(found.get("v", b"")),
+            null_if_empty(found["k"]) if "k" in found else key,
             _headers(found.get("h", b"")),
             None if timestamp is None else int(timestamp[:20]),
         )
@@ -217,20 +217,20 @@ def _check_tokens(form: str, pieces: list[bytes | str], tokens: list[str]) -> No
 def _match(pieces: list[bytes | str], line: bytes) -> dict[str, bytes] | None:
     """Map each token letter to its bytes in `line`, or return None if the line does not match."""
     found: dict[str, bytes] = {}
-    at, token = 0, ""
+    index, token = 0, ""
     for piece in pieces:
         if isinstance(piece, str):
             token = piece
             continue
-        end = line.find(piece, at)
-        if end < 0 or (not token and end != at):
+        end = line.find(piece, index)
+        if end < 0 or (not token and end != index):
             return None
         if token:
-            found[token] = line[at:end]
-        at, token = end + len(piece), ""
+            found[token] = line[index:end]
+        index, token = end + len(piece), ""
     if token:
-        found[token] = line[at:]
-    elif at != len(line):
+        found[token] = line[index:]
+    elif index != len(line):
         return None
     return found
 

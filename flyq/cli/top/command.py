@@ -15,8 +15,8 @@ from flyq.cli.common.options import format_option, regex_option, target_options,
 from flyq.cli.common.output import JSON, emit_json
 from flyq.cli.common.runtime import Target
 from flyq.cli.top.sample import Sample, SampleRequest, take_sample
-from flyq.cli.top.screen import print_once, room, screen
-from flyq.cli.top.view import SORTS, THROUGHPUT, cut, view
+from flyq.cli.top.screen import allocate_rows, print_once, screen
+from flyq.cli.top.view import SORTS, THROUGHPUT, truncate_tables, view
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError, RequestTimedOut
 from flyq.model.units import parse_duration_ms
@@ -24,9 +24,9 @@ from flyq.model.units import parse_duration_ms
 if TYPE_CHECKING:
     from flyq.client.api import Client
 
-_ROWS_ONCE = 20
-_SHORTEST_MS = 200
-_MOST_POSITIONS = 500
+_DEFAULT_ROWS = 20
+_MIN_INTERVAL_MS = 200
+_MAX_POSITIONS = 500
 """Maximum number of group offsets whose time lag is looked up per poll."""
 _SAMPLE_SECONDS = 15.0
 
@@ -58,7 +58,7 @@ def top(
     specify TOPICs to see all their partitions.
     """
     with usage_errors("--interval"):
-        pause = max(_SHORTEST_MS, parse_duration_ms(interval)) / 1000
+        pause = max(_MIN_INTERVAL_MS, parse_duration_ms(interval)) / 1000
     watch = _Watch(SampleRequest(names, regex), sort, rows)
     if once or form == JSON or not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":
         document = target.run(_once, watch, pause)
@@ -71,9 +71,11 @@ def top(
 
 
 class _Watch:
-    def __init__(self, asked: SampleRequest, sort: str, rows: int | None) -> None:
+    """Polls the cluster, keeping the previous sample to compute rates."""
+
+    def __init__(self, request: SampleRequest, sort: str, rows: int | None) -> None:
         self.rows = rows
-        self._asked = asked
+        self._request = request
         self._sort = sort
         self._last: Sample | None = None
 
@@ -81,46 +83,46 @@ class _Watch:
         """Return the next view; the first has no throughput. Raises `FlyqError` if no broker responds."""
         try:
             async with asyncio.timeout(_SAMPLE_SECONDS):
-                now = await take_sample(client, self._asked)
+                sample = await take_sample(client, self._request)
         except TimeoutError:
             raise RequestTimedOut(f"the brokers did not respond within {_SAMPLE_SECONDS:g} s") from None
-        whole = view(self._last, now, sort=self._sort, every_partition=bool(self._asked.topics))
+        full_view = view(self._last, sample, sort=self._sort, every_partition=bool(self._request.topics))
         if height is None or self.rows is not None:
-            most = dict.fromkeys(("topics", "partitions", "groups"), self.rows or _ROWS_ONCE)
+            row_limits = dict.fromkeys(("topics", "partitions", "groups"), self.rows or _DEFAULT_ROWS)
         else:
-            most = room(whole, height)
-        document = cut(whole, most)
-        await _add_lag_seconds(client, now, document["groups"])
-        self._last = now
+            row_limits = allocate_rows(full_view, height)
+        document = truncate_tables(full_view, row_limits)
+        await _add_lag_seconds(client, sample, document["groups"])
+        self._last = sample
         return document
 
 
-async def _add_lag_seconds(client: Client, now: Sample, rows: Sequence[dict[str, Any]]) -> None:
+async def _add_lag_seconds(client: Client, sample: Sample, rows: Sequence[dict[str, Any]]) -> None:
     """Fill in `lag_seconds` for the displayed groups only, because it requires reading records."""
-    from flyq.cli.admin.groups.view import group_standings, lag_seconds, positions
+    from flyq.cli.admin.groups.view import lag_seconds, measure_group_lags, positions
     from flyq.cli.common.group_names import id_bytes
     from flyq.client.consumer.lag import OffsetLag
 
-    names = {state.topic_id: state.topic for state in now.states}
-    infos, left = [], _MOST_POSITIONS
+    names = {state.topic_id: state.topic for state in sample.states}
+    infos, budget = [], _MAX_POSITIONS
     for row in rows:
-        info = now.groups.get(id_bytes(row["group"]))
+        info = sample.groups.get(id_bytes(row["group"]))
         if info is None or row["lag_records"] is None:
             continue
         if not row["lag_records"]:
             row["lag_seconds"] = 0.0
-        elif len(info.offsets) <= left:
+        elif len(info.offsets) <= budget:
             infos.append(info)
-            left -= len(info.offsets)
-    found = await group_standings(client, infos, names)
+            budget -= len(info.offsets)
+    found = await measure_group_lags(client, infos, names)
     wall_ms = SystemClock().wall_ms()
     for row in rows:
         group = id_bytes(row["group"])
-        info = now.groups.get(group)
+        info = sample.groups.get(group)
         if row["lag_seconds"] is None and info in infos and info is not None:
             committed = [tp for tp, offset in positions(info, names).items() if offset >= 0]
-            told = [found.get((group, tp)) for tp in committed]
-            seconds = [lag_seconds(one if isinstance(one, OffsetLag) else None, wall_ms) for one in told]
+            lags = [found.get((group, tp)) for tp in committed]
+            seconds = [lag_seconds(lag if isinstance(lag, OffsetLag) else None, wall_ms) for lag in lags]
             known = [value for value in seconds if value is not None]
             row["lag_seconds"] = max(known, default=0.0) if len(known) == len(seconds) else None
 
@@ -139,12 +141,12 @@ async def _live(client: Client, watch: _Watch, pause: float) -> None:
     loop = asyncio.get_running_loop()
     document = await watch.poll(client, console.height)
     with Live(screen(document), console=console, screen=True, auto_refresh=False) as live:
-        soon = loop.time() + min(pause, 0.5)  # throughput needs a second sample
+        next_poll = loop.time() + min(pause, 0.5)  # throughput needs a second sample
         while True:
-            await asyncio.sleep(max(0.0, soon - loop.time()))
-            soon = loop.time() + pause
+            await asyncio.sleep(max(0.0, next_poll - loop.time()))
+            next_poll = loop.time() + pause
             try:
-                document, trouble = await watch.poll(client, console.height), ""
+                document, poll_error = await watch.poll(client, console.height), ""
             except FlyqError as error:
-                trouble = error.message
-            live.update(screen(document, trouble), refresh=True)
+                poll_error = error.message
+            live.update(screen(document, poll_error), refresh=True)

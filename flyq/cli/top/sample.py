@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from flyq.model.messages.core import LogInfo
     from flyq.model.messages.offset import GroupInfo, GroupListing
 
-MOST_GROUPS = 1_000
+MAX_GROUPS = 1_000
 """Maximum number of groups described per sample. Groups with members take priority."""
 _GROUPS_SECONDS = 3.0
 """Reading offsets needs a Raft read barrier, which cannot complete without a quorum."""
@@ -54,37 +54,41 @@ class Sample(msgspec.Struct, frozen=True):
     errors: list[str]
 
 
-async def take_sample(client: Client, asked: SampleRequest) -> Sample:
+async def take_sample(client: Client, request: SampleRequest) -> Sample:
     """Poll the cluster. Raises `UnknownTopic`, or another `FlyqError` if no broker responds."""
     clock = SystemClock()
-    names: list[str] | None = list(asked.topics) or None
-    if names is not None and asked.regex:
+    names: list[str] | None = list(request.topics) or None
+    if names is not None and request.regex:
         names = await select_topics(client, names, regex=True)
     errors: list[str] = []
     view = client.admin._cluster
-    cluster, told, states, (listings, groups) = await asyncio.gather(
+    cluster, health_responses, states, (listings, groups) = await asyncio.gather(
         client.admin.describe_cluster(),
         view.health(),
         client.admin.describe_partitions(names),
-        _groups(client, asked.groups, errors),
+        _groups(client, request.groups, errors),
     )
-    silent = {broker: why.message for broker, why in told.items() if isinstance(why, FlyqError)}
+    silent = {broker: error.message for broker, error in health_responses.items() if isinstance(error, FlyqError)}
     logs_at, wall_ms = clock.monotonic(), clock.wall_ms()
     logs = await view.leader_logs(states, silent=frozenset(silent))
-    health = {broker: reasons for broker, reasons in told.items() if not isinstance(reasons, FlyqError)}
+    health = {broker: reasons for broker, reasons in health_responses.items() if not isinstance(reasons, FlyqError)}
     return Sample(logs_at, wall_ms, cluster, states, logs, health, silent, listings, groups, errors)
 
 
 async def _groups(
-    client: Client, asked: Callable[[Sequence[bytes]], set[bytes]] | None, errors: list[str]
+    client: Client, group_filter: Callable[[Sequence[bytes]], set[bytes]] | None, errors: list[str]
 ) -> tuple[list[GroupListing], dict[bytes, GroupInfo]]:
     listings: list[GroupListing] = []
     try:
         async with asyncio.timeout(_GROUPS_SECONDS):
-            every = await client.admin.list_groups()
-            selected = None if asked is None else await asyncio.to_thread(asked, [one.group for one in every])
-            listings = [one for one in every if selected is None or one.group in selected]
-            wanted = sorted(listings, key=lambda listing: not listing.members)[:MOST_GROUPS]
+            all_groups = await client.admin.list_groups()
+            selected = (
+                None
+                if group_filter is None
+                else await asyncio.to_thread(group_filter, [entry.group for entry in all_groups])
+            )
+            listings = [entry for entry in all_groups if selected is None or entry.group in selected]
+            wanted = sorted(listings, key=lambda listing: not listing.members)[:MAX_GROUPS]
             expected = {listing.group: listing.partitions for listing in wanted}
             return listings, await client.admin._groups.describe(expected)
     except TimeoutError:

@@ -5,7 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from flyq.cli.common.output import PARTITION_KEY, Column, emit_table, make_table, number_list, short_seconds, shown
+from flyq.cli.common.output import (
+    PARTITION_KEY,
+    Column,
+    emit_table,
+    format_cell,
+    make_table,
+    number_list,
+    short_seconds,
+)
 from flyq.model.times import format_time_ms
 
 if TYPE_CHECKING:
@@ -20,13 +28,13 @@ def number(value: float) -> str:
 
 
 def megabytes(size: float) -> str:
-    """In 10^6 bytes."""
+    """Format a size in megabytes (10^6 bytes)."""
     return f"{size / 1e6:,.2f}"
 
 
 def leaders(found: Sequence[Row]) -> str:
     """Format `broker:partition count` pairs, such as `1:2 3:4`."""
-    return " ".join(f"{one['broker']}:{one['partitions']}" for one in found) or "-"
+    return " ".join(f"{leader['broker']}:{leader['partitions']}" for leader in found) or "-"
 
 
 def reasons(found: Sequence[str]) -> str:
@@ -75,7 +83,7 @@ GROUPS = (
 )
 
 
-def head(document: Row) -> list[str]:
+def header_lines(document: Row) -> list[str]:
     """The lines above the tables."""
     live = sum(broker["state"] == "live" for broker in document["brokers"])
     controller = document["controller"]
@@ -96,54 +104,55 @@ def sections(document: Row) -> list[tuple[str, list[dict[str, Any]], Sequence[Co
     topics = [{**row, "in_sync_of": f"{row['in_sync']}/{row['partitions']}"} for row in document["topics"]]
     found: list[tuple[str, list[dict[str, Any]], Sequence[Column]]] = [
         ("", brokers, BROKERS),
-        (_left_out(document, "topics"), topics, TOPICS),
-        (_left_out(document, "partitions"), document["partitions"], PARTITIONS),
-        (_left_out(document, "groups"), document["groups"], GROUPS),
+        (_footer(document, "topics"), topics, TOPICS),
+        (_footer(document, "partitions"), document["partitions"], PARTITIONS),
+        (_footer(document, "groups"), document["groups"], GROUPS),
     ]
     return [section for section in found if section[1]]
 
 
-def _left_out(document: Row, what: str) -> str:
-    count = document[f"{what}_left_out"]
-    return f"... and {count:,} more {what}" if count else ""
+def _footer(document: Row, table: str) -> str:
+    count = document[f"{table}_left_out"]
+    return f"... and {count:,} more {table}" if count else ""
 
 
 def print_once(document: Row) -> None:
-    for line in head(document):
+    for line in header_lines(document):
         print(line)
-    for behind, rows, columns in sections(document):
+    for footer, rows, columns in sections(document):
         print()
         emit_table(rows, columns)
-        if behind:
-            print(behind)
+        if footer:
+            print(footer)
     for error in document["errors"]:
-        print(shown(error, str))
+        print(format_cell(error, str))
 
 
-def screen(document: Row, trouble: str = "") -> Group:
-    """Build the live display. `trouble` is the error of the last poll, if it failed."""
+def screen(document: Row, poll_error: str = "") -> Group:
+    """Build the live display. `poll_error` is the error of the last poll, if it failed."""
     from rich.console import Group
     from rich.text import Text
 
-    parts: list[Any] = [Text(line, no_wrap=True, overflow="ellipsis") for line in head(document)]
-    for behind, rows, columns in sections(document):
+    parts: list[Any] = [Text(line, no_wrap=True, overflow="ellipsis") for line in header_lines(document)]
+    for footer, rows, columns in sections(document):
         parts += [Text(""), make_table(rows, columns, one_line=True)]
-        if behind:
-            parts.append(Text(behind, style="dim"))
-    for error in [*document["errors"], *([trouble] if trouble else [])]:
-        parts.append(Text(shown(error, str), style="bold", no_wrap=True, overflow="ellipsis"))
+        if footer:
+            parts.append(Text(footer, style="dim"))
+    for error in [*document["errors"], *([poll_error] if poll_error else [])]:
+        parts.append(Text(format_cell(error, str), style="bold", no_wrap=True, overflow="ellipsis"))
     return Group(*parts)
 
 
-def room(document: Row, height: int) -> dict[str, int]:
+def allocate_rows(document: Row, height: int) -> dict[str, int]:
     """Divide `height` lines evenly among the topic, partition and group tables, redistributing unused rows."""
-    wanted = {what: len(document[what]) for what in ("topics", "partitions", "groups")}
-    there = [what for what, count in wanted.items() if count]
-    free = height - len(head(document)) - 2 - len(document["brokers"]) - 1 - len(document["errors"])
-    free -= 3 * len(there)
-    given = dict.fromkeys(wanted, 0)
-    while free > 0 and (hungry := [what for what in there if given[what] < wanted[what]]):
-        for what in hungry[:free]:
-            given[what] += 1
-        free -= min(free, len(hungry))
-    return {what: max(1, count) if wanted[what] else 0 for what, count in given.items()}
+    wanted = {table: len(document[table]) for table in ("topics", "partitions", "groups")}
+    non_empty = [table for table, count in wanted.items() if count]
+    # Subtract the header, the broker table with its blank line and titles, one spare line, and the errors.
+    free = height - len(header_lines(document)) - 2 - len(document["brokers"]) - 1 - len(document["errors"])
+    free -= 3 * len(non_empty)  # a blank line, column titles and a footer for each table
+    allocated = dict.fromkeys(wanted, 0)
+    while free > 0 and (incomplete := [table for table in non_empty if allocated[table] < wanted[table]]):
+        for table in incomplete[:free]:
+            allocated[table] += 1
+        free -= min(free, len(incomplete))
+    return {table: max(1, count) if wanted[table] else 0 for table, count in allocated.items()}

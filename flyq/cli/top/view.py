@@ -24,16 +24,16 @@ class Rate(NamedTuple):
     bytes: float | None
 
 
-def rates(before: Sample | None, now: Sample) -> dict[Key, Rate]:
+def rates(before: Sample | None, current: Sample) -> dict[Key, Rate]:
     """Compute each partition's rate from the growth of its leader's log.
 
     If the log start offset moved or the log shrank, bytes are estimated from the mean record size.
     """
     found: dict[Key, Rate] = {}
-    seconds = now.logs_at - before.logs_at if before is not None else 0.0
+    seconds = current.logs_at - before.logs_at if before is not None else 0.0
     if before is None or seconds <= 0:
         return found
-    for key, log in now.logs.items():
+    for key, log in current.logs.items():
         old = before.logs.get(key)
         if old is not None and old.log_end_offset >= 0 and log.log_end_offset >= 0:
             records = max(0, log.log_end_offset - old.log_end_offset)
@@ -44,8 +44,8 @@ def rates(before: Sample | None, now: Sample) -> dict[Key, Rate]:
 def _bytes(old: LogInfo, log: LogInfo, records: int) -> float:
     if log.log_start_offset == old.log_start_offset and log.size >= old.size:
         return log.size - old.size if records else 0.0
-    there = log.log_end_offset - log.log_start_offset
-    return records * log.size / there if there > 0 else 0.0
+    retained = log.log_end_offset - log.log_start_offset
+    return records * log.size / retained if retained > 0 else 0.0
 
 
 def total(values: Iterable[float | None]) -> float | None:
@@ -60,8 +60,10 @@ def partition_row(state: PartitionDescription, rate: Rate | None) -> Row:
     `replica_lag` is the largest follower lag in records. `replica_lag_seconds` is the longest time since a lagging
     follower was caught up.
     """
-    behind = [follower for follower in state.followers if follower.lag_records >= 0]
-    late = [follower.caught_up_ms for follower in behind if follower.lag_records and follower.caught_up_ms >= 0]
+    measured = [follower for follower in state.followers if follower.lag_records >= 0]
+    lag_times_ms = [
+        follower.caught_up_ms for follower in measured if follower.lag_records and follower.caught_up_ms >= 0
+    ]
     return {
         "topic": state.topic,
         "partition": state.partition,
@@ -70,8 +72,8 @@ def partition_row(state: PartitionDescription, rate: Rate | None) -> Row:
         "isr": list(state.isr),
         "records_per_second": None if rate is None else rate.records,
         "bytes_per_second": None if rate is None else rate.bytes,
-        "replica_lag": max((follower.lag_records for follower in behind), default=None),
-        "replica_lag_seconds": max(late, default=0) / 1000 if behind else None,
+        "replica_lag": max((follower.lag_records for follower in measured), default=None),
+        "replica_lag_seconds": max(lag_times_ms, default=0) / 1000 if measured else None,
         "problems": [problem.reason for problem in state.problems],
     }
 
@@ -98,44 +100,44 @@ def topic_row(topic: str, rows: Sequence[Row]) -> Row:
     }
 
 
-def broker_rows(now: Sample, partitions: Sequence[Row]) -> list[Row]:
+def broker_rows(current: Sample, partitions: Sequence[Row]) -> list[Row]:
     """Build a row for each broker, even if unresponsive. Throughput covers the partitions that it leads."""
     rows = []
-    for broker in now.cluster.brokers:
+    for broker in current.cluster.brokers:
         led = [row for row in partitions if row["leader"] == broker.broker_id]
-        silent = now.silent.get(broker.broker_id)
+        silent = current.silent.get(broker.broker_id)
         rows.append(
             {
                 "broker": broker.broker_id,
                 "state": "fenced" if broker.fenced else "silent" if silent is not None else "live",
-                "controller": broker.broker_id == now.cluster.controller,
+                "controller": broker.broker_id == current.cluster.controller,
                 "leads": broker.leads,
                 "replicas": broker.replicas,
                 "in_sync": broker.in_sync,
                 "records_per_second": total(row["records_per_second"] for row in led),
                 "bytes_per_second": total(row["bytes_per_second"] for row in led),
-                "reasons": now.health.get(broker.broker_id, []) if silent is None else [silent],
+                "reasons": current.health.get(broker.broker_id, []) if silent is None else [silent],
             }
         )
     return rows
 
 
-def group_rows(now: Sample, *, every_group: bool = True) -> list[Row]:
+def group_rows(current: Sample, *, every_group: bool = True) -> list[Row]:
     """Build a row for each group, with its lag in records over the sampled topics.
 
     The lag is None if a high watermark is unknown or the group was not described. Without `every_group`, groups that
     have no committed offset in the sampled topics are omitted.
     """
-    ends = {(s.topic_id, s.partition): s.high_watermark for s in now.states}
+    ends = {(s.topic_id, s.partition): s.high_watermark for s in current.states}
     rows = []
-    for listing in now.listings:
-        info = now.groups.get(listing.group)
+    for listing in current.listings:
+        info = current.groups.get(listing.group)
         lags: list[int | None] = []
         if info is not None:
             for entry in info.offsets:
                 key = (entry.topic_id, entry.partition)
                 if key in ends and entry.offset >= 0:
-                    start = now.logs[key].log_start_offset if key in now.logs else 0
+                    start = current.logs[key].log_start_offset if key in current.logs else 0
                     lags.append(max(0, ends[key] - max(entry.offset, start)) if ends[key] >= 0 else None)
         if not lags and not every_group:
             continue
@@ -154,7 +156,7 @@ def group_rows(now: Sample, *, every_group: bool = True) -> list[Row]:
     return rows
 
 
-def trouble(row: Row) -> tuple[Any, ...]:
+def health_key(row: Row) -> tuple[Any, ...]:
     """Sort key for topic and partition rows, least healthy first."""
     return (
         -row.get("leaderless", int(row["leader"] is None if "leader" in row else 0)),
@@ -163,17 +165,17 @@ def trouble(row: Row) -> tuple[Any, ...]:
     )
 
 
-def busy(row: Row) -> tuple[Any, ...]:
+def throughput_key(row: Row) -> tuple[Any, ...]:
     """Sort key, highest throughput first."""
     return (-(row["bytes_per_second"] or 0), -(row["records_per_second"] or 0))
 
 
 def order(sort: str, name: Callable[[Row], Any]) -> Callable[[Row], tuple[Any, ...]]:
-    """The key to sort topics and partitions by."""
+    """Return the sort key for topics and partitions."""
     if sort == TROUBLE:
-        return lambda row: (*trouble(row), *busy(row), name(row))
+        return lambda row: (*health_key(row), *throughput_key(row), name(row))
     if sort == THROUGHPUT:
-        return lambda row: (*busy(row), *trouble(row), name(row))
+        return lambda row: (*throughput_key(row), *health_key(row), name(row))
     return lambda row: (name(row),)
 
 
@@ -186,17 +188,17 @@ def group_order(sort: str) -> Callable[[Row], tuple[Any, ...]]:
     return lambda row: (-(row["lag_records"] or 0), row["group"])
 
 
-def view(before: Sample | None, now: Sample, *, sort: str, every_partition: bool) -> Row:
+def view(before: Sample | None, current: Sample, *, sort: str, every_partition: bool) -> Row:
     """Build the sorted document. Healthy partitions are omitted unless `every_partition` is set."""
-    rate = rates(before, now)
-    partitions = [partition_row(state, rate.get((state.topic_id, state.partition))) for state in now.states]
+    rate = rates(before, current)
+    partitions = [partition_row(state, rate.get((state.topic_id, state.partition))) for state in current.states]
     by_topic: dict[str, list[Row]] = {}
     for row in partitions:
         by_topic.setdefault(row["topic"], []).append(row)
-    cluster = now.cluster
+    cluster = current.cluster
     return {
-        "at_ms": now.wall_ms,
-        "seconds": None if before is None else round(now.logs_at - before.logs_at, 3),
+        "at_ms": current.wall_ms,
+        "seconds": None if before is None else round(current.logs_at - before.logs_at, 3),
         "cluster_id": cluster.cluster_id,
         "controller": cluster.controller,
         "topics_total": cluster.topics,
@@ -206,16 +208,16 @@ def view(before: Sample | None, now: Sample, *, sort: str, every_partition: bool
         "under_min_isr": cluster.under_min_isr,
         "records_per_second": total(row["records_per_second"] for row in partitions),
         "bytes_per_second": total(row["bytes_per_second"] for row in partitions),
-        "brokers": broker_rows(now, partitions),
+        "brokers": broker_rows(current, partitions),
         "topics": sorted((topic_row(*item) for item in by_topic.items()), key=order(sort, _topic)),
         "topics_left_out": 0,
         "partitions": sorted(
             (row for row in partitions if every_partition or row["problems"]), key=order(sort, _partition)
         ),
         "partitions_left_out": 0,
-        "groups": sorted(group_rows(now, every_group=not every_partition), key=group_order(sort)),
+        "groups": sorted(group_rows(current, every_group=not every_partition), key=group_order(sort)),
         "groups_left_out": 0,
-        "errors": list(now.errors),
+        "errors": list(current.errors),
     }
 
 
@@ -227,10 +229,10 @@ def _partition(row: Row) -> Any:
     return row["topic"], row["partition"]
 
 
-def cut(document: Row, rows: Mapping[str, int]) -> Row:
+def truncate_tables(document: Row, rows: Mapping[str, int]) -> Row:
     """Truncate each table to its limit in `rows`, and record the number of omitted rows."""
     found = dict(document)
-    for what, most in rows.items():
-        found[what] = document[what][:most]
-        found[f"{what}_left_out"] = len(document[what]) - len(found[what])
+    for table, limit in rows.items():
+        found[table] = document[table][:limit]
+        found[f"{table}_left_out"] = len(document[table]) - len(found[table])
     return found

@@ -28,7 +28,7 @@ def address_of(process: subprocess.Popen[bytes]) -> str:
 def test_dev_says_how_to_use_it_and_takes_its_directory_along(spawn: Spawn, flyq: Flyq, number: int) -> None:
     process = spawn("dev", "--port", "0", "-t", "orders:3", "-t", "users")
     address = address_of(process)
-    directory = Path(read_line(process.stdout).split(b",")[0].removeprefix(b"Data lies in ").decode())
+    directory = Path(read_line(process.stdout).split(b",")[0].removeprefix(b"Data is stored in ").decode())
     assert directory.is_dir()
     read_line(process.stdout)
     tries = [read_line(process.stdout).decode().strip() for _ in range(3)]

@@ -89,7 +89,7 @@ def test_a_cluster_that_is_away(spawn: Spawn) -> None:
 
 
 async def test_what_is_too_much_is_counted(topic: str, address: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, most in (("MOST_PARTITIONS", 2), ("MOST_POSITIONS", 5), ("MOST_READS", 2)):
+    for name, most in (("MAX_PARTITIONS", 2), ("MAX_POSITIONS", 5), ("MAX_TIMESTAMP_READS", 2)):
         monkeypatch.setattr(snapshot, name, most)
     async with flyq_client.connect(address) as client:
         async with client.producer() as producer:
@@ -98,7 +98,7 @@ async def test_what_is_too_much_is_counted(topic: str, address: str, monkeypatch
         starts = [{TopicPartition(topic, partition): at for partition in range(3)} for at in (0, 1)]
         for number, offsets in enumerate(starts):
             await client.admin.reset_group_offsets(f"{topic}-{number}", offsets)
-        poller = snapshot.ClusterPoller(snapshot.chosen(topic, "", f"{topic}-.", ""))
+        poller = snapshot.ClusterPoller(snapshot.compile_name_filter(topic, "", f"{topic}-.", ""))
         known = []
         for _ in range(3):
             look = await poller.poll(client)

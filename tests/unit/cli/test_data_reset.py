@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flyq.cli import dev
-from flyq.cli.dev import LOCK, MARK, empty_data_directory
+from flyq.cli.dev import LOCK, META_FILE, empty_data_directory
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import DataFolderLocked, UsageError
 from flyq.raft.store.store import STANDALONE_FILE
@@ -42,7 +42,7 @@ def test_other_directories_are_left_alone(tmp_path: Path) -> None:
 
 
 def test_foreign_entries_in_a_data_directory_are_named_and_nothing_is_removed(tmp_path: Path) -> None:
-    (tmp_path / MARK).write_text("x")
+    (tmp_path / META_FILE).write_text("x")
     (tmp_path / "orders-0").mkdir()
     (tmp_path / "orders-0" / "partition.meta").write_text("x")
     (tmp_path / "thesis.txt").write_text("ten years")
@@ -71,9 +71,9 @@ def test_nothing_there_is_fine(tmp_path: Path) -> None:
 
 
 def test_a_running_broker_keeps_its_data(tmp_path: Path) -> None:
-    (tmp_path / MARK).write_text("x")
+    (tmp_path / META_FILE).write_text("x")
     lock = OsFileSystem().lock_directory(str(tmp_path))
     with pytest.raises(DataFolderLocked):
         empty_data_directory(OsFileSystem(), str(tmp_path))
     lock.release()
-    assert (tmp_path / MARK).exists()
+    assert (tmp_path / META_FILE).exists()

@@ -113,7 +113,7 @@ def test_the_short_help_of_the_table_is_that_of_the_command() -> None:
         (["consume", "t", "-o", "sometime"], 2, "-o takes start"),
         (["config", "check", "/missing.toml"], 2, "cannot be read"),
         (["serve", "--host", "0.0.0.0"], 2, "--insecure"),
-        (["serve", "--check-config"], 0, "can be used"),
+        (["serve", "--check-config"], 0, "is valid"),
         (["dev", "--reset"], 2, "--reset needs --data-dir"),
         (["dev", "-t", "a:0"], 2, "-t takes TOPIC"),
         (["dev", "-t", "a/b"], 2, "contains '/'"),

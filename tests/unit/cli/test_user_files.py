@@ -71,7 +71,7 @@ def test_importing_a_file_without_offsets_warns(
         (b"topic,partition,offset\nt,0,1.23457E+11", "digits only"),
         (b"t,0,5.000", "digits only"),
         (b"topic,partition,offset,offset\nt,0,5,6", "repeated"),
-        (b"group,topic,partition,offset\nTotal,,3,5", "topic is empty"),
+        (b"group,topic,partition,offset\nTotal,,3,5", "topic name is empty"),
         (b"t,0\nt,1,5", "expected a CSV header"),
         (b"g,t,0,5\ngroup,topic,partition,offset\ng,t,1,5", "expected a CSV header"),
     ],

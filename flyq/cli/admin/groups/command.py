@@ -9,9 +9,16 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from flyq.cli.admin.groups.offset_files import FileOffset, csv_text, json_document, parse_offsets, read_file
-from flyq.cli.admin.groups.offset_moves import apply_plans, current_of, finish, plan_file, plan_goal, topics_of
-from flyq.cli.admin.groups.offset_plan import ResetTarget, To
-from flyq.cli.admin.groups.view import assigned_text, group_document, group_standings, info_error, topic_names
+from flyq.cli.admin.groups.offset_moves import (
+    apply_plans,
+    committed_offsets,
+    fetch_topics,
+    plan_from_file,
+    plan_reset,
+    print_results,
+)
+from flyq.cli.admin.groups.offset_plan import ResetKind, ResetTarget
+from flyq.cli.admin.groups.view import assigned_text, group_document, group_error, measure_group_lags, topic_names
 from flyq.cli.admin.previews import describe_time
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.group_names import (
@@ -50,7 +57,7 @@ if TYPE_CHECKING:
 
 groups_argument = click.argument("names", nargs=-1, required=True, metavar="GROUP...")
 
-_LARGEST = 2**62
+_MAX_OFFSET = 2**62
 _NO_MATCH = "no group matches the expression; see flyq admin groups list"
 
 
@@ -89,7 +96,7 @@ async def list_(client: Client, names: tuple[str, ...], regex: bool, form: str) 
         Column("COORDINATOR", "coordinator", number=True),
     )
     emit(form, {"groups": rows, "errors": results.failed()}, rows, columns)
-    return results.finish_quietly()
+    return results.report_errors()
 
 
 def listing_row(listing: GroupListing) -> dict[str, Any]:
@@ -121,25 +128,25 @@ async def describe(client: Client, names: tuple[str, ...], members: bool, offset
     results = Results()
     infos = await describe_selected(client, names, regex=regex)
     topics = await topic_names(client)
-    there = [info for info in infos if not info.error]
-    found = await group_standings(client, there, topics) if offsets or not members else {}
+    described = [info for info in infos if not info.error]
+    lags = await measure_group_lags(client, described, topics) if offsets or not members else {}
     now_ms = SystemClock().wall_ms()
     for info in infos:
-        results.add(id_text(info.group), "described", info_error(info))
-    documents = [group_document(info, topics, found, now_ms) for info in there]
+        results.add(id_text(info.group), "described", group_error(info))
+    documents = [group_document(info, topics, lags, now_ms) for info in described]
     if form == JSON:
         emit_json({"groups": documents, "errors": results.failed()})
-        return results.finish_quietly()
+        return results.report_errors()
     tables = [
         (members == offsets, documents, GROUP_COLUMNS),
-        (members or not offsets, list(_of_groups(documents, "members")), MEMBER_COLUMNS),
-        (offsets or not members, list(_of_groups(documents, "offsets")), OFFSET_COLUMNS),
+        (members or not offsets, list(_flatten(documents, "members")), MEMBER_COLUMNS),
+        (offsets or not members, list(_flatten(documents, "offsets")), OFFSET_COLUMNS),
     ]
-    for at, (rows, columns) in enumerate([(rows, columns) for wanted, rows, columns in tables if wanted and rows]):
-        if at:
+    for index, (rows, columns) in enumerate([(rows, columns) for wanted, rows, columns in tables if wanted and rows]):
+        if index:
             print()
         emit_table(rows, columns)
-    return results.finish_quietly()
+    return results.report_errors()
 
 
 async def describe_selected(client: Client, names: Sequence[str], *, regex: bool) -> list[GroupInfo]:
@@ -156,9 +163,9 @@ async def describe_selected(client: Client, names: Sequence[str], *, regex: bool
     return list((await client.admin._groups.describe(expected)).values())
 
 
-def _of_groups(documents: Iterable[Mapping[str, Any]], what: str) -> Iterable[dict[str, Any]]:
+def _flatten(documents: Iterable[Mapping[str, Any]], key: str) -> Iterable[dict[str, Any]]:
     for document in documents:
-        for row in document[what]:
+        for row in document[key]:
             yield {"group": document["group"], **row}
 
 
@@ -216,22 +223,22 @@ async def delete(
     if regex and not wanted and not if_exists:
         raise UnknownGroup(_NO_MATCH)
     if wanted and not dry_run:
-        confirm(f"Delete {_named(wanted)} with all committed offsets?", yes=yes)
-    done = await client.admin.delete_groups(
+        confirm(f"Delete {_groups_text(wanted)} with all committed offsets?", yes=yes)
+    errors = await client.admin.delete_groups(
         wanted, timeout_ms=client.settings.request_timeout_ms, dry_run=dry_run, raise_errors=False
     )
     for group in wanted:
-        error = done.get(group)
+        error = errors.get(group)
         missing = isinstance(error, UnknownGroup)
         if missing and if_exists:
             results.add(id_text(group), "not there")
         else:
-            word = "would be deleted" if dry_run else "deleted"
-            results.add(id_text(group), word, unknown_group(group) if missing else error)
+            result = "would be deleted" if dry_run else "deleted"
+            results.add(id_text(group), result, unknown_group(group) if missing else error)
     return results.finish(form)
 
 
-def _named(groups: Sequence[bytes]) -> str:
+def _groups_text(groups: Sequence[bytes]) -> str:
     shown = ", ".join(map(id_text, groups[:5]))
     return f"{'group' if len(groups) == 1 else f'{len(groups)} groups:'} {shown}{' ...' if len(groups) > 5 else ''}"
 
@@ -266,15 +273,15 @@ def remove_members(
     async def work(client: Client) -> Results:
         results = Results()
         [info] = await describe_selected(client, [name], regex=False)
-        if (error := info_error(info)) is not None:
+        if (error := group_error(info)) is not None:
             raise error
-        there = [member.member for member in info.members]
-        going = there if everyone else [member for member in wanted if member in there]
-        if going and not dry_run:
-            confirm(f"Remove {len(going)} of {len(there)} members of group {id_text(group)}?", yes=yes)
-            await client.admin.remove_group_members(group, going, timeout_ms=client.settings.request_timeout_ms)
-        for member in there if everyone else wanted:
-            missing = unknown_member(group, member) if member not in there else None
+        current = [member.member for member in info.members]
+        to_remove = current if everyone else [member for member in wanted if member in current]
+        if to_remove and not dry_run:
+            confirm(f"Remove {len(to_remove)} of {len(current)} members of group {id_text(group)}?", yes=yes)
+            await client.admin.remove_group_members(group, to_remove, timeout_ms=client.settings.request_timeout_ms)
+        for member in current if everyone else wanted:
+            missing = unknown_member(group, member) if member not in current else None
             results.add(member_text(member), "would be removed" if dry_run else "on its way out", missing)
         return results
 
@@ -288,11 +295,11 @@ def remove_members(
 @click.option("--to-earliest", is_flag=True, help="Reset to the log start offset.")
 @click.option("--to-latest", is_flag=True, help="Reset to the end of the log.")
 @click.option(
-    "--to-offset", type=click.IntRange(0, _LARGEST), metavar="N", help="Reset every partition to this offset."
+    "--to-offset", type=click.IntRange(0, _MAX_OFFSET), metavar="N", help="Reset every partition to this offset."
 )
 @click.option(
     "--shift-by",
-    type=click.IntRange(-_LARGEST, _LARGEST),
+    type=click.IntRange(-_MAX_OFFSET, _MAX_OFFSET),
     metavar="N",
     help="Shift by N offsets; negative values rewind.",
 )
@@ -327,31 +334,31 @@ def reset_offsets(
 
     Use --dry-run to validate and preview the reset. With -r, GROUP and TOPIC are regular expressions.
     """
-    goals = [
-        ResetTarget(To.EARLIEST) if to_earliest else None,
-        ResetTarget(To.LATEST) if to_latest else None,
-        None if to_offset is None else ResetTarget(To.OFFSET, to_offset),
-        None if shift_by is None else ResetTarget(To.SHIFT, shift_by),
-        None if by_duration is None else ResetTarget(To.TIME, _ago(by_duration)),
+    candidates = [
+        ResetTarget(ResetKind.EARLIEST) if to_earliest else None,
+        ResetTarget(ResetKind.LATEST) if to_latest else None,
+        None if to_offset is None else ResetTarget(ResetKind.OFFSET, to_offset),
+        None if shift_by is None else ResetTarget(ResetKind.SHIFT, shift_by),
+        None if by_duration is None else ResetTarget(ResetKind.TIME, _time_ago(by_duration)),
         None
         if to_datetime is None
-        else ResetTarget(To.TIME, parse_time_ms(to_datetime.removeprefix("@"), SystemClock().wall_ms())),
-        None if from_file is None else ResetTarget(To.FILE),
+        else ResetTarget(ResetKind.TIME, parse_time_ms(to_datetime.removeprefix("@"), SystemClock().wall_ms())),
+        None if from_file is None else ResetTarget(ResetKind.FILE),
     ]
-    chosen = [goal for goal in goals if goal is not None]
-    if len(chosen) != 1:
+    selected = [reset_target for reset_target in candidates if reset_target is not None]
+    if len(selected) != 1:
         raise UsageError(
             "specify exactly one of --to-earliest, --to-latest, --to-offset, --shift-by, --by-duration, "
             "--to-datetime, --from-file"
         )
-    if chosen[0].kind is To.TIME:
-        note(f"the target time is {describe_time(chosen[0].value)}")
+    if selected[0].kind is ResetKind.TIME:
+        note(f"the target time is {describe_time(selected[0].value)}")
     offsets = parse_offsets(read_file(from_file)) if from_file is not None else None
-    results = target.run(_reset, name, topics, numbers, chosen[0], offsets, regex=regex, dry_run=dry_run, yes=yes)
-    return finish(results, form)
+    results = target.run(_reset, name, topics, numbers, selected[0], offsets, regex=regex, dry_run=dry_run, yes=yes)
+    return print_results(results, form)
 
 
-def _ago(duration: str) -> int:
+def _time_ago(duration: str) -> int:
     with usage_errors("--by-duration"):
         return max(0, SystemClock().wall_ms() - abs(parse_duration_ms(duration, months_plausible=True)))
 
@@ -361,7 +368,7 @@ async def _reset(
     name: str,
     topics: Sequence[str],
     numbers: list[int] | None,
-    goal: ResetTarget,
+    reset_target: ResetTarget,
     offsets: Sequence[FileOffset] | None,
     *,
     regex: bool,
@@ -372,27 +379,27 @@ async def _reset(
     groups = select_groups([name], known, regex=regex)
     if not groups:
         raise UnknownGroup(_NO_MATCH)
-    there = await topics_of(client)
-    chosen = await find_partitions(client, topics, numbers, regex=regex, changing=True) if topics else None
+    all_topics = await fetch_topics(client)
+    selected = await find_partitions(client, topics, numbers, regex=regex, changing=True) if topics else None
     if offsets is not None:
-        keep = None if chosen is None else frozenset(chosen)
-        wanted = {group: _of_file(offsets, group, keep, numbers) for group in groups}
-        plans = await plan_file(client, wanted, there)
+        keep = None if selected is None else frozenset(selected)
+        wanted = {group: _select_file_offsets(offsets, group, keep, numbers) for group in groups}
+        plans = await plan_from_file(client, wanted, all_topics)
     else:
-        plans = await plan_goal(client, groups, chosen, numbers, goal, there)
-    return await apply_plans(client, plans, there, dry_run=dry_run, yes=yes)
+        plans = await plan_reset(client, groups, selected, numbers, reset_target, all_topics)
+    return await apply_plans(client, plans, all_topics, dry_run=dry_run, yes=yes)
 
 
-def _of_file(
+def _select_file_offsets(
     offsets: Sequence[FileOffset], group: bytes, keep: frozenset[TopicPartition] | None, numbers: list[int] | None
 ) -> list[FileOffset]:
     """Select the file's offsets for this group and these partitions. Raises `UsageError` if there are none."""
     found = [
-        at
-        for at in offsets
-        if at.group in (None, group)
-        and (keep is None or TopicPartition(at.topic, at.partition) in keep)
-        and (numbers is None or at.partition in numbers)
+        entry
+        for entry in offsets
+        if entry.group in (None, group)
+        and (keep is None or TopicPartition(entry.topic, entry.partition) in keep)
+        and (numbers is None or entry.partition in numbers)
     ]
     if not found:
         raise UsageError("the file has no offsets for this group and these partitions")
@@ -414,18 +421,18 @@ async def export_offsets(client: Client, names: tuple[str, ...], regex: bool, fo
     results = Results()
     offsets: list[FileOffset] = []
     infos = await describe_selected(client, names, regex=regex)
-    topics = await topics_of(client)
+    topics = await fetch_topics(client)
     for info in infos:
-        results.add(id_text(info.group), "exported", info_error(info))
+        results.add(id_text(info.group), "exported", group_error(info))
         offsets += [
-            FileOffset(info.group, tp.topic, tp.partition, now.offset, now.metadata)
-            for tp, now in sorted(current_of(info, topics).items())
+            FileOffset(info.group, tp.topic, tp.partition, committed.offset, committed.metadata)
+            for tp, committed in sorted(committed_offsets(info, topics).items())
         ]
     if form == JSON:
         emit_json(json_document(offsets))
     else:
         sys.stdout.write(csv_text(offsets))
-    return results.finish_quietly()
+    return results.report_errors()
 
 
 @groups.command("import-offsets", epilog=EXIT_CODES)
@@ -443,22 +450,22 @@ def import_offsets(
     must have no members. Out-of-range offsets are clamped to the start or end of the log.
     """
     wanted: dict[bytes, list[FileOffset]] = {}
-    for at in parse_offsets(read_file(file)):
-        if at.group is None:
+    for entry in parse_offsets(read_file(file)):
+        if entry.group is None:
             raise UsageError("the file does not name a group; use reset-offsets --from-file")
-        wanted.setdefault(at.group, []).append(at)
+        wanted.setdefault(entry.group, []).append(entry)
     if names:
-        asked = select_groups(names, wanted, regex=regex)
-        missing = [group for group in asked if group not in wanted]
-        if missing or not asked:
+        selected = select_groups(names, wanted, regex=regex)
+        missing = [group for group in selected if group not in wanted]
+        if missing or not selected:
             raise UsageError(f"the file has no offsets for {id_text(missing[0]) if missing else 'any matching group'}")
-        wanted = {group: wanted[group] for group in asked}
+        wanted = {group: wanted[group] for group in selected}
     if not wanted:  # not an error, because a cluster without groups exports such a file
         note("flyq: warning: the file has no offsets, so nothing is imported")
-    return finish(target.run(_import, wanted, dry_run=dry_run, yes=yes), form)
+    return print_results(target.run(_import, wanted, dry_run=dry_run, yes=yes), form)
 
 
 async def _import(client: Client, wanted: dict[bytes, list[FileOffset]], *, dry_run: bool, yes: bool) -> Results:
-    topics = await topics_of(client)
-    plans = await plan_file(client, wanted, topics)
+    topics = await fetch_topics(client)
+    plans = await plan_from_file(client, wanted, topics)
     return await apply_plans(client, plans, topics, dry_run=dry_run, yes=yes)

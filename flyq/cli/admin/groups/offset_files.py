@@ -26,7 +26,7 @@ from flyq.model.text import decode_text
 FORMAT = 1
 FIELDS = ("group", "topic", "partition", "offset", "metadata")
 MAX_FILE_BYTES = 64 * MIB
-_NEEDED = ("topic", "partition", "offset")
+_REQUIRED_FIELDS = ("topic", "partition", "offset")
 
 
 class FileOffset(NamedTuple):
@@ -43,8 +43,14 @@ def csv_text(offsets: Iterable[FileOffset]) -> str:
     out = io.StringIO()
     writer = csv.writer(out, lineterminator="\n")
     writer.writerow(FIELDS)
-    for at in offsets:
-        cells = (id_text(at.group or b""), id_text(at.topic.encode()), at.partition, at.offset, id_text(at.metadata))
+    for entry in offsets:
+        cells = (
+            id_text(entry.group or b""),
+            id_text(entry.topic.encode()),
+            entry.partition,
+            entry.offset,
+            id_text(entry.metadata),
+        )
         writer.writerow([safe_cell(str(cell)) for cell in cells])
     return out.getvalue()
 
@@ -52,9 +58,14 @@ def csv_text(offsets: Iterable[FileOffset]) -> str:
 def json_document(offsets: Iterable[FileOffset]) -> dict[str, Any]:
     """Build the JSON document, with groups in order of first appearance."""
     groups: dict[bytes, list[dict[str, Any]]] = {}
-    for at in offsets:
-        groups.setdefault(at.group or b"", []).append(
-            {"topic": at.topic, "partition": at.partition, "offset": at.offset, "metadata": id_text(at.metadata)}
+    for entry in offsets:
+        groups.setdefault(entry.group or b"", []).append(
+            {
+                "topic": entry.topic,
+                "partition": entry.partition,
+                "offset": entry.offset,
+                "metadata": id_text(entry.metadata),
+            }
         )
     return {
         "format": FORMAT,
@@ -88,16 +99,16 @@ def parse_offsets(data: bytes) -> list[FileOffset]:
     """Parse a CSV or JSON offsets file. Raises `UsageError` with the location of the error."""
     text = decode_text(data, "the CSV or JSON file")
     if text.lstrip().startswith(("{", "[")):
-        found = _from_json(text)
+        offsets = _from_json(text)
     else:
-        found = [_row(row, line) for line, row in read_table(text, FIELDS, _NEEDED)]
+        offsets = [_parse_row(row, line) for line, row in read_table(text, FIELDS, _REQUIRED_FIELDS)]
     seen: set[tuple[bytes | None, str, int]] = set()
-    for at in found:
-        if (key := (at.group, at.topic, at.partition)) in seen:
-            whose = "" if at.group is None else f" of group {id_text(at.group)}"
-            raise UsageError(f"the file names {at.topic}-{at.partition}{whose} twice")
+    for entry in offsets:
+        if (key := (entry.group, entry.topic, entry.partition)) in seen:
+            of_group = "" if entry.group is None else f" of group {id_text(entry.group)}"
+            raise UsageError(f"the file lists {entry.topic}-{entry.partition}{of_group} twice")
         seen.add(key)
-    return found
+    return offsets
 
 
 def _from_json(text: str) -> list[FileOffset]:
@@ -106,16 +117,16 @@ def _from_json(text: str) -> list[FileOffset]:
     except (msgspec.DecodeError, RecursionError) as error:
         raise UsageError(f"invalid JSON offsets file: {error}") from None
     if document.format != FORMAT:
-        raise UsageError(f"the file has format {document.format}; this FlyQ reads {FORMAT}")
+        raise UsageError(f"the file has format version {document.format}; only version {FORMAT} is supported")
     groups = document.groups
     if groups is None:
         if document.offsets is None:
             raise UsageError("invalid JSON offsets file: it has neither groups nor offsets")
         groups = [_Group(document.group, document.offsets)]
-    return [_checked(group.group, entry) for group in groups for entry in group.offsets]
+    return [_to_file_offset(group.group, entry) for group in groups for entry in group.offsets]
 
 
-def _row(row: dict[str, str], line: int) -> FileOffset:
+def _parse_row(row: dict[str, str], line: int) -> FileOffset:
     # Topic names have no spaces, so a padded topic shows that the whole row is padded.
     if row["topic"] != row["topic"].strip():
         row = {name: cell.strip() for name, cell in row.items()}
@@ -129,16 +140,16 @@ def _row(row: dict[str, str], line: int) -> FileOffset:
             "offset": whole_number(row["offset"], "offset"),
             "metadata": row.get("metadata", ""),
         }
-        return _checked(group or None, msgspec.convert(fields, _Entry))
+        return _to_file_offset(group or None, msgspec.convert(fields, _Entry))
     except (UsageError, msgspec.ValidationError) as error:
         raise UsageError(
             f"line {line} of the file: {error.message if isinstance(error, UsageError) else error}"
         ) from None
 
 
-def _checked(group: str | None, entry: _Entry) -> FileOffset:
+def _to_file_offset(group: str | None, entry: _Entry) -> FileOffset:
     if not entry.topic:
-        raise UsageError("the topic is empty")
+        raise UsageError("the topic name is empty")
     metadata = id_bytes(entry.metadata)
     if len(metadata) > MAX_OFFSET_METADATA:
         raise UsageError(f"the metadata of {entry.topic}-{entry.partition} has more than {MAX_OFFSET_METADATA} bytes")

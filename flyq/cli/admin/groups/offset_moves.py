@@ -6,8 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flyq.cli.admin.groups.offset_files import FileOffset
-from flyq.cli.admin.groups.offset_plan import Bounds, CurrentOffset, Move, ResetTarget, To, plan
-from flyq.cli.admin.groups.view import info_error
+from flyq.cli.admin.groups.offset_plan import Bounds, CurrentOffset, Move, ResetKind, ResetTarget, plan
+from flyq.cli.admin.groups.view import group_error
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.options import confirm
 from flyq.cli.common.output import JSON, PARTITION_KEY, Column, emit_json, emit_table, note
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.model.messages.offset import GroupInfo
 
-_SHOWN = 50
+_MAX_PREVIEW_LINES = 50
 """Maximum number of plan lines shown before the confirmation prompt."""
 
 
@@ -40,7 +40,7 @@ class Topics(NamedTuple):
     partitions: Mapping[str, int]
 
 
-async def topics_of(client: Client) -> Topics:
+async def fetch_topics(client: Client) -> Topics:
     found = await client.admin.list_topics()
     return Topics(
         {topic.topic_id: topic.name for topic in found},
@@ -49,7 +49,7 @@ async def topics_of(client: Client) -> Topics:
     )
 
 
-def current_of(info: GroupInfo, topics: Topics) -> dict[TopicPartition, CurrentOffset]:
+def committed_offsets(info: GroupInfo, topics: Topics) -> dict[TopicPartition, CurrentOffset]:
     """Return a group's committed offsets, omitting deleted topics."""
     return {
         TopicPartition(topics.names[entry.topic_id], entry.partition): CurrentOffset(
@@ -60,91 +60,103 @@ def current_of(info: GroupInfo, topics: Topics) -> dict[TopicPartition, CurrentO
     }
 
 
-async def bounds_of(client: Client, tps: Iterable[TopicPartition], goal: ResetTarget) -> dict[TopicPartition, Bounds]:
+async def fetch_bounds(
+    client: Client, tps: Iterable[TopicPartition], reset_target: ResetTarget
+) -> dict[TopicPartition, Bounds]:
     """Fetch each partition's bounds. Raises if any lookup fails, so that no offset is reset unchecked."""
     wanted = list(dict.fromkeys(tps))
     starts = await client.admin.list_offsets(dict.fromkeys(wanted, "earliest"))
     ends = await client.admin.list_offsets(dict.fromkeys(wanted, "latest"))
-    timed = {}
-    if goal.kind is To.TIME:
-        timed = await client.admin.list_offsets(dict.fromkeys(wanted, goal.value))
+    by_time = {}
+    if reset_target.kind is ResetKind.TIME:
+        by_time = await client.admin.list_offsets(dict.fromkeys(wanted, reset_target.value))
     return {
         tp: Bounds(
             starts[tp].offset,
             ends[tp].offset,
-            min(timed[tp].offset, ends[tp].offset) if tp in timed and timed[tp].offset >= 0 else None,
+            min(by_time[tp].offset, ends[tp].offset) if tp in by_time and by_time[tp].offset >= 0 else None,
         )
         for tp in wanted
     }
 
 
-async def plan_goal(
+async def plan_reset(
     client: Client,
     groups: Sequence[bytes],
-    chosen: Sequence[TopicPartition] | None,
+    selected: Sequence[TopicPartition] | None,
     numbers: Sequence[int] | None,
-    goal: ResetTarget,
+    reset_target: ResetTarget,
     topics: Topics,
 ) -> list[GroupPlan]:
-    """Plan each group's reset for the `chosen` partitions or, if None, for those with a committed offset."""
+    """Plan each group's reset for the `selected` partitions or, if None, for those with a committed offset."""
     infos = await client.admin._groups.describe(groups)
-    now = {group: current_of(info, topics) for group, info in infos.items()}
-    parts: dict[bytes, list[TopicPartition]] = {}
+    committed = {group: committed_offsets(info, topics) for group, info in infos.items()}
+    partitions: dict[bytes, list[TopicPartition]] = {}
     for group in groups:
-        mine = now[group] if chosen is None else chosen
-        parts[group] = [tp for tp in mine if chosen is not None or numbers is None or tp.partition in numbers]
-    bounds = await bounds_of(client, (tp for tps in parts.values() for tp in tps), goal)
+        candidates = committed[group] if selected is None else selected
+        partitions[group] = [
+            tp for tp in candidates if selected is not None or numbers is None or tp.partition in numbers
+        ]
+    bounds = await fetch_bounds(client, (tp for tps in partitions.values() for tp in tps), reset_target)
     plans = []
     for group in groups:
-        error = _hindrance(infos[group], new=chosen is not None)
-        if error is None and not parts[group]:
+        error = _blocking_error(infos[group], allow_missing=selected is not None)
+        if error is None and not partitions[group]:
             error = UnknownPartition("the group has no matching committed offsets; specify the topics to reset")
         try:
-            moves = plan(goal, {tp: bounds[tp] for tp in parts[group]}, now[group]) if error is None else []
-        except FlyqError as refused:
-            moves, error = [], refused
+            moves = (
+                plan(reset_target, {tp: bounds[tp] for tp in partitions[group]}, committed[group])
+                if error is None
+                else []
+            )
+        except FlyqError as failure:
+            moves, error = [], failure
         plans.append(GroupPlan(group, moves, error))
     return plans
 
 
-async def plan_file(client: Client, wanted: Mapping[bytes, Sequence[FileOffset]], topics: Topics) -> list[GroupPlan]:
+async def plan_from_file(
+    client: Client, wanted: Mapping[bytes, Sequence[FileOffset]], topics: Topics
+) -> list[GroupPlan]:
     """Plan each group's reset from a file. A missing topic or partition fails that group's whole plan."""
-    goal = ResetTarget(To.FILE)
+    reset_target = ResetTarget(ResetKind.FILE)
     infos = await client.admin._groups.describe(list(wanted))
     plans: list[GroupPlan] = []
-    good: dict[bytes, dict[TopicPartition, tuple[int, bytes]]] = {}
+    valid: dict[bytes, dict[TopicPartition, tuple[int, bytes]]] = {}
     for group, offsets in wanted.items():
-        error = _hindrance(infos[group], new=True) or _missing(offsets, topics)
+        error = _blocking_error(infos[group], allow_missing=True) or _missing_partition_error(offsets, topics)
         if error is not None:
             plans.append(GroupPlan(group, error=error))
         else:
-            good[group] = {TopicPartition(at.topic, at.partition): (at.offset, at.metadata) for at in offsets}
-    bounds = await bounds_of(client, (tp for tps in good.values() for tp in tps), goal)
-    for group, to in good.items():
-        moves = plan(goal, {tp: bounds[tp] for tp in to}, current_of(infos[group], topics), to)
+            valid[group] = {
+                TopicPartition(entry.topic, entry.partition): (entry.offset, entry.metadata) for entry in offsets
+            }
+    bounds = await fetch_bounds(client, (tp for tps in valid.values() for tp in tps), reset_target)
+    for group, file_offsets in valid.items():
+        moves = plan(
+            reset_target, {tp: bounds[tp] for tp in file_offsets}, committed_offsets(infos[group], topics), file_offsets
+        )
         plans.append(GroupPlan(group, moves))
     order = list(wanted)
-    return sorted(plans, key=lambda one: order.index(one.group))
+    return sorted(plans, key=lambda group_plan: order.index(group_plan.group))
 
 
-def _hindrance(info: GroupInfo, *, new: bool) -> FlyqError | None:
-    """Return the error that prevents a reset, if any. With `new`, a missing group is allowed and will be created."""
+def _blocking_error(info: GroupInfo, *, allow_missing: bool) -> FlyqError | None:
+    """Return the error that prevents a reset, if any. With `allow_missing`, the reset creates a missing group."""
     if info.members:
         return GroupHasMembers(
             f"the group has {len(info.members)} members; stop them or use remove-members, then retry"
         )
-    error = info_error(info)
-    return None if new and isinstance(error, UnknownGroup) else error
+    error = group_error(info)
+    return None if allow_missing and isinstance(error, UnknownGroup) else error
 
 
-def _missing(offsets: Sequence[FileOffset], topics: Topics) -> FlyqError | None:
-    for at in offsets:
-        if at.topic not in topics.partitions:
-            return UnknownTopic(f"there is no topic {at.topic!r}")
-        if at.partition >= topics.partitions[at.topic]:
-            return UnknownPartition(
-                f"{at.topic} has {topics.partitions[at.topic]} partitions; partition {at.partition} does not exist"
-            )
+def _missing_partition_error(offsets: Sequence[FileOffset], topics: Topics) -> FlyqError | None:
+    for entry in offsets:
+        if entry.topic not in topics.partitions:
+            return UnknownTopic(f"there is no topic {entry.topic!r}")
+        if entry.partition >= (count := topics.partitions[entry.topic]):
+            return UnknownPartition(f"{entry.topic} has {count} partitions; partition {entry.partition} does not exist")
     return None
 
 
@@ -155,18 +167,18 @@ async def apply_plans(
     client: Client, plans: Sequence[GroupPlan], topics: Topics, *, dry_run: bool, yes: bool
 ) -> Results:
     """Confirm and apply the plans. A group's reset fails if its offsets have changed since planning."""
-    going = [one for one in plans if one.error is None]
-    for one in going:
-        if one.group != one.group.strip():
-            note(f"flyq: warning: the group ID {id_text(one.group)!r} starts or ends with white space")
-        _show_counts(one)
-    if going and not dry_run and not yes:
-        _show(going)
-        moves = sum(len(one.moves) for one in going)
-        confirm(f"Set {moves} committed offsets of {len(going)} groups?", yes=False)
+    valid = [group_plan for group_plan in plans if group_plan.error is None]
+    for group_plan in valid:
+        if group_plan.group != group_plan.group.strip():
+            note(f"flyq: warning: the group ID {id_text(group_plan.group)!r} starts or ends with white space")
+        _print_counts(group_plan)
+    if valid and not dry_run and not yes:
+        _print_preview(valid)
+        moves = sum(len(group_plan.moves) for group_plan in valid)
+        confirm(f"Set {moves} committed offsets of {len(valid)} groups?", yes=False)
     results, timeout_ms = Results(), client.settings.request_timeout_ms
-    for one in plans:
-        error = one.error
+    for group_plan in plans:
+        error = group_plan.error
         if error is None:
             resets = [
                 ResetPartition(
@@ -176,22 +188,24 @@ async def apply_plans(
                     metadata=move.metadata,
                     expected=move.entry,
                 )
-                for move in one.moves
+                for move in group_plan.moves
             ]
-            request = client.admin._groups.reset_offsets(one.group, resets, timeout_ms=timeout_ms, dry_run=dry_run)
+            request = client.admin._groups.reset_offsets(
+                group_plan.group, resets, timeout_ms=timeout_ms, dry_run=dry_run
+            )
             error = await error_from(request)
-        _tell(results, one, error, dry_run=dry_run)
+        _add_results(results, group_plan, error, dry_run=dry_run)
     return results
 
 
-def _tell(results: Results, one: GroupPlan, error: FlyqError | None, *, dry_run: bool) -> None:
-    name = id_text(one.group)
+def _add_results(results: Results, group_plan: GroupPlan, error: FlyqError | None, *, dry_run: bool) -> None:
+    name = id_text(group_plan.group)
     if error is not None:
         results.add(
             name, "reset", error, group=name, topic=None, partition=None, before=None, after=None, asked=None, lag=None
         )
         return
-    for move in one.moves:
+    for move in group_plan.moves:
         results.add(
             f"{name} {move.tp}",
             "would be reset" if dry_run else "reset",
@@ -200,29 +214,29 @@ def _tell(results: Results, one: GroupPlan, error: FlyqError | None, *, dry_run:
             partition=move.tp.partition,
             before=move.before,
             after=move.after,
-            asked=move.asked,
+            asked=move.requested,
             lag=move.lag,
         )
 
 
-def _show_counts(one: GroupPlan) -> None:
-    shifts = [move.after - move.before for move in one.moves if move.before is not None]
+def _print_counts(group_plan: GroupPlan) -> None:
+    shifts = [move.after - move.before for move in group_plan.moves if move.before is not None]
     skipped, repeated = sum(max(0, shift) for shift in shifts), sum(max(0, -shift) for shift in shifts)
-    lag = sum(move.lag for move in one.moves)
-    note(f"{id_text(one.group)}: {skipped:,} records to skip, {repeated:,} to read again; {lag:,} left to read")
+    lag = sum(move.lag for move in group_plan.moves)
+    note(f"{id_text(group_plan.group)}: {skipped:,} records to skip, {repeated:,} to read again; {lag:,} left to read")
 
 
-def _show(plans: Sequence[GroupPlan]) -> None:
+def _print_preview(plans: Sequence[GroupPlan]) -> None:
     lines = [
-        f"{id_text(one.group)} {move.tp}: {'nothing' if move.before is None else move.before} -> {move.after}"
-        + (f" ({move.asked} is not in the log)" if move.asked != move.after else "")
-        for one in plans
-        for move in one.moves
+        f"{id_text(group_plan.group)} {move.tp}: {'nothing' if move.before is None else move.before} -> {move.after}"
+        + (f" ({move.requested} is out of range)" if move.requested != move.after else "")
+        for group_plan in plans
+        for move in group_plan.moves
     ]
-    for line in lines[:_SHOWN]:
+    for line in lines[:_MAX_PREVIEW_LINES]:
         note(line)
-    if len(lines) > _SHOWN:
-        note(f"... and {len(lines) - _SHOWN} more; --dry-run shows all")
+    if len(lines) > _MAX_PREVIEW_LINES:
+        note(f"... and {len(lines) - _MAX_PREVIEW_LINES} more; --dry-run shows all")
 
 
 MOVE_COLUMNS = (
@@ -236,7 +250,7 @@ MOVE_COLUMNS = (
 )
 
 
-def finish(results: Results, form: str) -> int:
+def print_results(results: Results, form: str) -> int:
     """Print each partition's result, and return the exit code."""
     if form == JSON:
         emit_json({"results": results.rows})
@@ -244,4 +258,4 @@ def finish(results: Results, form: str) -> int:
         rows: list[dict[str, Any]] = [row for row in results.rows if row["error"] is None]
         if rows:
             emit_table(rows, MOVE_COLUMNS)
-    return results.finish_quietly()
+    return results.report_errors()

@@ -10,7 +10,7 @@ from flyq.model.errors import UsageError
 from flyq.model.ids import TopicPartition
 
 
-class To(enum.Enum):
+class ResetKind(enum.Enum):
     EARLIEST = "earliest"
     LATEST = "latest"
     OFFSET = "offset"
@@ -20,9 +20,9 @@ class To(enum.Enum):
 
 
 class ResetTarget(NamedTuple):
-    """`value` is an offset, a distance, or a time in ms."""
+    """The position to reset to. Depending on `kind`, `value` is an offset, a shift, or a time in ms."""
 
-    kind: To
+    kind: ResetKind
     value: int = 0
 
 
@@ -45,13 +45,13 @@ class Bounds(NamedTuple):
 class Move(NamedTuple):
     """One partition's offset change.
 
-    `after` is `asked` clamped to the log's range. `entry` identifies the current commit, or is 0 if there is none.
+    `after` is `requested` clamped to the log's range. `entry` identifies the current commit, or is 0 if there is none.
     """
 
     tp: TopicPartition
     before: int | None
     after: int
-    asked: int
+    requested: int
     end: int
     entry: int
     metadata: bytes = b""
@@ -63,49 +63,59 @@ class Move(NamedTuple):
 
 
 def plan(
-    goal: ResetTarget,
+    target: ResetTarget,
     bounds: Mapping[TopicPartition, Bounds],
     current: Mapping[TopicPartition, CurrentOffset],
-    wanted: Mapping[TopicPartition, tuple[int, bytes]] | None = None,
+    file_offsets: Mapping[TopicPartition, tuple[int, bytes]] | None = None,
 ) -> list[Move]:
     """Compute each partition's move, clamped to the log's range.
 
-    `wanted` holds the offsets and metadata from a file. A shift skips partitions without a committed offset, and
+    `file_offsets` holds the offsets and metadata from a file. A shift skips partitions without a committed offset, and
     raises `UsageError` if that leaves none.
     """
     moves = []
-    for tp, there in sorted(bounds.items()):
-        now = current.get(tp)
-        asked = _asked(goal, tp, there, now, wanted or {})
-        if asked is None:
+    for tp, log_bounds in sorted(bounds.items()):
+        committed = current.get(tp)
+        requested = _requested_offset(target, tp, log_bounds, committed, file_offsets or {})
+        if requested is None:
             continue
-        after = min(max(asked, there.start), there.end)
-        metadata = wanted[tp][1] if wanted is not None else b""
-        moves.append(Move(tp, None if now is None else now.offset, after, asked, there.end, _entry(now), metadata))
+        after = min(max(requested, log_bounds.start), log_bounds.end)
+        metadata = file_offsets[tp][1] if file_offsets is not None else b""
+        moves.append(
+            Move(
+                tp,
+                None if committed is None else committed.offset,
+                after,
+                requested,
+                log_bounds.end,
+                _commit_id(committed),
+                metadata,
+            )
+        )
     if bounds and not moves:
         raise UsageError("these partitions have no committed offsets to shift; use another reset option")
     return moves
 
 
-def _entry(now: CurrentOffset | None) -> int:
-    return 0 if now is None else now.entry
+def _commit_id(committed: CurrentOffset | None) -> int:
+    return 0 if committed is None else committed.entry
 
 
-def _asked(
-    goal: ResetTarget,
+def _requested_offset(
+    target: ResetTarget,
     tp: TopicPartition,
-    there: Bounds,
-    now: CurrentOffset | None,
-    wanted: Mapping[TopicPartition, tuple[int, bytes]],
+    log_bounds: Bounds,
+    committed: CurrentOffset | None,
+    file_offsets: Mapping[TopicPartition, tuple[int, bytes]],
 ) -> int | None:
-    if goal.kind is To.EARLIEST:
-        return there.start
-    if goal.kind is To.LATEST:
-        return there.end
-    if goal.kind is To.OFFSET:
-        return goal.value
-    if goal.kind is To.SHIFT:
-        return None if now is None else now.offset + goal.value
-    if goal.kind is To.TIME:
-        return there.end if there.at_time is None else there.at_time
-    return wanted[tp][0]
+    if target.kind is ResetKind.EARLIEST:
+        return log_bounds.start
+    if target.kind is ResetKind.LATEST:
+        return log_bounds.end
+    if target.kind is ResetKind.OFFSET:
+        return target.value
+    if target.kind is ResetKind.SHIFT:
+        return None if committed is None else committed.offset + target.value
+    if target.kind is ResetKind.TIME:
+        return log_bounds.end if log_bounds.at_time is None else log_bounds.at_time
+    return file_offsets[tp][0]

@@ -16,16 +16,16 @@ from flyq.model.messages.offset import GroupInfo, MemberInfo
 if TYPE_CHECKING:
     from flyq.client.api import Client
 
-_STANDING_SECONDS = 3.0
+_LAG_TIMEOUT_SECONDS = 3.0
 """Timeout for measuring lag, so that an unresponsive leader cannot block the command."""
 
 Key = tuple[int, int]
 """Topic id, partition."""
-Standings = Mapping[tuple[bytes, TopicPartition], OffsetLag | FlyqError]
+GroupLags = Mapping[tuple[bytes, TopicPartition], OffsetLag | FlyqError]
 
 
 async def topic_names(client: Client) -> dict[int, str]:
-    """Topic ids to names."""
+    """Return the topic names by ID."""
     return {topic.topic_id: topic.name for topic in await client.admin.list_topics()}
 
 
@@ -42,49 +42,49 @@ def positions(info: GroupInfo, names: Mapping[int, str]) -> dict[TopicPartition,
     return dict(sorted(found.items()))
 
 
-async def group_standings(
+async def measure_group_lags(
     client: Client, infos: Sequence[GroupInfo], names: Mapping[int, str]
 ) -> dict[tuple[bytes, TopicPartition], OffsetLag | FlyqError]:
     """Measure the lag at every position of these groups. A position shared by several groups is measured once."""
-    calls, gate = client.admin._groups, asyncio.Semaphore(4)
+    group_admin, semaphore = client.admin._groups, asyncio.Semaphore(4)
     wanted = {info.group: positions(info, names) for info in infos}
 
-    async def one(layer: dict[TopicPartition, int]) -> list[tuple[TopicPartition, int, OffsetLag | FlyqError]]:
-        async with gate:
-            found = await calls.measure_lag(layer, timeout=_STANDING_SECONDS)
-        return [(tp, layer[tp], standing) for tp, standing in found.items()]
+    async def measure(request: dict[TopicPartition, int]) -> list[tuple[TopicPartition, int, OffsetLag | FlyqError]]:
+        async with semaphore:
+            found = await group_admin.measure_lag(request, timeout=_LAG_TIMEOUT_SECONDS)
+        return [(tp, request[tp], measured) for tp, measured in found.items()]
 
-    told = {
-        (tp, offset): standing
-        for found in await asyncio.gather(*map(one, layers(wanted.values())))
-        for tp, offset, standing in found
+    lags = {
+        (tp, offset): measured
+        for found in await asyncio.gather(*map(measure, split_lag_requests(wanted.values())))
+        for tp, offset, measured in found
     }
     return {
-        (group, tp): told[tp, max(0, offset)]
-        for group, there in wanted.items()
-        for tp, offset in there.items()
-        if (tp, max(0, offset)) in told
+        (group, tp): lags[tp, max(0, offset)]
+        for group, group_positions in wanted.items()
+        for tp, offset in group_positions.items()
+        if (tp, max(0, offset)) in lags
     }
 
 
-def layers(wanted: Iterable[Mapping[TopicPartition, int]]) -> list[dict[TopicPartition, int]]:
-    """Split the distinct positions into requests with at most one offset per partition. No commit counts as 0."""
-    different: dict[TopicPartition, dict[int, None]] = {}
-    for there in wanted:
-        for tp, offset in there.items():
-            different.setdefault(tp, {})[max(0, offset)] = None
-    found: list[dict[TopicPartition, int]] = []
-    for tp, offsets in different.items():
-        for at, offset in enumerate(offsets):
-            if at == len(found):
-                found.append({})
-            found[at][tp] = offset
-    return found
+def split_lag_requests(wanted: Iterable[Mapping[TopicPartition, int]]) -> list[dict[TopicPartition, int]]:
+    """Split the distinct positions into requests with at most one offset per partition. -1 is treated as 0."""
+    distinct: dict[TopicPartition, dict[int, None]] = {}
+    for group_positions in wanted:
+        for tp, offset in group_positions.items():
+            distinct.setdefault(tp, {})[max(0, offset)] = None
+    requests: list[dict[TopicPartition, int]] = []
+    for tp, offsets in distinct.items():
+        for index, offset in enumerate(offsets):
+            if index == len(requests):
+                requests.append({})
+            requests[index][tp] = offset
+    return requests
 
 
-def group_document(info: GroupInfo, names: Mapping[int, str], found: Standings, now_ms: int) -> dict[str, Any]:
+def group_document(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, now_ms: int) -> dict[str, Any]:
     """Build a group's `describe` document. An unknown lag is None, as is any total that includes it."""
-    offsets = offset_rows(info, names, found, now_ms)
+    offsets = offset_rows(info, names, lags, now_ms)
     committed = [row for row in offsets if row["committed"] is not None]
     known = [row for row in committed if row["lag_records"] is not None]
     seconds = [row["lag_seconds"] for row in committed]
@@ -115,7 +115,7 @@ def member_row(member: MemberInfo, names: Mapping[int, str]) -> dict[str, Any]:
     }
 
 
-def offset_rows(info: GroupInfo, names: Mapping[int, str], found: Standings, now_ms: int) -> list[dict[str, Any]]:
+def offset_rows(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, now_ms: int) -> list[dict[str, Any]]:
     """Build a row for each committed or assigned partition."""
     entries = {
         TopicPartition(names[entry.topic_id], entry.partition): entry
@@ -131,38 +131,38 @@ def offset_rows(info: GroupInfo, names: Mapping[int, str], found: Standings, now
     rows = []
     for tp in positions(info, names):
         entry, owner = entries.get(tp), owners.get(tp)
-        standing = found.get((info.group, tp))
-        there = standing if isinstance(standing, OffsetLag) else None
-        committed = entry is not None and there is not None
+        measured = lags.get((info.group, tp))
+        offset_lag = measured if isinstance(measured, OffsetLag) else None
+        committed = entry is not None and offset_lag is not None
         rows.append(
             {
                 "topic": tp.topic,
                 "partition": tp.partition,
                 "committed": None if entry is None else entry.offset,
-                "end": there.end if there is not None else None,
-                "lag_records": there.lag if committed and there is not None else None,
-                "lag_seconds": lag_seconds(there, now_ms) if committed else None,
+                "end": offset_lag.end if offset_lag is not None else None,
+                "lag_records": offset_lag.lag if committed and offset_lag is not None else None,
+                "lag_seconds": lag_seconds(offset_lag, now_ms) if committed else None,
                 "committed_at_ms": None if entry is None else entry.time_ms,
                 "metadata": None if entry is None else id_text(entry.metadata),
                 "member": None if owner is None else member_text(owner.member),
                 "client_id": None if owner is None else owner.client_id,
-                "error": error_document(standing) if isinstance(standing, FlyqError) else None,
+                "error": error_document(measured) if isinstance(measured, FlyqError) else None,
             }
         )
     return rows
 
 
-def lag_seconds(standing: OffsetLag | None, now_ms: int) -> float | None:
+def lag_seconds(measured: OffsetLag | None, now_ms: int) -> float | None:
     """Return the age of the next unread record: 0 at the end of the log, None if unknown."""
-    if standing is None:
+    if measured is None:
         return None
-    if not standing.lag:
+    if not measured.lag:
         return 0.0
-    return None if standing.waiting_ms is None else max(0, now_ms - standing.waiting_ms) / 1000
+    return None if measured.waiting_ms is None else max(0, now_ms - measured.waiting_ms) / 1000
 
 
 def assigned_text(assigned: Sequence[Mapping[str, Any]]) -> str:
-    """`orders 0-3,7; events 1`"""
+    """Format an assignment, such as `orders 0-3,7; events 1`."""
     by_topic: dict[str, list[int]] = {}
     for part in assigned:
         by_topic.setdefault(part["topic"], []).append(part["partition"])
@@ -180,7 +180,7 @@ def ranges(numbers: Sequence[int]) -> str:
     return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in found) or "-"
 
 
-def info_error(info: GroupInfo) -> FlyqError | None:
+def group_error(info: GroupInfo) -> FlyqError | None:
     if info.error == UnknownGroup.code:
         return unknown_group(info.group)
     return error_of(info)

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from flyq.cli.common.output import Column, emit, note, number_list, shown
+from flyq.cli.common.output import Column, emit, format_cell, note, number_list
 
 COLUMNS = (
     Column("NAME", "name"),
@@ -36,8 +36,8 @@ def test_json(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_what_comes_from_elsewhere_cannot_steer_the_terminal() -> None:
-    assert shown("a\x1b[31mb\nc", str) == "a?[31mb?c"
-    assert shown(None, str) == "-"
+    assert format_cell("a\x1b[31mb\nc", str) == "a?[31mb?c"
+    assert format_cell(None, str) == "-"
 
 
 def test_json_on_a_terminal_is_the_same_and_cannot_steer_it(

@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from flyq.cli.common.record_format import formatter
-from flyq.cli.consume.offsets_lines import OffsetsLines
+from flyq.cli.consume.offsets_lines import RecordPrinter
 from flyq.client.records import ConsumerRecord
 from flyq.groups.offset_records import encode_key, encode_value
 from flyq.metadata.image.group_image import OffsetEntry
@@ -21,8 +21,8 @@ def record(key: bytes | None, value: bytes | None, topic: str = "__consumer_offs
     return ConsumerRecord(topic, 2, 5, 1_000, key, value, (), 1)
 
 
-def lines(form: str) -> OffsetsLines:
-    return OffsetsLines(form, formatter(form))
+def lines(form: str) -> RecordPrinter:
+    return RecordPrinter(form, formatter(form))
 
 
 class PlayedClient:
@@ -41,7 +41,7 @@ async def test_a_commit_and_what_takes_it_away() -> None:
     found, client = lines("value"), PlayedClient()
     records = [record(encode_key(b"g\x00", 4, 1), encode_value(ENTRY)), record(encode_key(b"g", 8, 1), None)]
     for _ in range(3):
-        await found.learn(cast(Any, client), records)
+        await found.fetch_topic_names(cast(Any, client), records)
     assert client.asked == 1  # a topic that is gone is not asked for again
     shown = json.loads(found.write(records[0]))
     assert shown == {

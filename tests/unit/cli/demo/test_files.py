@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from flyq.cli.demo.__main__ import verify
-from flyq.cli.demo.files import Rebuilt, SourceFile, messages_of, source_files, split_lines
+from flyq.cli.demo.files import ReceivedFiles, SourceFile, messages_of, source_files, split_lines
 from flyq.client.records import ConsumerRecord
 from tests.support.source_tree import AWKWARD, source_tree
 
@@ -34,8 +34,8 @@ def records(file: SourceFile) -> list[ConsumerRecord]:
     return [ConsumerRecord("t", 0, 0, 0, m.key, m.value, tuple(m.headers or ())) for m in messages_of(file)]
 
 
-def rebuilt(found: list[ConsumerRecord]) -> Rebuilt:
-    made = Rebuilt()
+def rebuilt(found: list[ConsumerRecord]) -> ReceivedFiles:
+    made = ReceivedFiles()
     for record in found:
         made.add(record)
     return made
@@ -67,14 +67,14 @@ def test_every_difference_is_a_mismatch_and_counted(damage: str) -> None:
     found, counts = DAMAGES[damage]
     made = rebuilt(found)
     assert made.mismatches([FILE]) == [b"b.py" if damage == "foreign file" else b"a.py"]
-    assert (made.missing([FILE]), made.duplicates, made.out_of_order, made.foreign) == counts
+    assert (made.missing([FILE]), made.duplicates, made.out_of_order, made.unnumbered) == counts
 
 
 def test_the_same_files_match() -> None:
     files = [SourceFile(name.encode(), data) for name, data in AWKWARD.items()]
     made = rebuilt([record for file in files for record in records(file)])
     assert made.mismatches(files) == []
-    assert (made.missing(files), made.duplicates, made.out_of_order, made.foreign) == (0, 0, 0, 0)
+    assert (made.missing(files), made.duplicates, made.out_of_order, made.unnumbered) == (0, 0, 0, 0)
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,7 @@ def test_other_partitions_do_not_count() -> None:
 async def test_over_when_each_has_served_since_it_was_asked() -> None:
     made, clock = outage(1, 2)
     made.served(1)  # was under way
-    waiting = asyncio.ensure_future(made.over())
+    waiting = asyncio.ensure_future(made.wait_recovered())
     await asyncio.sleep(0)
     made.served(2)
     made.served(2)

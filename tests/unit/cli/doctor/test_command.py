@@ -15,7 +15,7 @@ from flyq.cli.doctor import bundle
 from flyq.cli.doctor import cluster as doctor_cluster
 from flyq.cli.doctor.command import findings
 from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
-from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, by_severity, some
+from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate, by_severity
 from flyq.cli.exporter.snapshot import Position
 from flyq.model import reasons as codes
 from flyq.model.messages import broker as b
@@ -114,10 +114,10 @@ def test_versions_and_levels() -> None:
     [
         ([("0.1.0", 3), ("0.1.0", 5)], WARNING, "0.1.0: 1; 0.2.0: 2"),
         ([("0.3.0", 6), ("0.1.0", 5), ("0.1.0", 3)], WARNING, "0.1.0: 3; 0.2.0: 2; 0.3.0: 1"),
-        ([("0.1.0", 5), ("0.1.0", 5)], INFO, "brokers are 0.2.0, this command is 0.3.0"),
-        ([("0.1.0", 3), ("0.1.0", 3)], INFO, "brokers are 0.1.0, this command is 0.3.0"),
+        ([("0.1.0", 5), ("0.1.0", 5)], INFO, "the brokers run 0.2.0, this command is 0.3.0"),
+        ([("0.1.0", 3), ("0.1.0", 3)], INFO, "the brokers run 0.1.0, this command is 0.3.0"),
         ([("0.1.0", None), ("0.3.0", None)], WARNING, "0.1.0 or 0.2.0: 1; 0.3.0: 2"),
-        ([("0.3.0", 6), ("0.3.0", 6)], OK, "0.3.0 everywhere"),
+        ([("0.3.0", 6), ("0.3.0", 6)], OK, "0.3.0 on all brokers"),
     ],
 )
 def test_the_feature_level_identifies_the_release_that_misreports_its_version(running, severity, seen) -> None:
@@ -217,8 +217,8 @@ def test_consensus() -> None:
     assert raft(node(1, "leader"), node(2), node(3)) == []
     assert raft(node(1, "leader"), node(2)) == [(WARNING, codes.VOTER_MISSING)]
     assert raft(node(1), controller=None) == [(ERROR, codes.NO_CONTROLLER), (ERROR, codes.QUORUM)]
-    behind = node(3, applied=100, commit=50_000)
-    assert raft(node(1, "leader", applied=50_000), node(2, applied=49_000), behind) == [(WARNING, codes.RAFT_BEHIND)]
+    lagging = node(3, applied=100, commit=50_000)
+    assert raft(node(1, "leader", applied=50_000), node(2, applied=49_000), lagging) == [(WARNING, codes.RAFT_BEHIND)]
     assert raft(node(1, "leader"), node(2, writer_stalled=True), node(3)) == [(ERROR, codes.WRITER_STALLED)]
     assert list(doctor_cluster.raft(Facts())) == []
 
@@ -275,14 +275,14 @@ def test_risky_configurations() -> None:
 
 
 def test_groups_that_are_far_behind() -> None:
-    behind = [
+    lagging = [
         Position(b"slow", "t", 0, 5, 1_000, 301.0), Position(b"slow", "t", 1, 5, 2_000, 7_200.0),
         Position(b"fine", "t", 0, 5, 9_000, 300.0), Position(b"unknown", "t", 0, 5, 9_000, None),
     ]  # fmt: skip
-    [finding] = doctor_cluster.group_lag(Facts(behind=behind))
+    [finding] = doctor_cluster.group_lag(Facts(lagging=lagging))
     assert (finding.severity, finding.code, finding.what) == (WARNING, codes.CONSUMER_LAG, "1 group")
     assert finding.seen == "slow is 2 h 0 m behind in t-1 (2,000 records)" and finding.advice
-    assert list(doctor_cluster.group_lag(Facts(behind=behind[2:]))) == []
+    assert list(doctor_cluster.group_lag(Facts(lagging=lagging[2:]))) == []
 
 
 def test_indexes_that_are_not_complete() -> None:
@@ -313,9 +313,9 @@ def test_what_could_not_be_asked() -> None:
 def test_the_worst_first() -> None:
     found = [Finding(severity, codes.CLOCK, severity, "") for severity in (OK, INFO, ERROR, WARNING, ERROR)]
     assert [finding.what for finding in by_severity(found)] == [ERROR, ERROR, WARNING, INFO, OK]
-    assert [finding.wrong for finding in found] == [False, False, True, True, True]
+    assert [finding.is_problem for finding in found] == [False, False, True, True, True]
     assert found[2].row()["runbook"] == "docs/runbook.md#clock"
-    assert some(["a"]) == "a"
+    assert abbreviate(["a"]) == "a"
 
 
 # -- bundle -----------------------------------------------------------------------------------------------
@@ -353,8 +353,8 @@ def test_a_bundle_keeps_the_released_file_names() -> None:
 
 
 def test_a_bundle_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bundle, "MOST_OF_A_FILE", 1000)
-    monkeypatch.setattr(bundle, "MOST_IN_ALL", 2500)
+    monkeypatch.setattr(bundle, "MAX_FILE_BYTES", 1000)
+    monkeypatch.setattr(bundle, "MAX_TOTAL_BYTES", 2500)
     found = unpacked(bundle.pack({"a": "x" * 5000, "b": "y" * 900, "c": "z" * 900, "d": "ok"}))
     assert len(found["a"]) <= 1000
     assert found["a"].endswith(b"at the bundle size limit\n")
@@ -365,7 +365,7 @@ def test_a_bundle_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_missing_accelerator_is_reported_but_is_no_problem():
     facts = Facts(accelerator_problem="it was not built", brokers={2: BrokerFacts(about=about(accelerator=False))})
     found = [finding for finding in findings(facts) if finding.code == "accelerator"]
-    assert [(finding.seen, finding.wrong) for finding in found] == [
+    assert [(finding.seen, finding.is_problem) for finding in found] == [
         ("not in use here: it was not built", False),
         ("not in use on broker 2", False),
     ]

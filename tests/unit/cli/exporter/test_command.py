@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flyq.cli.exporter.metrics import ALL, SECTIONS, snapshots
-from flyq.cli.exporter.snapshot import ClusterSnapshot, Position, chosen
+from flyq.cli.exporter.snapshot import ClusterSnapshot, Position, compile_name_filter
 from flyq.cli.top.sample import Sample
 from flyq.model.errors import UsageError
 from flyq.model.messages.cluster import (
@@ -87,9 +87,9 @@ def test_nobody_answers() -> None:
 
 
 def test_choice() -> None:
-    some = chosen("orders.*", "orders-old", ".*", r"g\\xff")
+    some = compile_name_filter("orders.*", "orders-old", ".*", r"g\\xff")
     assert some.select_topics(("orders", "orders-old", "my-orders")) == {"orders"}
     assert some.select_groups((b"g", b"g\xff")) == {b"g"}
-    assert chosen("(a+)+b", "", "", "").select_topics(("a" * 200, "ab")) == {"ab"}
+    assert compile_name_filter("(a+)+b", "", "", "").select_topics(("a" * 200, "ab")) == {"ab"}
     with pytest.raises(UsageError, match="not a regular expression"):
-        chosen("(", "", "", "")
+        compile_name_filter("(", "", "", "")

@@ -9,8 +9,8 @@ import pytest
 from rich.console import Console
 
 from flyq.cli.top.sample import Sample
-from flyq.cli.top.screen import head, leaders, megabytes, number, room, screen, sections
-from flyq.cli.top.view import NAME, THROUGHPUT, TROUBLE, Rate, cut, rates, view
+from flyq.cli.top.screen import allocate_rows, header_lines, leaders, megabytes, number, screen, sections
+from flyq.cli.top.view import NAME, THROUGHPUT, TROUBLE, Rate, rates, truncate_tables, view
 from flyq.model.messages.cluster import (
     BrokerDescription,
     DescribeClusterResponse,
@@ -133,7 +133,7 @@ def test_what_is_not_known_is_not_guessed() -> None:
     assert (topic["records_per_second"], topic["replica_lag"], topic["leaderless"]) == (None, None, 1)
     assert document["groups"][0]["lag_records"] is None
     assert (document["seconds"], document["records_per_second"]) == (None, None)
-    assert "throughput unknown" in head(document)[1]
+    assert "throughput unknown" in header_lines(document)[1]
     assert view(None, sample(1.0, [], []), sort=TROUBLE, every_partition=False)["topics"] == []
 
 
@@ -147,7 +147,7 @@ def test_a_silent_broker_says_why() -> None:
 
 
 def test_rows_that_are_left_out_are_counted() -> None:
-    document = cut(whole(every=True), {"topics": 1, "partitions": 2, "groups": 9})
+    document = truncate_tables(whole(every=True), {"topics": 1, "partitions": 2, "groups": 9})
     assert [row["topic"] for row in document["topics"]] == ["busy"]
     assert (document["topics_left_out"], document["partitions_left_out"], document["groups_left_out"]) == (2, 1, 0)
     assert [title for title, _, _ in sections(document)] == [
@@ -163,20 +163,20 @@ def test_a_screen_is_not_higher_than_it_is(height: int) -> None:
     document = whole()
     for what, name in (("topics", "topic"), ("groups", "group"), ("partitions", "topic")):
         document[what] = [{**document[what][0], name: f"{what}-{n}"} for n in range(100)]
-    rows = room(document, height)
+    rows = allocate_rows(document, height)
     assert all(rows.values())
     out = io.StringIO()
     console = Console(file=out, width=200, height=height)
-    console.print(screen(cut(document, rows), "no broker answers"))
+    console.print(screen(truncate_tables(document, rows), "no broker answers"))
     lines = out.getvalue().count("\n")
     assert lines <= max(height, 22)  # nothing less than one row of each
     assert height < 40 or lines >= height - 3  # and it is used
 
 
 def test_a_section_takes_only_what_it_needs() -> None:
-    assert room(whole(), 60) == {"topics": 3, "partitions": 1, "groups": 3}
+    assert allocate_rows(whole(), 60) == {"topics": 3, "partitions": 1, "groups": 3}
     empty = view(None, sample(1.0, [], []), sort=NAME, every_partition=False)
-    assert room(empty, 24) == {"topics": 0, "partitions": 0, "groups": 0}
+    assert allocate_rows(empty, 24) == {"topics": 0, "partitions": 0, "groups": 0}
 
 
 def test_text_from_elsewhere_cannot_move_the_cursor() -> None:

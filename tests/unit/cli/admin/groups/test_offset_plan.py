@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.cli.admin.groups.offset_plan import Bounds, CurrentOffset, ResetTarget, To, plan
+from flyq.cli.admin.groups.offset_plan import Bounds, CurrentOffset, ResetKind, ResetTarget, plan
 from flyq.model.errors import UsageError
 from flyq.model.ids import TopicPartition
 
@@ -16,42 +16,42 @@ TP = TopicPartition("orders", 0)
 @pytest.mark.parametrize(
     ("goal", "bounds", "before", "after", "asked"),
     [
-        (ResetTarget(To.EARLIEST), Bounds(3, 10), 5, 3, 3),
-        (ResetTarget(To.LATEST), Bounds(3, 10), 5, 10, 10),
-        (ResetTarget(To.OFFSET, 7), Bounds(3, 10), 5, 7, 7),
-        (ResetTarget(To.OFFSET, 99), Bounds(3, 10), 5, 10, 99),
-        (ResetTarget(To.OFFSET, 0), Bounds(3, 10), None, 3, 0),
-        (ResetTarget(To.SHIFT, 2), Bounds(3, 10), 5, 7, 7),
-        (ResetTarget(To.SHIFT, -9), Bounds(3, 10), 5, 3, -4),
-        (ResetTarget(To.TIME, 1000), Bounds(3, 10, 6), 5, 6, 6),
-        (ResetTarget(To.TIME, 1000), Bounds(3, 10, None), 5, 10, 10),
+        (ResetTarget(ResetKind.EARLIEST), Bounds(3, 10), 5, 3, 3),
+        (ResetTarget(ResetKind.LATEST), Bounds(3, 10), 5, 10, 10),
+        (ResetTarget(ResetKind.OFFSET, 7), Bounds(3, 10), 5, 7, 7),
+        (ResetTarget(ResetKind.OFFSET, 99), Bounds(3, 10), 5, 10, 99),
+        (ResetTarget(ResetKind.OFFSET, 0), Bounds(3, 10), None, 3, 0),
+        (ResetTarget(ResetKind.SHIFT, 2), Bounds(3, 10), 5, 7, 7),
+        (ResetTarget(ResetKind.SHIFT, -9), Bounds(3, 10), 5, 3, -4),
+        (ResetTarget(ResetKind.TIME, 1000), Bounds(3, 10, 6), 5, 6, 6),
+        (ResetTarget(ResetKind.TIME, 1000), Bounds(3, 10, None), 5, 10, 10),
     ],
 )
 def test_goals(goal: ResetTarget, bounds: Bounds, before: int | None, after: int, asked: int) -> None:
     current = {} if before is None else {TP: CurrentOffset(before, 77)}
     [move] = plan(goal, {TP: bounds}, current)
-    assert (move.tp, move.before, move.after, move.asked) == (TP, before, after, asked)
+    assert (move.tp, move.before, move.after, move.requested) == (TP, before, after, asked)
     assert move.entry == (0 if before is None else 77)
     assert move.lag == bounds.end - after
 
 
 def test_a_file_says_where() -> None:
-    [move] = plan(ResetTarget(To.FILE), {TP: Bounds(0, 10)}, {}, {TP: (4, b"note")})
+    [move] = plan(ResetTarget(ResetKind.FILE), {TP: Bounds(0, 10)}, {}, {TP: (4, b"note")})
     assert (move.after, move.metadata, move.entry) == (4, b"note", 0)
 
 
 def test_a_shift_needs_something_to_shift() -> None:
     other = TopicPartition("orders", 1)
     bounds = {TP: Bounds(0, 10), other: Bounds(0, 10)}
-    assert [move.tp for move in plan(ResetTarget(To.SHIFT, 1), bounds, {other: CurrentOffset(1, 5)})] == [other]
+    assert [move.tp for move in plan(ResetTarget(ResetKind.SHIFT, 1), bounds, {other: CurrentOffset(1, 5)})] == [other]
     with pytest.raises(UsageError, match="no committed offsets"):
-        plan(ResetTarget(To.SHIFT, 1), bounds, {})
+        plan(ResetTarget(ResetKind.SHIFT, 1), bounds, {})
 
 
 @settings(deadline=None)
-@given(st.sampled_from(To), st.integers(-100, 100), st.integers(0, 50), st.integers(0, 50), st.integers(0, 90))
-def test_no_move_leaves_the_log(kind: To, value: int, start: int, size: int, before: int) -> None:
+@given(st.sampled_from(ResetKind), st.integers(-100, 100), st.integers(0, 50), st.integers(0, 50), st.integers(0, 90))
+def test_no_move_leaves_the_log(kind: ResetKind, value: int, start: int, size: int, before: int) -> None:
     bounds = Bounds(start, start + size, start + size // 2)
     [move] = plan(ResetTarget(kind, abs(value)), {TP: bounds}, {TP: CurrentOffset(before, 1)}, {TP: (abs(value), b"")})
     assert bounds.start <= move.after <= bounds.end
-    assert (move.after == move.asked) == (bounds.start <= move.asked <= bounds.end)
+    assert (move.after == move.requested) == (bounds.start <= move.requested <= bounds.end)

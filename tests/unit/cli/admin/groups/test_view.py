@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.cli.admin.groups.view import assigned_text, group_document, lag_seconds, layers, ranges
+from flyq.cli.admin.groups.view import assigned_text, group_document, lag_seconds, ranges, split_lag_requests
 from flyq.cli.common.output import short_seconds
 from flyq.client.consumer.lag import OffsetLag
 from flyq.model.errors import BrokerUnreachable
@@ -61,8 +61,8 @@ def test_lag_in_seconds(standing: OffsetLag | None, seconds: float | None) -> No
 
 def test_a_position_is_asked_for_once() -> None:
     a, b = TopicPartition("a", 0), TopicPartition("b", 0)
-    assert layers([{a: 5, b: -1}, {a: 5}, {a: 7, b: 0}]) == [{a: 5, b: 0}, {a: 7}]
-    assert layers([]) == []
+    assert split_lag_requests([{a: 5, b: -1}, {a: 5}, {a: 7, b: 0}]) == [{a: 5, b: 0}, {a: 7}]
+    assert split_lag_requests([]) == []
 
 
 def test_assignments_are_short() -> None:
