@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from flyq.host import ports
 from flyq.testing import pytest_plugin
-from tests.support.ahead import Ahead
 from tests.support.seed import SEED
 
 settings.register_profile(
@@ -47,7 +47,11 @@ def pytest_configure(config: pytest.Config) -> None:
     # A shell starts background jobs with SIGINT ignored, which commands that tests interrupt would inherit.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    config.pluginmanager.register(Ahead(), "ahead")
+    if worker := getattr(config, "workerinput", None):
+        # A port that is free while its broker is down must not be given to a test in another worker.
+        size = 10_000 // worker["workercount"]
+        ports.LOWEST = 10_000 + size * int(worker["workerid"].removeprefix("gw"))
+        ports.HIGHEST = ports.LOWEST + size
     if not config.pluginmanager.is_registered(pytest_plugin):  # the installed FlyQ may lack the entry point
         config.pluginmanager.register(pytest_plugin)
 
@@ -63,6 +67,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Ten thousand tests and their modules stay to the end: no collection of garbage needs to look through them."""
+    """Exclude the collected tests, which live until the end, from garbage collection."""
     gc.collect()
     gc.freeze()

@@ -1,22 +1,22 @@
-"""`make test`: run pytest with the given arguments.
+"""`make test`: run pytest in parallel with the given arguments; `-n 0` runs it in one process.
 
-The hundreds of subprocesses that tests start share a bytecode cache, even if the environment forbids writing bytecode
-next to the sources.
+The workers and the hundreds of subprocesses that tests start share a bytecode cache in the virtual environment, even
+if the environment forbids writing bytecode next to the sources.
 """
-
-from __future__ import annotations
 
 import os
 import subprocess
 import sys
-import tempfile
+
+WORKERS = min(2 * (os.cpu_count() or 1), 8)
+"""Two per core, because tests of brokers spend most of their time waiting."""
 
 
 def main(arguments: list[str]) -> int:
-    with tempfile.TemporaryDirectory(prefix="flyq-pycache-") as directory:
-        environment = {**os.environ, "PYTHONPYCACHEPREFIX": directory}
-        environment.pop("PYTHONDONTWRITEBYTECODE", None)
-        return subprocess.call([sys.executable, "-m", "pytest", *arguments], env=environment)
+    environment = {**os.environ, "PYTHONPYCACHEPREFIX": os.path.join(sys.prefix, "pycache")}
+    environment.pop("PYTHONDONTWRITEBYTECODE", None)
+    parallel = ["-n", str(WORKERS), "--dist", "loadfile"]
+    return subprocess.call([sys.executable, "-m", "pytest", *parallel, *arguments], env=environment)
 
 
 if __name__ == "__main__":

@@ -8,10 +8,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
-ROOT = Path(__file__).parents[2]
-MODULES = sorted((ROOT / "flyq").rglob("*.py"))
+from tests.architecture.source import ROOT, modules
 
 CLOCKS = {"time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns", "clock_gettime"}
 FILE_CALLS = {
@@ -22,7 +19,7 @@ FILE_CALLS = {
 }  # fmt: skip
 FILE_MODULES = {"shutil", "pathlib", "fcntl", "mmap", "tempfile"}
 
-# Modules outside flyq/host that may: the file and what it needs. The list may only shrink.
+# Exceptions outside flyq/host, with the calls that each needs. The list may only shrink.
 ALLOWED = {
     "flyq/cli/demo/files.py": {"os.walk", "pathlib"},  # reads the standard library as any user's program would
     "flyq/cli/common/input.py": {"open"},  # --input-file and standard input
@@ -44,9 +41,8 @@ def imports_of(tree: ast.Module) -> Iterator[str]:
             yield from (f"{node.module}.{alias.name}" for alias in node.names)
 
 
-def touches(source: str) -> set[str]:
+def touches(tree: ast.Module) -> set[str]:
     """Names of file calls, file modules and clock calls that a module uses."""
-    tree = ast.parse(source)
     found = {name.split(".")[0] for name in imports_of(tree)} & FILE_MODULES
     for node in ast.walk(tree):
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "open":
@@ -60,42 +56,44 @@ def touches(source: str) -> set[str]:
     return found
 
 
-@pytest.mark.parametrize(
-    "module", [m for m in MODULES if "host" not in m.parts], ids=lambda m: str(m.relative_to(ROOT))
-)
-def test_only_host_touches_files_and_clocks(module: Path) -> None:
-    extra = touches(module.read_text()) - ALLOWED.get(str(module.relative_to(ROOT)), set())
-    assert not extra, f"{module} uses {sorted(extra)}; ask flyq/host for it"
+def test_only_host_accesses_files_and_clocks() -> None:
+    violations = {
+        name: extra
+        for name, module in modules().items()
+        if not name.startswith("flyq/host/") and (extra := touches(module.tree) - ALLOWED.get(name, set()))
+    }
+    assert not violations, "use flyq/host for these calls"
 
 
 def test_the_check_sees_what_it_is_for() -> None:
-    assert touches("import os\nos.fsync(1)\nopen('x')\nimport time\ntime.monotonic()\nfrom time import time_ns") == {
+    assert touches(
+        ast.parse("import os\nos.fsync(1)\nopen('x')\nimport time\ntime.monotonic()\nfrom time import time_ns")
+    ) == {
         "os.fsync",
         "open",
         "time.monotonic",
         "time.time_ns",
     }
-    assert touches("import shutil\nfrom pathlib import Path") == {"shutil", "pathlib"}
-    assert touches("import os\nos.environ['x']\nos.path.join('a')") == set()
+    assert touches(ast.parse("import shutil\nfrom pathlib import Path")) == {"shutil", "pathlib"}
+    assert touches(ast.parse("import os\nos.environ['x']\nos.path.join('a')")) == set()
 
 
 def test_the_exceptions_are_used() -> None:
     for name, allowed in ALLOWED.items():
-        module = ROOT / name
-        assert module.exists(), f"{name} has gone: take it off the list"
-        assert touches(module.read_text()) >= allowed, f"{name} needs less now: shorten its entry"
+        assert name in modules(), f"remove {name} from ALLOWED"
+        assert touches(modules()[name].tree) >= allowed, f"shorten the entry of {name}"
 
 
 def test_only_one_module_imports_pysyncobj() -> None:
-    users = [m for m in MODULES if any(n.split(".")[0] == "pysyncobj" for n in imports_of(ast.parse(m.read_text())))]
+    users = [name for name, m in modules().items() if any(n.split(".")[0] == "pysyncobj" for n in imports_of(m.tree))]
     assert len(users) <= 1, users
 
 
 def test_broken_imports_are_found(tmp_path: Path) -> None:
     """The contracts are not vacuous: a module that breaks one is reported."""
     package = tmp_path / "flyq"
-    for module in MODULES:
-        empty = tmp_path / module.relative_to(ROOT)
+    for name in modules():
+        empty = tmp_path / name
         empty.parent.mkdir(parents=True, exist_ok=True)
         empty.touch()
     (package / "model" / "bad.py").write_text("import flyq.storage\n")
@@ -107,7 +105,7 @@ def test_broken_imports_are_found(tmp_path: Path) -> None:
 
 
 def test_a_single_broker_loads_no_certificates() -> None:
-    """The library takes 8 MiB; metrics take theirs when somebody first asks for them."""
+    """These libraries are imported on first use, to save memory: cryptography alone takes 8 MiB."""
     code = "import flyq.app.broker, sys; print({'cryptography', 'prometheus_client', 'pysyncobj'} & sys.modules.keys())"
     done = subprocess.run(
         [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True, timeout=60

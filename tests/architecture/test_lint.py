@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 
-import pytest
-
 ROOT = Path(__file__).parents[2]
-DIRECTORIES = [name for name in ("flyq", "tests", "bench", "deploy", "examples") if (ROOT / name).is_dir()]
+DIRECTORIES = [name for name in ("flyq", "tests", "bench", "deploy", "examples", "tools") if (ROOT / name).is_dir()]
 
 
 def run(*command: str) -> tuple[int, str]:
@@ -32,7 +28,6 @@ def test_ruff_format() -> None:
     assert code == 0, printed
 
 
-@pytest.mark.ahead(partial(run, "mypy", "--strict"))
-def test_mypy_strict(ahead: Sequence[tuple[int, str]]) -> None:
-    [(code, printed)] = ahead
+def test_mypy_strict() -> None:
+    code, printed = run("mypy", "--strict")
     assert code == 0, printed

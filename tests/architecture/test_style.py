@@ -5,17 +5,10 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
-from pathlib import Path
 
-import pytest
+from tests.architecture.source import modules
 
-ROOT = Path(__file__).parents[2]
-MODULES = sorted((ROOT / "flyq").rglob("*.py"))
 FUNCTION_LINES = 60
-
-
-def name_of(module: Path) -> str:
-    return str(module.relative_to(ROOT))
 
 
 def functions(tree: ast.AST) -> Iterator[tuple[str, int]]:
@@ -27,23 +20,25 @@ def functions(tree: ast.AST) -> Iterator[tuple[str, int]]:
             yield node.name, node.end_lineno - node.lineno + 1 - docstring
 
 
-@pytest.mark.parametrize("module", MODULES, ids=name_of)
-def test_functions_fit_a_screen(module: Path) -> None:
-    for function, lines in functions(ast.parse(module.read_text())):
-        assert lines <= FUNCTION_LINES, f"{name_of(module)}: {function} has {lines} lines"
+def test_functions_are_short() -> None:
+    too_long = [
+        f"{name}: {function} has {lines} lines"
+        for name, module in modules().items()
+        for function, lines in functions(module.tree)
+        if lines > FUNCTION_LINES
+    ]
+    assert not too_long
 
 
-@pytest.mark.parametrize("module", MODULES, ids=name_of)
-def test_every_module_says_what_it_is(module: Path) -> None:
-    assert ast.get_docstring(ast.parse(module.read_text())), f"{name_of(module)} has no docstring"
+def test_every_module_has_a_docstring() -> None:
+    assert not [name for name, module in modules().items() if not ast.get_docstring(module.tree)]
 
 
 LEFT_OVER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b|NotImplementedError|#\s*type:\s*ignore(?!\[)|#\s*noqa(?!:)")
 
 
-@pytest.mark.parametrize("module", MODULES, ids=name_of)
-def test_nothing_is_left_for_later(module: Path) -> None:
-    assert not LEFT_OVER.search(module.read_text()), f"{name_of(module)} leaves something undone"
+def test_no_unfinished_work_is_marked() -> None:
+    assert not [(name, found[0]) for name, module in modules().items() if (found := LEFT_OVER.search(module.text))]
 
 
 def test_the_function_counter_counts() -> None:

@@ -6,8 +6,7 @@ Set `FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` to run more seeds and steps.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -31,10 +30,10 @@ def crashes(piece: int) -> int:
     return sum(run_seed(seed, RUN_STEPS, "compaction") for seed in range(FIRST + piece, FIRST + SEEDS, PIECES))
 
 
-@pytest.mark.ahead(*(partial(crashes, piece) for piece in range(PIECES)))
-def test_compaction_takes_only_what_it_may(ahead: Sequence[int]) -> None:
+@pytest.mark.parametrize("piece", range(PIECES))
+def test_compaction_takes_only_what_it_may(piece: int) -> None:
     """S8, S4, P2, I3, I14 over many seeds; a failure prints how to replay it."""
-    assert min(ahead) >= SEEDS // PIECES
+    assert crashes(piece) >= SEEDS // PIECES
 
 
 @pytest.mark.parametrize(

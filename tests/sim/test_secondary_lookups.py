@@ -6,8 +6,7 @@ Set `FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` to run more seeds and steps.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Sequence
-from functools import partial
+from collections.abc import Iterable
 
 import pytest
 
@@ -41,11 +40,11 @@ def run_all(small: bool) -> tuple[int, int]:
     return sum(sim.hits for sim in runs), sum(sim.damages for sim in runs)
 
 
-@pytest.mark.ahead(partial(run_all, small=False), partial(run_all, small=True))
-def test_look_ups_equal_a_full_scan(ahead: Sequence[tuple[int, int]]) -> None:
-    for hits, damages in ahead:
-        assert hits > 100 * SEEDS
-        assert damages > SEEDS
+@pytest.mark.parametrize("small", [False, True])
+def test_look_ups_equal_a_full_scan(small: bool) -> None:
+    hits, damages = run_all(small)
+    assert hits > 100 * SEEDS
+    assert damages > SEEDS
 
 
 def test_parts_of_replaced_records_would_be_noticed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 
 import pytest
 
-from tests.sim.background import seed_calls
 from tests.sim.raft.run import run_seed as run_raft
 from tests.sim.replication.run import run_seed as run_replication
 from tests.sim.run_storage import run_seed as run_storage
+from tests.support.seed import FIRST
 
 SIMULATIONS = {
     "storage": (run_storage, 200),
@@ -20,8 +19,9 @@ SIMULATIONS = {
 }
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=pytest.mark.ahead(*seed_calls(*work))) for name, work in SIMULATIONS.items()]
-)
-def test_no_invariant_is_violated(name: str, ahead: Sequence[str]) -> None:
-    assert not any(ahead), "\n".join(ahead)
+@pytest.mark.parametrize("name", SIMULATIONS)
+def test_no_invariant_is_violated(name: str) -> None:
+    """A run raises if it violates an invariant."""
+    run_seed, count = SIMULATIONS[name]
+    for seed in range(FIRST, FIRST + count):
+        run_seed(seed)

@@ -6,8 +6,6 @@ Set `FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` to run more seeds and steps (`make sim
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
-from functools import partial
 
 import pytest
 
@@ -25,10 +23,10 @@ def crashes(what: str, piece: int) -> int:
     return sum(run_seed(seed, RUN_STEPS, what) for seed in range(FIRST + piece, FIRST + SEEDS, PIECES))
 
 
-@pytest.mark.ahead(*(partial(crashes, "log", piece) for piece in range(PIECES)))
-def test_a_recovered_log_is_what_was_written(ahead: Sequence[int]) -> None:
+@pytest.mark.parametrize("piece", range(PIECES))
+def test_a_recovered_log_is_what_was_written(piece: int) -> None:
     """I3, I14, I16 over many seeds; a failure prints how to replay it."""
-    assert min(ahead) >= SEEDS // PIECES  # the faults took effect
+    assert crashes("log", piece) >= SEEDS // PIECES  # the faults took effect
 
 
 @pytest.mark.parametrize(
@@ -49,10 +47,10 @@ def test_seeds_that_once_failed(seed: int, what: str) -> None:
     assert run_seed(seed) > 0, what
 
 
-@pytest.mark.ahead(*(partial(crashes, "manager", piece) for piece in range(PIECES)))
-def test_a_broker_finds_its_partitions_and_tells_its_losses(ahead: Sequence[int]) -> None:
+@pytest.mark.parametrize("piece", range(PIECES))
+def test_a_broker_finds_its_partitions_and_tells_its_losses(piece: int) -> None:
     """B1, B3, B4 over many seeds."""
-    assert min(ahead) >= SEEDS // PIECES
+    assert crashes("manager", piece) >= SEEDS // PIECES
 
 
 def test_a_run_is_repeatable() -> None:

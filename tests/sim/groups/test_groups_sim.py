@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from functools import partial
 from random import Random
 
 import pytest
 
-from tests.sim.background import seed_calls
 from tests.sim.groups.mutants import MUTANTS, hunt
 from tests.sim.groups.run import run_seed
 from tests.support.seed import FIRST, SEED
@@ -25,14 +22,14 @@ QUICK = [
 """Rules whose absence shows within a few seeds; all are hunted by `mutants.py`."""
 
 
-@pytest.mark.ahead(*seed_calls(partial(run_seed, steps=2000), 30))
-def test_no_invariant_is_violated(ahead: Sequence[str]) -> None:
-    assert not any(ahead), "\n".join(ahead)
+@pytest.mark.parametrize("seed", range(FIRST, FIRST + 30))
+def test_no_invariant_is_violated(seed: int) -> None:
+    run_seed(seed, steps=2000)
 
 
-@pytest.mark.ahead(*seed_calls(partial(run_seed, steps=2000, kafka=True), 6))
-def test_no_invariant_is_violated_with_kafka_clients(ahead: Sequence[str]) -> None:
-    assert not any(ahead), "\n".join(ahead)
+@pytest.mark.parametrize("seed", range(FIRST, FIRST + 6))
+def test_no_invariant_is_violated_with_kafka_clients(seed: int) -> None:
+    run_seed(seed, steps=2000, kafka=True)
 
 
 @pytest.mark.parametrize("name", ["o6_responses_are_not_held", "o7_join_does_not_wait", "o8_null_means_nothing_owned"])

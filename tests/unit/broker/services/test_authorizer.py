@@ -233,13 +233,13 @@ def test_every_api_is_denied_unless_a_rule_allows_it(api: Api) -> None:
     assert refused(denied, api, case.message)
 
 
-@pytest.mark.parametrize("api", [*CASES, *TO_ALL_USERS], ids=lambda api: api.name)
+@pytest.mark.parametrize("api", [*CASES, *sorted(TO_ALL_USERS, key=lambda api: api.name)], ids=lambda api: api.name)
 def test_a_stranger_gets_nothing(api: Api) -> None:
     message = CASES[api].message if api in CASES else api.request()
     assert refused(World(allow(OP.ALL, KIND.ALL, "*")), api, message, Peer())
 
 
-@pytest.mark.parametrize("api", [*CASES, *TO_ALL_USERS], ids=lambda api: api.name)
+@pytest.mark.parametrize("api", [*CASES, *sorted(TO_ALL_USERS, key=lambda api: api.name)], ids=lambda api: api.name)
 def test_without_access_control_everything_goes_through_as_it_is(api: Api) -> None:
     message = CASES[api].message if api in CASES else api.request()
     world = World(enabled=False)
