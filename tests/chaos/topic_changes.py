@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from typing import NamedTuple
 
 import flyq
-from flyq.model.errors import FlyqError, TopicExists, UnknownTopic
+from flyq.model.errors import FlyqError, InvalidPartitions, TopicExists, UnknownTopic
 
 KEYS = 16
 MEMBERS = 2
@@ -119,12 +119,10 @@ class TopicChanges:
         await self._send(4 * KEYS, 1024)  # Each record fits the limit, but a partition's whole batch does not.
 
     async def _add_partitions(self) -> None:
-        async def grow() -> None:
-            if len((await self._admin.describe_topics([self._topic]))[self._topic].partitions) < 4:
-                await self._admin.create_partitions(self._topic, 4)
-
         self._step = "adding partitions"
-        await asyncio.gather(_retry(grow), self._send())
+        # Do not check the count first: an isolated broker may still describe the deleted topic of the same name.
+        adding = _retry(lambda: self._admin.create_partitions(self._topic, 4), done=(InvalidPartitions,))
+        await asyncio.gather(adding, self._send())
         self._step = "waiting for the producer to use the new partitions"
         while not any(entry.partition >= 2 for entry in await self._send()):
             pass
