@@ -27,7 +27,7 @@ from flyq.replica.core.follower import Follower
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.messages import NONE, OK, PartitionAck
 from flyq.replica.core.outputs import MoveStart
-from flyq.replica.core.produce import Produce
+from flyq.replica.core.produce import ProduceQueue
 from flyq.replica.core.push import Pusher
 from flyq.replica.core.replica import Replica
 from flyq.replica.core.store import Store
@@ -160,15 +160,15 @@ def l1_first_own_is_zero() -> Patches:
 @mutant
 def l1_waiters_survive_the_epoch() -> Patches:
     """L1: whoever waits is told success by the next leader epoch."""
-    fail = Produce.fail
+    fail = ProduceQueue.fail
 
-    def succeed(self: Produce) -> None:
+    def succeed(self: ProduceQueue) -> None:
         for _, _, answer in self._all:
             self._store.out.answers.append(answer)
         self._all.clear()
         fail(self)
 
-    yield Produce, "fail", succeed
+    yield ProduceQueue, "fail", succeed
 
 
 @mutant

@@ -11,7 +11,7 @@ from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller import cluster, controller
 from flyq.model.errors import FencedProducer, FlyqError, OutOfOrderSequence, UnknownProducer
 from flyq.replica.core.outputs import WriteOutcome
-from flyq.replica.core.produce import Produce
+from flyq.replica.core.produce import ProduceQueue
 from flyq.storage.log import log as log_module
 from flyq.storage.log import recovery
 from flyq.storage.log.log import Log
@@ -176,17 +176,17 @@ def p3_copies_are_told_the_newest_offset() -> Patches:
 @mutant
 def p3_copies_are_answered_at_once() -> Patches:
     """P3, L6: the answer to a copy does not wait for the high watermark."""
-    wait = Produce._wait
+    wait = ProduceQueue._wait
 
     def at_once(
-        self: Produce, queued: Any, end: int, base: int, following: int, offsets: Any = (), **flags: bool
+        self: ProduceQueue, queued: Any, end: int, base: int, following: int, offsets: Any = (), **flags: bool
     ) -> None:
         if end < self._store.log.log_end_offset or base < self._store.log.log_end_offset - 5:
             self._store.out.answers.append(WriteOutcome(queued.request, base, following, offsets=offsets))
         else:
             wait(self, queued, end, base, following, offsets, **flags)
 
-    yield Produce, "_wait", at_once
+    yield ProduceQueue, "_wait", at_once
 
 
 @mutant
