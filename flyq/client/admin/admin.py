@@ -422,11 +422,11 @@ class Admin:
 
     async def describe_cluster(self) -> c.DescribeClusterResponse:
         """Return the brokers, the controller and partition counts."""
-        return await self._executor.read(apis.DESCRIBE_CLUSTER, c.DescribeClusterRequest(), c.DescribeClusterResponse)
+        return await self._executor.read(apis.DESCRIBE_CLUSTER, c.DescribeClusterRequest())
 
     async def describe_brokers(self) -> dict[int, b.DescribeBrokerResponse | FlyqError]:
         """Return each broker's process, disk, clock, certificate and health status, or its error, by broker ID."""
-        return await self._executor.broadcast(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), b.DescribeBrokerResponse)
+        return await self._executor.broadcast(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest())
 
     async def describe_partitions(
         self, topics: Iterable[str] | None = None, *, unhealthy_only: bool = False
@@ -609,9 +609,7 @@ class Admin:
             timeout_ms=to_ms(timeout_ms),
             validate_only=validate_only,
         )
-        return await self._executor.write(
-            apis.RECOVER_PARTITION, request, c.RecoverPartitionResponse, to_ms(timeout_ms)
-        )
+        return await self._executor.write(apis.RECOVER_PARTITION, request, to_ms(timeout_ms))
 
     async def acknowledge_loss(
         self, state: c.PartitionDescription, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
@@ -636,11 +634,11 @@ class Admin:
         request = c.AcknowledgeLossRequest(
             state.topic_id, state.partition, state.recovery_epoch, timeout, validate_only
         )
-        return (await self._executor.write(apis.ACKNOWLEDGE_LOSS, request, c.AcknowledgeLossResponse, timeout)).changed
+        return (await self._executor.write(apis.ACKNOWLEDGE_LOSS, request, timeout)).changed
 
     async def describe_cluster_configs(self) -> dict[str, m.ConfigValue]:
         """Return the cluster-wide topic defaults, with the source of each value."""
-        found = await self._executor.read(apis.DESCRIBE_CONFIGS, c.DescribeConfigsRequest(), c.DescribeConfigsResponse)
+        found = await self._executor.read(apis.DESCRIBE_CONFIGS, c.DescribeConfigsRequest())
         return found.configs
 
     async def alter_cluster_configs(
@@ -675,7 +673,7 @@ class Admin:
             to_ms(timeout_ms),
             validate_only,
         )
-        found = await self._executor.write(apis.ALTER_CONFIGS, request, c.AlterConfigsResponse, to_ms(timeout_ms))
+        found = await self._executor.write(apis.ALTER_CONFIGS, request, to_ms(timeout_ms))
         return found.configs
 
     async def add_broker(
@@ -745,7 +743,7 @@ class Admin:
 
     async def describe_raft(self) -> dict[int, c.DescribeRaftResponse | FlyqError]:
         """Return each broker's view of the Raft quorum, or its error, by broker ID."""
-        return await self._executor.broadcast(apis.DESCRIBE_RAFT, c.DescribeRaftRequest(), c.DescribeRaftResponse)
+        return await self._executor.broadcast(apis.DESCRIBE_RAFT, c.DescribeRaftRequest())
 
     async def transfer_raft(
         self, target: int | None = None, *, timeout_ms: int | timedelta = 10_000, validate_only: bool = False
@@ -1037,7 +1035,7 @@ class Admin:
 
     async def are_acls_enforced(self) -> bool:
         """Return whether ACLs are enforced. If not, every operation is allowed."""
-        page = await self._executor.read(apis.DESCRIBE_ACLS, s.DescribeAclsRequest(), s.DescribeAclsResponse)
+        page = await self._executor.read(apis.DESCRIBE_ACLS, s.DescribeAclsRequest())
         return page.enabled
 
     async def alter_acls(
@@ -1069,7 +1067,7 @@ class Admin:
             NotAuthorized: The caller is not authenticated as a user with all permissions.
         """
         request = s.AlterAclsRequest(enabled=enforced, timeout_ms=TIMEOUT_MS, validate_only=validate_only)
-        await self._executor.write(apis.ALTER_ACLS, request, s.AlterAclsResponse, TIMEOUT_MS)
+        await self._executor.write(apis.ALTER_ACLS, request, TIMEOUT_MS)
 
     async def check_access(
         self, principal: str, operation: Operation, resource_kind: ResourceKind, name: str
@@ -1086,7 +1084,7 @@ class Admin:
             The decision and the ACL that determined it.
         """
         request = s.CheckAccessRequest(principal, operation, resource_kind, name)
-        return await self._executor.read(apis.CHECK_ACCESS, request, s.CheckAccessResponse)
+        return await self._executor.read(apis.CHECK_ACCESS, request)
 
     async def describe_quotas(self) -> dict[str, dict[str, int]]:
         """Return the quota limits by subject."""
@@ -1119,5 +1117,5 @@ class Admin:
         """
         limits: dict[str, Any] = dict(set or {})
         request = s.AlterQuotaRequest(subject, limits, list(remove), TIMEOUT_MS, validate_only)
-        found = await self._executor.write(apis.ALTER_QUOTA, request, s.AlterQuotaResponse, TIMEOUT_MS)
+        found = await self._executor.write(apis.ALTER_QUOTA, request, TIMEOUT_MS)
         return found.limits

@@ -63,12 +63,12 @@ class ClusterAdmin:
         return [states[key] for key in sorted(states)]
 
     async def _from_any_broker(self, request: c.DescribePartitionsRequest) -> c.DescribePartitionsResponse:
-        return await self._executor.read(apis.DESCRIBE_PARTITIONS, request, c.DescribePartitionsResponse)
+        return await self._executor.read(apis.DESCRIBE_PARTITIONS, request)
 
     async def _from_broker(
         self, connection: Connection, request: c.DescribePartitionsRequest
     ) -> c.DescribePartitionsResponse:
-        return await self._executor.send(connection, apis.DESCRIBE_PARTITIONS, request, c.DescribePartitionsResponse)
+        return await self._executor.send(connection, apis.DESCRIBE_PARTITIONS, request)
 
     async def _pages(
         self,
@@ -92,7 +92,7 @@ class ClusterAdmin:
         for at in range(0, len(tps), MAX_PARTITIONS_PER_REQUEST):
             part = slice(at, at + MAX_PARTITIONS_PER_REQUEST)
             request = c.ElectLeadersRequest(wanted[part], timeout_ms, validate_only)
-            response = await self._executor.write(apis.ELECT_LEADERS, request, c.ElectLeadersResponse, timeout_ms)
+            response = await self._executor.write(apis.ELECT_LEADERS, request, timeout_ms)
             for tp, result in zip(tps[part], response.partitions, strict=True):
                 error = error_from_code(result.error, result.message, result.details) if result.error else None
                 outcomes[tp] = ElectionOutcome(result.leader, result.leader_epoch, result.changed, error)
@@ -119,12 +119,10 @@ class ClusterAdmin:
             known = ", ".join(map(str, sorted(self._cluster.cache.brokers)))
             raise UnknownBroker(f"unknown broker {target}; known brokers: {known}")
         request = c.TransferRaftRequest(target, timeout_ms, validate_only)
-        return await self._executor.write(apis.TRANSFER_RAFT, request, c.TransferRaftResponse, timeout_ms)
+        return await self._executor.write(apis.TRANSFER_RAFT, request, timeout_ms)
 
     async def alter_broker(self, request: c.AlterBrokerRequest) -> bool:
-        return (
-            await self._executor.write(apis.ALTER_BROKER, request, c.AlterBrokerResponse, request.timeout_ms)
-        ).changed
+        return (await self._executor.write(apis.ALTER_BROKER, request, request.timeout_ms)).changed
 
     async def describe_health(self, *, raise_errors: bool) -> dict[int, list[str]]:
         health: dict[int, list[str]] = {}
@@ -135,7 +133,7 @@ class ClusterAdmin:
         return health
 
     async def health(self) -> dict[int, list[str] | FlyqError]:
-        found = await self._executor.broadcast(apis.DESCRIBE_LOGS, m.DescribeLogsRequest([]), m.DescribeLogsResponse)
+        found = await self._executor.broadcast(apis.DESCRIBE_LOGS, m.DescribeLogsRequest([]))
         return {broker: one if isinstance(one, FlyqError) else one.health for broker, one in found.items()}
 
     async def leader_logs(
@@ -152,7 +150,7 @@ class ClusterAdmin:
             wanted = led[connection.hello.broker_id]
             for at in range(0, len(wanted), _LOGS_PER_REQUEST):
                 request = m.DescribeLogsRequest(partitions=wanted[at : at + _LOGS_PER_REQUEST])
-                answer = await self._executor.send(connection, apis.DESCRIBE_LOGS, request, m.DescribeLogsResponse)
+                answer = await self._executor.send(connection, apis.DESCRIBE_LOGS, request)
                 found += answer.partitions
             return found
 

@@ -74,9 +74,7 @@ class CompactionAdmin:
             found: list[BrokerCompaction] = []
             wanted = request
             while True:
-                response = await self._executor.send(
-                    connection, apis.DESCRIBE_COMPACTION, wanted, k.DescribeCompactionResponse
-                )
+                response = await self._executor.send(connection, apis.DESCRIBE_COMPACTION, wanted)
                 broker, limit = connection.hello.broker_id, response.bytes_per_second
                 found += [BrokerCompaction(broker, info, limit) for info in response.partitions]
                 if response.next_page is None:
@@ -125,7 +123,7 @@ class CompactionAdmin:
             for at in range(0, len(infos), MAX_PARTITIONS_PER_REQUEST):
                 some = infos[at : at + MAX_PARTITIONS_PER_REQUEST]
                 request = k.RunCompactionRequest(_refs(some), validate_only)
-                response = await self._executor.send(connection, apis.RUN_COMPACTION, request, k.RunCompactionResponse)
+                response = await self._executor.send(connection, apis.RUN_COMPACTION, request)
                 accepted += response.partitions
             return accepted
 
@@ -163,10 +161,7 @@ class CompactionAdmin:
     async def _poll(self, broker_id: int, refs: list[PartitionRef]) -> list[k.CompactionInfo] | FlyqError:
         async def ask(connection: Connection) -> list[k.CompactionInfo]:
             response = await self._executor.send(
-                connection,
-                apis.DESCRIBE_COMPACTION,
-                k.DescribeCompactionRequest(partitions=refs),
-                k.DescribeCompactionResponse,
+                connection, apis.DESCRIBE_COMPACTION, k.DescribeCompactionRequest(partitions=refs)
             )
             return response.partitions
 

@@ -17,10 +17,9 @@ from flyq.model.errors import (
     UnknownApi,
 )
 from flyq.model.messages import core as m
-from flyq.protocol.apis import METADATA, Api
+from flyq.protocol.apis import METADATA, Api, Q, R
 
 T = TypeVar("T")
-R = TypeVar("R", bound=m.Message)
 
 GRACE_SECONDS = 2.0
 """How much longer the client waits than the timeout that it gives the broker."""
@@ -35,16 +34,16 @@ class RequestExecutor:
         self.cluster = cluster
         self.broker_timeout = min(_BROKER_SECONDS, cluster.settings.request_timeout_ms / 1000)
 
-    async def read(self, api: Api, request: m.Message, response: type[R]) -> R:
+    async def read(self, api: Api[Q, R], request: Q) -> R:
         """Send a read-only request to any broker, retrying on retriable errors."""
 
         async def attempt() -> R:
-            return await self.cluster.ask_any(api, request, response)
+            return await self.cluster.ask_any(api, request, api.response)
 
         result: R = await self.cluster.retrying(attempt)
         return result
 
-    async def write(self, api: Api, request: m.Message, response: type[R], timeout_ms: int) -> R:
+    async def write(self, api: Api[Q, R], request: Q, timeout_ms: int) -> R:
         """Send a change to the controller or, if it is unreachable, to a broker that forwards it.
 
         There is no retry: after a lost response, a second attempt could hide that the first succeeded.
@@ -52,7 +51,7 @@ class RequestExecutor:
         connection = await self._controller()
         seconds = timeout_ms / 1000 + GRACE_SECONDS
         broker = connection.hello.broker_id
-        sending = asyncio.ensure_future(self.cluster.request(connection, api, request, response, timeout=seconds))
+        sending = asyncio.ensure_future(self.cluster.request(connection, api, request, api.response, timeout=seconds))
         watching = asyncio.ensure_future(self._wait_until_hung(connection))
         try:
             await asyncio.wait((sending, watching), return_when=asyncio.FIRST_COMPLETED)
@@ -78,7 +77,7 @@ class RequestExecutor:
             received = connection.last_received
             with contextlib.suppress(FlyqError):
                 try:
-                    await self.send(connection, METADATA, m.MetadataRequest(topics=[]), m.MetadataResponse)
+                    await self.send(connection, METADATA, m.MetadataRequest(topics=[]))
                 except RequestTimedOut:
                     await self.cluster.refresh((), avoid=(broker,))
                     if connection.last_received == received and self.cluster.cache.controller not in (None, broker):
@@ -127,9 +126,9 @@ class RequestExecutor:
         wanted = list(brokers)
         return dict(zip(wanted, await asyncio.gather(*map(one, wanted)), strict=True))
 
-    async def send(self, connection: Connection, api: Api, request: m.Message, response: type[R]) -> R:
+    async def send(self, connection: Connection, api: Api[Q, R], request: Q) -> R:
         """Send a request to one broker and wait up to `broker_timeout` seconds."""
-        return (await self.cluster.request(connection, api, request, response, timeout=self.broker_timeout))[0]
+        return (await self.cluster.request(connection, api, request, api.response, timeout=self.broker_timeout))[0]
 
-    async def broadcast(self, api: Api, request: m.Message, response: type[R]) -> dict[int, R | FlyqError]:
-        return await self.ask_brokers(lambda connection: self.send(connection, api, request, response))
+    async def broadcast(self, api: Api[Q, R], request: Q) -> dict[int, R | FlyqError]:
+        return await self.ask_brokers(lambda connection: self.send(connection, api, request))

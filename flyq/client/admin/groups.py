@@ -25,6 +25,7 @@ from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
 from flyq.model.messages import offset as o
 from flyq.model.messages.core import Result
 from flyq.protocol import apis
+from flyq.protocol.apis import Api, Q
 
 GroupName: TypeAlias = str | bytes
 EXPORT_FORMAT = 1
@@ -70,7 +71,7 @@ class GroupAdmin:
         found: list[o.GroupListing] = []
         while True:
             after = found[-1].group if found else b""
-            page = await self._executor.read(apis.LIST_GROUPS, o.ListGroupsRequest(after), o.ListGroupsResponse)
+            page = await self._executor.read(apis.LIST_GROUPS, o.ListGroupsRequest(after))
             found += page.groups
             if not page.more or not page.groups:
                 return found
@@ -82,7 +83,7 @@ class GroupAdmin:
         infos: list[o.GroupInfo] = []
         while len(infos) < len(ids):  # a response may cover fewer groups than requested
             request = o.DescribeGroupsRequest(ids[len(infos) : len(infos) + MAX_GROUPS_PER_REQUEST])
-            answer = await self._executor.read(apis.DESCRIBE_GROUPS, request, o.DescribeGroupsResponse)
+            answer = await self._executor.read(apis.DESCRIBE_GROUPS, request)
             if not answer.groups:
                 raise NotAvailable("the broker described none of the requested groups")
             infos += answer.groups
@@ -118,7 +119,7 @@ class GroupAdmin:
         for at in range(0, len(ids), MAX_GROUPS_PER_REQUEST):
             part = ids[at : at + MAX_GROUPS_PER_REQUEST]
             request = o.DeleteGroupsRequest(part, timeout_ms, dry_run)
-            answer = await self._executor.write(apis.DELETE_GROUPS, request, o.GroupResults, timeout_ms)
+            answer = await self._executor.write(apis.DELETE_GROUPS, request, timeout_ms)
             found |= {group: _error(result) for group, result in zip(part, answer.groups, strict=True)}
         for error in found.values():
             if raise_errors and error is not None:
@@ -181,8 +182,8 @@ class GroupAdmin:
         request = o.AlterGroupRequest(id_bytes("group", group), configs, list(remove), timeout_ms)
         await self._one(apis.ALTER_GROUP, request, timeout_ms)
 
-    async def _one(self, api: apis.Api, request: Any, timeout_ms: int) -> None:
-        result = await self._executor.write(api, request, o.GroupResult, timeout_ms)
+    async def _one(self, api: Api[Q, o.GroupResult], request: Q, timeout_ms: int) -> None:
+        result = await self._executor.write(api, request, timeout_ms)
         if (error := _error(result)) is not None:
             raise error
 
@@ -235,9 +236,7 @@ class GroupAdmin:
             while len(some) < min(len(left), _GROUPS_PER_REQUEST) and (room > 0 or not some):
                 room -= expected[left[len(some)]]
                 some.append(left[len(some)])
-            answer = await self._executor.read(
-                apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest(some), o.DescribeGroupsResponse
-            )
+            answer = await self._executor.read(apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest(some))
             if not answer.groups:
                 raise NotAvailable("the broker described none of the requested groups")
             for info in answer.groups:
@@ -256,7 +255,7 @@ class GroupAdmin:
         """Send offset resets that the CLI has prepared. They are atomic only if they fit in one request."""
         for part in request_parts(resets):
             request = o.ResetOffsetsRequest(group, part, timeout_ms, dry_run)
-            answer = await self._executor.write(apis.RESET_OFFSETS, request, o.GroupResult, timeout_ms)
+            answer = await self._executor.write(apis.RESET_OFFSETS, request, timeout_ms)
             if answer.error:
                 raise error_from_code(answer.error, answer.message, answer.details)
 

@@ -62,9 +62,7 @@ class IndexAdmin:
             found: list[i.IndexInfo] = []
             while refs:
                 request = i.DescribeIndexesRequest(refs)
-                response = await self._executor.send(
-                    connection, apis.DESCRIBE_INDEXES, request, i.DescribeIndexesResponse
-                )
+                response = await self._executor.send(connection, apis.DESCRIBE_INDEXES, request)
                 found += response.indexes
                 answered = {(index.topic_id, index.partition) for index in response.indexes}
                 refs = [ref for ref in refs if (ref.topic_id, ref.partition) not in answered] if answered else []
@@ -118,7 +116,7 @@ class IndexAdmin:
 
         async def ask(refs: list[PartitionRef], connection: Connection) -> list[i.RebuildResult]:
             request = i.RebuildIndexesRequest(refs, list(kinds))
-            response = await self._executor.send(connection, apis.REBUILD_INDEXES, request, i.RebuildIndexesResponse)
+            response = await self._executor.send(connection, apis.REBUILD_INDEXES, request)
             return response.partitions
 
         found: list[IndexRebuild] = []

@@ -27,7 +27,7 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 from flyq.model.messages import reassignment as r
 from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse
-from flyq.model.messages.cluster import DescribeClusterRequest, DescribeClusterResponse, PartitionDescription
+from flyq.model.messages.cluster import DescribeClusterRequest, PartitionDescription
 from flyq.model.messages.core import LogInfo
 from flyq.model.names import check_changeable
 from flyq.model.reasons import LEADERLESS, OFFLINE, REASSIGNMENT_STUCK
@@ -114,7 +114,7 @@ class ReassignmentAdmin:
             request = r.ListReassignmentsRequest(some, all_partitions=all_partitions)
             while True:
                 try:
-                    page = await self._executor.read(apis.LIST_REASSIGNMENTS, request, r.ListReassignmentsResponse)
+                    page = await self._executor.read(apis.LIST_REASSIGNMENTS, request)
                 except UnknownApi:
                     raise UnknownApi(_UPGRADE) from None
                 found.update({TopicPartition(one.topic, one.partition): one for one in page.partitions})
@@ -139,7 +139,7 @@ class ReassignmentAdmin:
         for topic in {tp.topic for tp in selected}:
             check_changeable(topic)
         request = DescribeClusterRequest()
-        brokers = (await self._executor.read(apis.DESCRIBE_CLUSTER, request, DescribeClusterResponse)).brokers
+        brokers = (await self._executor.read(apis.DESCRIBE_CLUSTER, request)).brokers
         racks = {broker.broker_id: broker.rack for broker in brokers}
         if unknown := sorted(set(drain) - set(racks)):
             raise UnknownBroker(f"unknown broker {unknown[0]}; known brokers: {', '.join(map(str, sorted(racks)))}")
@@ -214,7 +214,7 @@ class ReassignmentAdmin:
 
         async def ask(connection: Connection) -> DescribeBrokerResponse:
             request = DescribeBrokerRequest()
-            return await self._executor.send(connection, apis.DESCRIBE_BROKER, request, DescribeBrokerResponse)
+            return await self._executor.send(connection, apis.DESCRIBE_BROKER, request)
 
         incoming: Counter[int] = Counter()
         running = [one for tp, one in (await self._assignments()).items() if tp not in excluded]
@@ -244,9 +244,7 @@ class ReassignmentAdmin:
         for some in _chunks(entries):
             request = r.AlterReassignmentsRequest(some, throttle, timeout_ms, validate_only)
             try:
-                response = await self._executor.write(
-                    apis.ALTER_REASSIGNMENTS, request, r.AlterReassignmentsResponse, timeout_ms
-                )
+                response = await self._executor.write(apis.ALTER_REASSIGNMENTS, request, timeout_ms)
             except UnknownApi:
                 raise UnknownApi(_UPGRADE) from None
             changed += response.changed

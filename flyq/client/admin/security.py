@@ -33,9 +33,7 @@ class SecurityAdmin:
         found: dict[str, s.UserInfo] = {}
         after = ""
         while True:
-            page = await self._executor.read(
-                apis.DESCRIBE_USERS, s.DescribeUsersRequest(after), s.DescribeUsersResponse
-            )
+            page = await self._executor.read(apis.DESCRIBE_USERS, s.DescribeUsersRequest(after))
             found.update((user.name, user) for user in page.users)
             after = page.next_page
             if not after:
@@ -52,16 +50,14 @@ class SecurityAdmin:
 
     async def _change_user(self, change: s.UserChange, validate_only: bool) -> None:
         request = s.AlterUsersRequest([change], TIMEOUT_MS, validate_only)
-        response = await self._executor.write(apis.ALTER_USERS, request, s.AlterUsersResponse, TIMEOUT_MS)
+        response = await self._executor.write(apis.ALTER_USERS, request, TIMEOUT_MS)
         _raise(response.users)
 
     async def describe_tokens(self) -> dict[str, s.TokenInfo]:
         found: dict[str, s.TokenInfo] = {}
         after = ""
         while True:
-            page = await self._executor.read(
-                apis.DESCRIBE_TOKENS, s.DescribeTokensRequest(after), s.DescribeTokensResponse
-            )
+            page = await self._executor.read(apis.DESCRIBE_TOKENS, s.DescribeTokensRequest(after))
             found.update((token.token_id, token) for token in page.tokens)
             after = page.next_page
             if not after:
@@ -100,16 +96,14 @@ class SecurityAdmin:
 
     async def _change_token(self, change: s.TokenChange, validate_only: bool) -> None:
         request = s.AlterTokensRequest([change], TIMEOUT_MS, validate_only)
-        response = await self._executor.write(apis.ALTER_TOKENS, request, s.AlterTokensResponse, TIMEOUT_MS)
+        response = await self._executor.write(apis.ALTER_TOKENS, request, TIMEOUT_MS)
         _raise(response.tokens)
 
     async def describe_acls(self) -> list[Acl]:
         found: list[Acl] = []
         after: s.AclInfo | None = None
         while True:
-            page = await self._executor.read(
-                apis.DESCRIBE_ACLS, s.DescribeAclsRequest(after, True), s.DescribeAclsResponse
-            )
+            page = await self._executor.read(apis.DESCRIBE_ACLS, s.DescribeAclsRequest(after, True))
             found += map(_acl, page.acls)
             if not page.more:
                 return found
@@ -117,16 +111,14 @@ class SecurityAdmin:
 
     async def alter_acls(self, add: Iterable[Acl], remove: Iterable[Acl], *, validate_only: bool) -> tuple[int, int]:
         request = s.AlterAclsRequest(list(map(_info, add)), list(map(_info, remove)), None, TIMEOUT_MS, validate_only)
-        found = await self._executor.write(apis.ALTER_ACLS, request, s.AlterAclsResponse, TIMEOUT_MS)
+        found = await self._executor.write(apis.ALTER_ACLS, request, TIMEOUT_MS)
         return found.added, found.removed
 
     async def describe_quotas(self) -> dict[str, dict[str, int]]:
         found: dict[str, dict[str, int]] = {}
         after = ""
         while True:
-            page = await self._executor.read(
-                apis.DESCRIBE_QUOTAS, s.DescribeQuotasRequest(after), s.DescribeQuotasResponse
-            )
+            page = await self._executor.read(apis.DESCRIBE_QUOTAS, s.DescribeQuotasRequest(after))
             found.update((quota.subject, quota.limits) for quota in page.quotas)
             after = page.next_page
             if not after:

@@ -18,7 +18,7 @@ from flyq.model.messages import core as m
 from flyq.model.messages import log as lm
 from flyq.model.nearest import did_you_mean
 from flyq.protocol import apis
-from flyq.protocol.apis import Api
+from flyq.protocol.apis import Api, Q
 
 OFFSETS = {"earliest": m.AT_EARLIEST, "latest": m.AT_LATEST, "log_end": m.AT_LOG_END}
 NEW_TOPIC_KEYS = ("num_partitions", "replication_factor", "configs")
@@ -81,7 +81,7 @@ class TopicAdmin:
         page = ""
         while True:
             request = m.DescribeTopicsRequest(names, page)
-            response = await self._executor.read(apis.DESCRIBE_TOPICS, request, m.DescribeTopicsResponse)
+            response = await self._executor.read(apis.DESCRIBE_TOPICS, request)
             found.update((topic.name, topic) for topic in response.topics)
             page = response.next_page
             if not page:
@@ -161,9 +161,9 @@ class TopicAdmin:
                 return  # the change succeeded; stale metadata is refreshed on use
 
     async def _change(
-        self, api: Api, request: m.Message, names: list[str], timeout_ms: int, raise_errors: bool
+        self, api: Api[Q, m.TopicsResponse], request: Q, names: list[str], timeout_ms: int, raise_errors: bool
     ) -> dict[str, TopicOutcome]:
-        response = await self._executor.write(api, request, m.TopicsResponse, timeout_ms)
+        response = await self._executor.write(api, request, timeout_ms)
         outcomes: dict[str, TopicOutcome] = {}
         for name, result in zip(names, response.topics, strict=True):
             error = error_from_code(result.error, result.message, result.details) if result.error else None
@@ -179,7 +179,7 @@ class TopicAdmin:
         found: list[m.TopicInfo] = []
         page = ""
         while True:
-            response = await self._executor.read(apis.METADATA, m.MetadataRequest(after=page), m.MetadataResponse)
+            response = await self._executor.read(apis.METADATA, m.MetadataRequest(after=page))
             found += response.topics
             page = response.next_page
             if not page:

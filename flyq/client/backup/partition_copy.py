@@ -101,7 +101,7 @@ class PartitionCopy:
         request = ExportRecordsRequest(
             self._topic.topic_id, self._partition, backup.end_offset, max_bytes, last_epoch=epoch
         )
-        return await self._remote.call_leader(self._topic.name, apis.EXPORT_RECORDS, request, ExportRecordsResponse)
+        return await self._remote.call_leader(self._topic.name, apis.EXPORT_RECORDS, request)
 
     async def _append(self, backup: PartitionBackup, data: memoryview) -> None:
         first, offset = parse_header(data), backup.end_offset

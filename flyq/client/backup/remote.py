@@ -15,12 +15,13 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import NotAuthorized, NotAvailable, NotReady, OutcomeUnknown, UnknownTopic, UnsupportedVersion
 from flyq.model.ids import TopicPartition
 from flyq.model.messages import backup as b
-from flyq.model.messages.core import Message, PartitionResult
+from flyq.model.messages.core import PartitionResult
 from flyq.protocol import apis
+from flyq.protocol.apis import Api, Q, R
 
 T = TypeVar("T")
-M = TypeVar("M", bound=Message)
-R = TypeVar("R", bound=PartitionResult)
+PartitionRequest = TypeVar("PartitionRequest", bound=b.ExportRecordsRequest | b.RestoreRecordsRequest)
+PartitionResponse = TypeVar("PartitionResponse", bound=PartitionResult)
 
 CONCURRENCY = 4
 """The number of partitions copied concurrently. Each has at most two chunks in memory."""
@@ -56,55 +57,53 @@ class Remote:
 
     async def _page(self, page: int) -> tuple[b.ExportMetadataResponse, b.ClusterMetadata]:
         try:
-            response, data = await self.call(
-                apis.EXPORT_METADATA, b.ExportMetadataRequest(page), b.ExportMetadataResponse
-            )
+            response, data = await self.call(apis.EXPORT_METADATA, b.ExportMetadataRequest(page))
         except NotAuthorized as error:
             raise NotAuthorized(f"backup and restore require a superuser: {error.message}") from None
         return response, msgspec.json.decode(data, type=b.ClusterMetadata)
 
-    async def call(self, api: apis.Api, request: Message, response: type[M]) -> tuple[M, memoryview]:
+    async def call(self, api: Api[Q, R], request: Q) -> tuple[R, memoryview]:
         """Send an idempotent request to any broker, with retries."""
         tried: set[int] = set()
 
-        async def attempt() -> tuple[M, memoryview]:
+        async def attempt() -> tuple[R, memoryview]:
             connection = await self._cluster.any_connection(frozenset(tried))
             tried.add(connection.hello.broker_id)
             _check_support(connection, api)
             try:
-                return await self._cluster.request(connection, api, request, response)
+                return await self._cluster.request(connection, api, request, api.response)
             except OutcomeUnknown as error:
                 raise NotAvailable(error.message) from None
 
-        return cast(tuple[M, memoryview], await self._cluster.retrying(attempt))
+        result: tuple[R, memoryview] = await self._cluster.retrying(attempt)
+        return result
 
     async def call_leader(
         self,
         topic: str,
-        api: apis.Api,
-        request: b.ExportRecordsRequest | b.RestoreRecordsRequest,
-        response: type[R],
+        api: Api[PartitionRequest, PartitionResponse],
+        request: PartitionRequest,
         payload: Sequence[Buffer] = (),
-    ) -> tuple[R, memoryview]:
+    ) -> tuple[PartitionResponse, memoryview]:
         """Send an idempotent request to a partition's leader, with retries."""
         tp, data = TopicPartition(topic, request.partition), memoryview(b"")
 
-        async def ask(connection: Connection, leaders: list[LeaderRef]) -> list[R]:
+        async def ask(connection: Connection, leaders: list[LeaderRef]) -> list[PartitionResponse]:
             nonlocal data
             if leaders[0].topic_id != request.topic_id:
                 raise UnknownTopic(f"topic {topic!r} was deleted and recreated")
             _check_support(connection, api)
             request.leader_epoch = leaders[0].leader_epoch
             result, data = await connection.start_call(api, request, payload)
-            assert isinstance(result, response)
+            assert isinstance(result, api.response)
             return [result]
 
         outcome = await ask_leaders(self._cluster, [tp], ask)
         first_error(outcome)
-        return cast(R, outcome[tp]), data
+        return cast(PartitionResponse, outcome[tp]), data
 
 
-def _check_support(connection: Connection, api: apis.Api) -> None:
+def _check_support(connection: Connection, api: Api) -> None:
     if all(supported.key != api.key for supported in connection.hello.apis):
         raise UnsupportedVersion(f"broker {connection.hello.broker_id} does not support backups; upgrade it first")
 

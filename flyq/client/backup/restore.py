@@ -25,7 +25,7 @@ from flyq.model.ids import START_MEMBER
 from flyq.model.messages import backup as b
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
-from flyq.model.messages.cluster import AlterConfigsRequest, AlterConfigsResponse
+from flyq.model.messages.cluster import AlterConfigsRequest
 from flyq.model.messages.core import NO_EPOCH, Result
 from flyq.protocol import apis
 from flyq.records.builder import hole_batch
@@ -56,7 +56,7 @@ class RestoreRun:
         """Restore everything. `advance` receives the size of each restored chunk."""
         remote, topics, additions = self._remote, self._plan.pending, self._plan.additions
         if additions.configs:
-            await remote.call(apis.ALTER_CONFIGS, AlterConfigsRequest(additions.configs), AlterConfigsResponse)
+            await remote.call(apis.ALTER_CONFIGS, AlterConfigsRequest(additions.configs))
         await for_each(topics, self._restore_topic)
         await remote.metadata()  # so that the client knows the new topics
         partitions = ((topic, number) for topic in topics for number in range(len(topic.partitions)))
@@ -65,14 +65,14 @@ class RestoreRun:
         await self._restore_access(additions)
         await for_each(topics, lambda topic: self._restore_topic(topic, self._topic_ids[topic.source_id]))
         for quota in additions.quotas:  # last, because they may throttle this client
-            await remote.call(apis.ALTER_QUOTA, s.AlterQuotaRequest(quota.subject, quota.limits), s.AlterQuotaResponse)
+            await remote.call(apis.ALTER_QUOTA, s.AlterQuotaRequest(quota.subject, quota.limits))
 
     async def _restore_topic(
         self, topic: TopicPlan, complete: int | None = None, *, validate_only: bool = False
     ) -> None:
         request = b.RestoreTopicRequest(topic.new, self._plan.backup_id, complete, validate_only=validate_only)
         try:
-            response, _ = await self._remote.call(apis.RESTORE_TOPIC, request, b.RestoreTopicResponse)
+            response, _ = await self._remote.call(apis.RESTORE_TOPIC, request)
         except FlyqError as error:
             raise type(error)(f"{topic.new.name}: {error.message}", error.details) from None
         self._topic_ids[topic.source_id] = response.topic_id
@@ -82,9 +82,7 @@ class RestoreRun:
         request = b.RestoreRecordsRequest(self._topic_ids[topic.source_id], number, partition.start_offset)
 
         async def send(*data: memoryview) -> int:
-            response, _ = await self._remote.call_leader(
-                topic.new.name, apis.RESTORE_RECORDS, request, b.RestoreRecordsResponse, data
-            )
+            response, _ = await self._remote.call_leader(topic.new.name, apis.RESTORE_RECORDS, request, data)
             return response.next_offset
 
         offset = await send()
@@ -122,25 +120,25 @@ class RestoreRun:
                 resets.append(o.ResetPartition(*key, None if entry.initial else entry.offset, NO_EPOCH, entry.metadata))
                 if entry.initial:
                     starts.append(o.OffsetCommitPartition(*key, entry.offset, previous=0))
-            await call(apis.RESET_OFFSETS, o.ResetOffsetsRequest(group.group, resets), o.GroupResult)
+            await call(apis.RESET_OFFSETS, o.ResetOffsetsRequest(group.group, resets))
             if starts:
                 request = o.OffsetCommitRequest(group.group, START_MEMBER, 0, 1, starts)
-                response, _ = await call(apis.OFFSET_COMMIT, request, o.OffsetCommitResponse)
+                response, _ = await call(apis.OFFSET_COMMIT, request)
                 _check(response.partitions, OffsetConflict, GroupHasMembers)  # Kafka groups take no start offsets
         if group.configs:
             with suppress(UnknownGroup):  # brokers before 0.3.0 cannot keep a group without offsets
-                await call(apis.ALTER_GROUP, o.AlterGroupRequest(group.group, group.configs), o.GroupResult)
+                await call(apis.ALTER_GROUP, o.AlterGroupRequest(group.group, group.configs))
 
     async def _restore_access(self, additions: b.ClusterMetadata) -> None:
         call = self._remote.call
         for users in _pages(additions.users):
-            created, _ = await call(apis.ALTER_USERS, s.AlterUsersRequest(users), s.AlterUsersResponse)
+            created, _ = await call(apis.ALTER_USERS, s.AlterUsersRequest(users))
             _check(created.users, UserExists)
         for tokens in _pages(additions.tokens):
-            issued, _ = await call(apis.ALTER_TOKENS, s.AlterTokensRequest(tokens), s.AlterTokensResponse)
+            issued, _ = await call(apis.ALTER_TOKENS, s.AlterTokensRequest(tokens))
             _check(issued.tokens, MetadataConflict)
         for acls in _pages(additions.acls):
-            await call(apis.ALTER_ACLS, s.AlterAclsRequest(acls), s.AlterAclsResponse)
+            await call(apis.ALTER_ACLS, s.AlterAclsRequest(acls))
 
 
 def _pages(items: list[T]) -> Iterator[list[T]]:
