@@ -44,13 +44,13 @@ def test_every_command_is_documented() -> None:
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
-def test_links_lead_somewhere(document: Path) -> None:
+def test_link_targets_exist(document: Path) -> None:
     for target in re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", document.read_text()):
         assert (document.parent / target).exists(), f"{document.name} links to {target}"
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: path.name)
-def test_nothing_is_left_for_later(document: Path) -> None:
+def test_documents_have_no_todo_markers(document: Path) -> None:
     assert not re.search(r"\b(TODO|FIXME|XXX|TBD)\b", document.read_text())
 
 
@@ -66,7 +66,7 @@ def test_every_strategy_and_every_group_of_plug_ins_is_documented() -> None:
             assert re.search(rf"[`=]{name}`", text), name
 
 
-def test_every_setting_of_a_group_stands_where_clients_look() -> None:
+def test_every_group_setting_is_in_the_groups_guide() -> None:
     text = (ROOT / "docs" / "guides" / "groups.md").read_text()
     assert [key for key in GROUP_CONFIG_KEYS if f"| `{key}` |" not in text] == []
 

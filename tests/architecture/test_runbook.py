@@ -32,7 +32,7 @@ def test_alerts_name_their_entries() -> None:
 
 
 @pytest.mark.parametrize("code", ENTRIES)
-def test_entries_say_something(code: str) -> None:
+def test_entries_have_content(code: str) -> None:
     entry = re.split(r"^#+ ", TEXT.partition(f"\n### {code}\n")[2], maxsplit=1, flags=re.MULTILINE)[0]
     assert len(entry.split()) > 15, f"{code} says nothing"
 
@@ -61,11 +61,11 @@ def used_names() -> set[str]:
     return found & set(CONSTANTS)
 
 
-def test_each_code_is_given_by_something() -> None:
+def test_every_code_is_used() -> None:
     assert used_names() == set(CONSTANTS)
 
 
-def test_no_code_is_given_that_is_not_in_the_table() -> None:
+def test_every_used_code_is_in_the_table() -> None:
     """Kinds of partitions' problems, and findings, are made of the table's constants: no literal stands in for one."""
     literal = re.compile(r"\b(?:Finding|Reason|ReasonInfo|Problem)\(\s*(?:[A-Z]+,\s*)?f?\"[a-z-]+\"")
     for path in (*(ROOT / "flyq" / "broker").rglob("*.py"), *(ROOT / "flyq" / "cli").glob("*.py")):
@@ -86,7 +86,7 @@ def test_the_protocol_names_the_kinds() -> None:
         assert f"`{code}`" in protocol
 
 
-def test_where_the_entry_is() -> None:
+def test_link_to_an_entry() -> None:
     file, _, code = reasons.runbook(reasons.CLOCK).partition("#")
     assert (ROOT / file).is_file()
     assert code in ENTRIES

@@ -68,7 +68,7 @@ CASES = [
 
 
 @pytest.mark.parametrize(("ours", "twin", "name"), CASES)
-def test_every_call_has_its_twin(ours: type[Any], twin: type[Any], name: str) -> None:
+def test_every_async_method_has_a_sync_counterpart(ours: type[Any], twin: type[Any], name: str) -> None:
     member = public(ours)[name]
     other = public(twin).get(RENAMED.get(name, name))
     assert other is not None, (
@@ -86,7 +86,7 @@ def test_every_call_has_its_twin(ours: type[Any], twin: type[Any], name: str) ->
     assert str(inspect.signature(other).return_annotation) == returns
 
 
-def test_nothing_is_more_than_a_twin() -> None:
+def test_the_sync_api_has_no_extra_methods() -> None:
     """What only one face has would be missed on the other."""
     for ours, twin in PAIRS:
         renamed = {RENAMED.get(name, name) for name in public(ours)}
@@ -106,14 +106,14 @@ def test_generated_admin_is_up_to_date() -> None:
     assert TARGET.read_text() == content(), "run `python tools/write_sync.py`"
 
 
-def test_the_check_sees_what_is_missing() -> None:
+def test_the_check_detects_missing_methods() -> None:
     class Ours:
         async def commit(self, offset: int = 0) -> None: ...
 
     Ours.__module__ = "flyq.client.x"
     assert set(public(Ours)) == {"commit"}
     with pytest.raises(AssertionError, match="lacks commit"):
-        test_every_call_has_its_twin(Ours, sync.Producer, "commit")
+        test_every_async_method_has_a_sync_counterpart(Ours, sync.Producer, "commit")
 
 
 def test_py_typed() -> None:

@@ -27,7 +27,7 @@ async def wait_for_progress(field: Field, work: Workload, step: Step) -> None:
 
 
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
-async def test_what_was_acknowledged_survives_chaos(tmp_path: Path) -> None:
+async def test_acknowledged_records_survive_chaos(tmp_path: Path) -> None:
     privileged = not why_unprivileged()
     kinds = sorted({*(ALL if privileged else ALWAYS)} - HELD - QUIET)
     plan = Plan(SEED, kinds, steps=STEPS, after=wait_for_progress)

@@ -28,13 +28,13 @@ def test_a_seed_is_one_schedule() -> None:
     assert first == again_ != other
 
 
-def test_every_kind_comes_before_any_comes_again() -> None:
+def test_every_fault_kind_occurs_before_any_repeats() -> None:
     steps = list(itertools.islice(schedule(1, sorted(ALL)), 2 * len(ALL)))
     for turn in (steps[: len(ALL)], steps[len(ALL) :]):
         assert Counter(step.kind for step in turn) == Counter(list(ALL))
 
 
-def test_there_are_kinds_enough_without_privileges() -> None:
+def test_enough_fault_kinds_need_no_privileges() -> None:
     assert len(ALWAYS) >= 14
 
 
@@ -82,7 +82,7 @@ def history(topic: str, *read: str) -> list[AnyEvent]:
         (QUICK, "ax", ["never-written"]),
     ],
 )
-def test_what_violates_which_promise(promise: Promise, read: str, found: list[str]) -> None:
+def test_findings_map_to_the_violated_guarantee(promise: Promise, read: str, found: list[str]) -> None:
     events = history(promise.topic, *read)
     told = judge(promise, check(events), events)
     assert [line.split(": ")[1] for line in told] == found
@@ -105,7 +105,7 @@ def test_the_last_line_and_the_command() -> None:
         ("corrupt --rounds 60", 20, "corrupt: seed 5, 6 faults of 2 kinds, 900000 acknowledged, 0 violations"),
     ],
 )
-def test_much_of_it_takes_several_clusters(
+def test_a_long_run_uses_several_clusters(
     given: str, share: float, last: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     seeds = []

@@ -45,7 +45,7 @@ async def assert_healthy(cluster: ProcessCluster) -> None:
     ],
     indirect=["release"],
 )
-async def test_released_data_opens_whole(release: Version, tmp_path: Path, kind: str, shutdown: str) -> None:
+async def test_released_data_opens_intact(release: Version, tmp_path: Path, kind: str, shutdown: str) -> None:
     async with deploy(release, tmp_path, kind) as cluster:
         await release.run("application", "populate", tmp_path)
         before = await dump(release, cluster)

@@ -175,7 +175,7 @@ async def test_the_largest_command_passes_and_a_larger_one_is_refused(bench: Ben
     assert machine.commands == [b"x" * MAX_COMMAND_BYTES]
 
 
-async def test_ten_thousand_proposals_are_bounded_and_all_answered(bench: Bench) -> None:
+async def test_ten_thousand_proposals_are_bounded_and_all_completed(bench: Bench) -> None:
     machine = ListMachine()
     node = await bench.started(machine, max_pending_bytes=1_000_000)
     answers = await propose_all(node, [b"%05d" % n for n in range(10_000)])
@@ -187,7 +187,7 @@ async def test_ten_thousand_proposals_are_bounded_and_all_answered(bench: Bench)
     await node.propose(b"room again")
 
 
-async def test_a_cancelled_proposal_is_not_taken_back_and_frees_its_room(bench: Bench) -> None:
+async def test_a_cancelled_proposal_is_not_withdrawn_and_frees_its_slot(bench: Bench) -> None:
     machine = ListMachine()
     node = await bench.started(machine, max_pending_bytes=2100)
     for _ in range(20):
@@ -202,7 +202,7 @@ async def test_a_cancelled_proposal_is_not_taken_back_and_frees_its_room(bench: 
 # -- barrier and subscribers ------------------------------------------------------------------------------
 
 
-async def test_a_barrier_waits_for_what_was_proposed_before(bench: Bench) -> None:
+async def test_a_barrier_waits_for_earlier_proposals(bench: Bench) -> None:
     machine = ListMachine()
     node = await bench.started(machine)
     assert await node.barrier() == node.applied_index()
@@ -214,7 +214,7 @@ async def test_a_barrier_waits_for_what_was_proposed_before(bench: Bench) -> Non
     await asyncio.gather(*proposals)
 
 
-async def test_subscribers_hear_in_order_before_the_proposer(bench: Bench) -> None:
+async def test_subscribers_are_notified_in_order_before_the_proposer(bench: Bench) -> None:
     machine = ListMachine()
     node = bench.node(machine)
     heard: list[tuple[str, int, Any]] = []
@@ -228,7 +228,7 @@ async def test_subscribers_hear_in_order_before_the_proposer(bench: Bench) -> No
     assert heard == [(who, answer.index, answer.result) for answer in answers for who in ("first", "second")]
 
 
-async def test_a_subscriber_before_start_hears_what_start_applies(bench: Bench) -> None:
+async def test_a_subscriber_added_before_start_receives_replayed_entries(bench: Bench) -> None:
     node = await bench.started()
     await propose_all(node, [b"a", b"b", b"c"])
     await node.take_snapshot()
@@ -263,7 +263,7 @@ async def test_a_restart_keeps_the_state(bench: Bench, snapshots: int) -> None:
     assert bench.failures == []
 
 
-async def test_a_snapshot_comes_by_itself_and_shortens_the_start(bench: Bench) -> None:
+async def test_an_automatic_snapshot_shortens_startup(bench: Bench) -> None:
     machine = ListMachine()
     node = await bench.started(machine, snapshot_bytes=20_000)
     for n in range(20):
@@ -275,7 +275,7 @@ async def test_a_snapshot_comes_by_itself_and_shortens_the_start(bench: Bench) -
     assert again.restored_at > 500  # of 2000; a group does not wait for this node's disk
 
 
-async def test_proposals_go_on_while_a_snapshot_is_taken(bench: Bench) -> None:
+async def test_proposals_continue_while_a_snapshot_is_taken(bench: Bench) -> None:
     machine = ListMachine()
     node = await bench.started(machine)
     await propose_all(node, [b"%d" % n for n in range(100)])
@@ -301,7 +301,7 @@ async def test_an_index_is_never_used_twice(bench: Bench) -> None:
 
 
 @ONLY_SINGLE
-async def test_a_directory_that_must_be_there_and_is_not_is_refused(bench: Bench) -> None:
+async def test_a_missing_required_directory_is_refused(bench: Bench) -> None:
     with pytest.raises(CorruptState, match="restore"):
         await bench.started(create=False)
 
@@ -325,7 +325,7 @@ async def test_before_start_and_after_stop_nothing_is_accepted(bench: Bench) -> 
             await call
 
 
-async def test_stop_answers_everything_that_pends(bench: Bench) -> None:
+async def test_stop_completes_all_pending_proposals(bench: Bench) -> None:
     """Each answer is true: what was confirmed is there after a restart; the rest says that it does not know."""
     machine = ListMachine()
     node = await bench.started(machine)
@@ -414,7 +414,7 @@ async def test_a_snapshot_that_cannot_be_written_stops_the_node(sim_bench: Bench
     assert [type(error) for error in sim_bench.failures] == [StorageFailed]
 
 
-async def test_a_full_disk_refuses_and_goes_on_when_there_is_room(sim_bench: Bench) -> None:
+async def test_a_full_disk_refuses_proposals_until_space_is_freed(sim_bench: Bench) -> None:
     machine = ListMachine()
     node = await sim_bench.started(machine)
     await node.propose(b"before")
@@ -438,7 +438,7 @@ async def test_a_full_disk_refuses_and_goes_on_when_there_is_room(sim_bench: Ben
 
 
 @pytest.mark.parametrize("seed", range(12))
-async def test_a_power_cut_among_proposals_loses_nothing_that_was_confirmed(sim_bench: Bench, seed: int) -> None:
+async def test_a_power_loss_during_proposals_loses_no_confirmed_entry(sim_bench: Bench, seed: int) -> None:
     fs = sim_bench.fs
     assert isinstance(fs, SimFileSystem)
     confirmed: list[bytes] = []

@@ -39,7 +39,7 @@ def put(place: Place, name: str, data: bytes) -> str:
     return path
 
 
-def test_appends_go_behind_one_another_and_are_read_by_position(place: Place) -> None:
+def test_appends_are_sequential_and_reads_are_positional(place: Place) -> None:
     file = place.fs.open_append(f"{place.root}/a")
     assert file.size() == 0
     assert file.append([b"one", bytearray(b"two"), memoryview(b"three")]) == 11
@@ -119,7 +119,7 @@ def test_a_closed_file_refuses_everything_and_closes_again(place: Place) -> None
         assert caught.value.errno == errno.EBADF
 
 
-def test_what_is_not_there_is_named(place: Place) -> None:
+def test_the_error_names_the_missing_path(place: Place) -> None:
     nothing = f"{place.root}/nothing"
     for use in (
         lambda: place.fs.open_read(nothing),
@@ -139,7 +139,7 @@ def test_what_is_not_there_is_named(place: Place) -> None:
     assert not place.fs.is_dir(nothing)
 
 
-def test_removing_what_is_not_there_is_fine(place: Place) -> None:
+def test_removing_a_missing_path_succeeds(place: Place) -> None:
     place.fs.unlink(f"{place.root}/nothing")
     place.fs.unlink(f"{place.root}/no/folder")
     place.fs.remove_tree(f"{place.root}/nothing")
@@ -175,7 +175,7 @@ def test_rename_replaces_a_file(place: Place) -> None:
     assert place.fs.list_dir(place.root) == ["old"]
 
 
-def test_rename_moves_a_directory_with_what_is_in_it(place: Place) -> None:
+def test_rename_moves_a_directory_with_its_contents(place: Place) -> None:
     place.fs.make_dirs(f"{place.root}/t-0")
     place.fs.make_dirs(f"{place.root}/aside")
     put(place, "t-0/a", b"1")
@@ -276,7 +276,7 @@ def test_the_boot_identity_stays_within_one_boot(place: Place) -> None:
     assert place.fs.boot_identity(place.root) == first
 
 
-def test_reserved_bytes_take_their_room(place: Place) -> None:
+def test_reserved_bytes_use_disk_space(place: Place) -> None:
     path = f"{place.root}/reserved"
     place.fs.reserve(path, 100_000)
     assert place.fs.file_size(path) == 100_000

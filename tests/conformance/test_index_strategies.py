@@ -58,7 +58,7 @@ def rebuilt(segment: Segment, config: TopicConfig) -> tuple[bytes, bytes]:
     return segment.built_index(index_choice(config, 0)).raw()
 
 
-def test_the_tag_says_what_was_chosen(name: str) -> None:
+def test_the_tag_names_the_chosen_strategy(name: str) -> None:
     tag, _ = index_choice(settings(name), 0)
     assert tag and tag.isascii() and len(tag) <= MAX_TAG
     others = {index_choice(settings(other), 0)[0] for other in INDEX_STRATEGIES.names() if other != name}
@@ -119,7 +119,7 @@ def test_another_strategy_and_back(log: Log, name: str) -> None:
     assert entries(log)[:-1] == before
 
 
-def test_times_that_do_not_rise_and_large_batches(name: str, tmp_path: Path) -> None:
+def test_non_monotonic_timestamps_and_large_batches(name: str, tmp_path: Path) -> None:
     """A strategy may leave gaps, a look-up may not miss."""
     log = new_log(tmp_path, settings(name))
     for i in range(60):

@@ -91,7 +91,7 @@ def until_healthy(deployed: Deployed) -> subprocess.CompletedProcess[bytes]:
     return done
 
 
-async def test_it_serves_and_is_made_only_once(deployed: Deployed) -> None:
+async def test_the_cluster_serves_and_is_initialized_only_once(deployed: Deployed) -> None:
     async with deployed.cluster():
         pass
     found = until_healthy(deployed)
@@ -128,14 +128,14 @@ def test_the_ca_key_is_kept_private(deployed: Deployed) -> None:
     assert deployed.client_file.with_name("authority.key").stat().st_mode & 0o777 == 0o600
 
 
-async def test_a_broker_has_no_rights_and_writes_nowhere_else(deployed: Deployed) -> None:
+async def test_a_broker_is_unprivileged_and_writes_only_to_its_volume(deployed: Deployed) -> None:
     async with deployed.cluster() as cluster:
         code, output = cluster.container(1).exec_run(["python3", "-c", LOOK])
     assert (code, json.loads(output)) == (0, ["10001", 0, "1", "Read-only file system"])
 
 
 @pytest.mark.parametrize("faults", [("killed", "paused"), ("disconnected", "restarted")], ids="-".join)
-async def test_the_demos_job_while_containers_are(
+async def test_the_demo_job_survives_container_faults(
     faults: tuple[str, str], deployed: Deployed, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """The first while it produces, the second while it consumes."""
@@ -167,7 +167,7 @@ async def test_the_testcontainers_class(monkeypatch: pytest.MonkeyPatch) -> None
     assert (record.partition, record.key, record.value) == (1, b"k", b"v")
 
 
-async def test_all_stop_in_order_with_one_missing(deployed: Deployed) -> None:
+async def test_graceful_shutdown_with_one_broker_missing(deployed: Deployed) -> None:
     """The name of a stopped container is asked for in vain: that held up the stop of the others until they were
     killed."""
     async with deployed.cluster() as cluster:

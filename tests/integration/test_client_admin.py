@@ -36,12 +36,12 @@ def ends(found: list[c.PartitionDescription]) -> list[tuple[int, int | None, int
     return [(state.partition, state.leader, state.high_watermark) for state in found]
 
 
-async def test_each_partition_is_told_by_its_leader(pair: tuple[FakeBroker, FakeBroker], client: Client) -> None:
+async def test_each_partition_is_described_by_its_leader(pair: tuple[FakeBroker, FakeBroker], client: Client) -> None:
     found = await client.admin.describe_partitions(["t"])
     assert ends(found) == [(0, 1, 0), (1, 2, 0), (2, None, -1)]
 
 
-async def test_a_leader_that_does_not_answer(pair: tuple[FakeBroker, FakeBroker]) -> None:
+async def test_a_leader_that_does_not_respond(pair: tuple[FakeBroker, FakeBroker]) -> None:
     first, second = pair
     async with flyq.connect(first.address, request_timeout_ms=300) as client:
         await client._open_cluster().connection(1)
@@ -54,7 +54,9 @@ async def test_a_leader_that_does_not_answer(pair: tuple[FakeBroker, FakeBroker]
         assert {log.broker_id for log in await client.admin.describe_logs(["t"], raise_errors=False)} == {1}
 
 
-async def test_an_older_answer_of_a_leader_counts_less(pair: tuple[FakeBroker, FakeBroker], client: Client) -> None:
+async def test_an_outdated_leader_response_has_lower_priority(
+    pair: tuple[FakeBroker, FakeBroker], client: Client
+) -> None:
     """A leader that has been followed by another has not heard of it yet."""
     first, second = pair
 
@@ -91,7 +93,7 @@ async def test_elections(pair: tuple[FakeBroker, FakeBroker], client: Client) ->
         await client.admin.elect_leaders([TopicPartition("t", 9)])
 
 
-async def test_recovery_names_what_was_looked_at_and_is_sent_once(
+async def test_recovery_names_the_inspected_state_and_is_sent_once(
     pair: tuple[FakeBroker, FakeBroker], client: Client
 ) -> None:
     first, _ = pair
@@ -115,7 +117,7 @@ async def test_configurations_of_the_cluster(pair: tuple[FakeBroker, FakeBroker]
     assert (sent.remove_configs, sent.expected) == (["x"], {"x": None})
 
 
-async def test_raft_is_asked_of_every_broker(pair: tuple[FakeBroker, FakeBroker]) -> None:
+async def test_raft_state_is_requested_from_every_broker(pair: tuple[FakeBroker, FakeBroker]) -> None:
     first, second = pair
     answer = c.DescribeRaftResponse(1, "leader", 3, 1, 10, 10)
     first.always[apis.DESCRIBE_RAFT.name] = lambda *_: (answer, ())
@@ -126,7 +128,7 @@ async def test_raft_is_asked_of_every_broker(pair: tuple[FakeBroker, FakeBroker]
     assert isinstance(found[2], e.RequestTimedOut)
 
 
-async def test_a_transfer_is_asked_of_the_leader(pair: tuple[FakeBroker, FakeBroker], client: Client) -> None:
+async def test_a_transfer_request_goes_to_the_leader(pair: tuple[FakeBroker, FakeBroker], client: Client) -> None:
     first, second = pair
     first.always[apis.TRANSFER_RAFT.name] = lambda *_: (c.TransferRaftResponse(1, 2), ())
     assert (await client.admin.transfer_raft(2)).leader == 2

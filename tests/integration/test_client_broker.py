@@ -42,7 +42,7 @@ async def read_all(client: Client, topic: str, count: int) -> list[flyq.Consumer
 
 @pytest.mark.parametrize("codec", ["none", "gzip", "zstd", "lz4", "snappy"])
 @pytest.mark.parametrize("policy", ["os", "group"])
-async def test_what_goes_in_comes_out(client: Client, codec: str, policy: str) -> None:
+async def test_round_trip(client: Client, codec: str, policy: str) -> None:
     await client.admin.create_topics({"t": {"num_partitions": 3, "configs": {"flush.policy": policy}}})
     records = [(b"key-%d" % (i % 17), b"value-%d" % i if i % 5 else None) for i in range(3000)]
     async with client.producer(compression=codec, batch_size=8192) as producer:
@@ -129,7 +129,7 @@ async def test_administering(client: Client) -> None:
     assert [t.name for t in await admin.list_topics()] == ["u"]
 
 
-async def test_changing_a_topic_disturbs_no_producer(client: Client) -> None:
+async def test_changing_a_topic_does_not_affect_producers(client: Client) -> None:
     await client.admin.create_topics(["t"])
     async with client.producer(linger_ms=20) as producer:
         await producer.send_and_wait("t", b"0")
@@ -140,7 +140,7 @@ async def test_changing_a_topic_disturbs_no_producer(client: Client) -> None:
         assert [(await d).offset for d in deliveries] == list(range(1, 6))
 
 
-async def test_a_topic_deleted_and_made_again_is_another(client: Client) -> None:
+async def test_a_recreated_topic_is_a_different_topic(client: Client) -> None:
     await client.admin.create_topics(["t"])
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"old")
@@ -177,7 +177,7 @@ async def test_a_restarted_broker_is_found_again(tmp_path: Path, clean: bool) ->
         await broker.stop()
 
 
-async def test_records_larger_than_the_topic_takes(client: Client) -> None:
+async def test_records_larger_than_the_topic_limit(client: Client) -> None:
     await client.admin.create_topics({"t": {"configs": {"max.message.bytes": 2048}}})
     async with client.producer() as producer:
         results = await producer.send_many("t", [b"small", bytes(4000), b"small too"])
@@ -185,7 +185,7 @@ async def test_records_larger_than_the_topic_takes(client: Client) -> None:
     assert [r.value for r in await read_all(client, "t", 2)] == [b"small", b"small too"]
 
 
-async def test_what_is_too_long_is_refused_by_itself_and_by_its_name(client: Client) -> None:
+async def test_an_oversized_item_is_refused_individually_and_by_name(client: Client) -> None:
     """Such a name refused the whole call, and such a value did not say of which setting it was."""
     admin, long = client.admin, "x" * 5_000
     found = await admin.create_topics(["x" * 256, long, "fine"], raise_errors=False)

@@ -41,14 +41,14 @@ def nobody() -> str:
 # -- reaching a cluster -----------------------------------------------------------------------------------
 
 
-async def test_one_address_that_answers_is_enough(broker: FakeBroker, nobody: str) -> None:
+async def test_one_reachable_address_is_enough(broker: FakeBroker, nobody: str) -> None:
     for bootstrap in (f"{nobody},{broker.address}", [nobody, broker.address], [broker.address, nobody]):
         async with flyq.connect(bootstrap) as client:
             assert (await client.admin.describe_cluster()).cluster_id == "fake"
     assert len(broker.connections) <= 1, "a broker has one connection"
 
 
-async def test_unreachable_names_every_address_and_what_came_back(nobody: str) -> None:
+async def test_unreachable_names_every_address_and_its_error(nobody: str) -> None:
     async with FakeBroker() as http, FakeBroker() as silent:
         http.handshake = b"HTTP/1.1 404 Not Found\r\n\r\n"
         silent.script(apis.API_VERSIONS, HANG)
@@ -62,7 +62,7 @@ async def test_unreachable_names_every_address_and_what_came_back(nobody: str) -
     assert len(caught.value.details["tried"]) == 3
 
 
-async def test_an_older_broker_is_told_from_a_broken_one(broker: FakeBroker) -> None:
+async def test_an_older_broker_is_distinguished_from_a_broken_one(broker: FakeBroker) -> None:
     broker.missing_apis = {apis.FETCH.key}
     with pytest.raises(e.BrokerUnreachable, match="does not support version 1 of fetch"):
         async with flyq.connect(broker.address):
@@ -102,7 +102,7 @@ async def test_connecting_is_single_flight(broker: FakeBroker) -> None:
         assert len(set(map(id, found))) == 1 and len(broker.seen(apis.API_VERSIONS)) == before + 1
 
 
-async def test_refreshing_is_single_flight_and_newer_than_the_question(broker: FakeBroker, client: Client) -> None:
+async def test_refreshing_is_single_flight_and_newer_than_the_request(broker: FakeBroker, client: Client) -> None:
     cluster = client._open_cluster()
     before = len(broker.seen(apis.METADATA))
     await asyncio.gather(*(cluster.refresh([f"topic-{i}"]) for i in range(20)))
@@ -117,7 +117,7 @@ async def test_refreshing_is_single_flight_and_newer_than_the_question(broker: F
     assert [r.topics for r in broker.seen(apis.METADATA)[before:]] == [["a"], ["b"]]
 
 
-async def test_a_stale_broker_is_passed_over(broker: FakeBroker, client: Client) -> None:
+async def test_a_stale_broker_is_skipped(broker: FakeBroker, client: Client) -> None:
     """C1: metadata never goes back; another broker is asked instead."""
     async with FakeBroker(2, beside=broker) as second:
         broker.index = second.index = 20
@@ -162,7 +162,7 @@ async def test_closing_leaves_no_task_behind(broker: FakeBroker) -> None:
     assert not left
 
 
-async def test_a_hook_sees_the_connection_come_and_go(broker: FakeBroker) -> None:
+async def test_a_hook_sees_connects_and_disconnects(broker: FakeBroker) -> None:
     events = Events()
     async with flyq.connect(broker.address, on_state=events):
         broker.drop_connections()
@@ -200,7 +200,7 @@ async def test_topics(broker: FakeBroker, client: Client) -> None:
     assert (await admin.describe_topics(["b"], raise_errors=False))["b"].error == e.UnknownTopic.code
 
 
-async def test_long_lists_come_in_pages(broker: FakeBroker, client: Client) -> None:
+async def test_long_lists_are_paginated(broker: FakeBroker, client: Client) -> None:
     for i in range(250):
         broker.add_topic(f"many-{i:03}")
     names = [t.name for t in await client.admin.list_topics()]
@@ -230,12 +230,12 @@ async def test_cluster_and_partitions(broker: FakeBroker, client: Client) -> Non
     [{"a": {"partitions": 5}}, {"a": {"num_partitions": "5"}}, "orders"],
     ids=["unknown key", "no number", "text"],
 )
-async def test_wrong_arguments_say_what_is_wrong(client: Client, topics: Any) -> None:
+async def test_wrong_arguments_get_clear_errors(client: Client, topics: Any) -> None:
     with pytest.raises(e.UsageError):
         await client.admin.create_topics(topics)
 
 
-async def test_questions_are_repeated_and_changes_are_not(broker: FakeBroker, client: Client) -> None:
+async def test_reads_are_retried_and_changes_are_not(broker: FakeBroker, client: Client) -> None:
     broker.script(apis.DESCRIBE_TOPICS, DROP, e.BrokerBusy())
     assert list(await client.admin.describe_topics(["t"])) == ["t"]
     broker.script(apis.CREATE_TOPICS, DROP)
@@ -244,7 +244,7 @@ async def test_questions_are_repeated_and_changes_are_not(broker: FakeBroker, cl
     assert "x" not in broker.topics
 
 
-async def test_partitions_are_asked_of_their_leaders(broker: FakeBroker, client: Client) -> None:
+async def test_partition_requests_go_to_their_leaders(broker: FakeBroker, client: Client) -> None:
     async with FakeBroker(2, beside=broker) as second:
         broker.index = second.index = 20
         broker.topics["t"].logs[1].leader = 2

@@ -124,7 +124,7 @@ async def test_the_ways_of_reading_can_be_mixed(broker: FakeBroker, client: Clie
     assert offsets == list(range(60))
 
 
-async def test_what_was_handed_out_is_the_users(broker: FakeBroker, client: Client) -> None:
+async def test_returned_records_belong_to_the_caller(broker: FakeBroker, client: Client) -> None:
     fill(log_of(broker), 20)
     async with client.consumer("t", auto_offset_reset="earliest") as consumer:
         records = (await consumer.getmany(timeout_ms=5000, max_records=10))[T0]
@@ -152,7 +152,7 @@ async def test_empty_reads_are_empty(broker: FakeBroker, client: Client) -> None
         assert await consumer.getmany() == {}
 
 
-async def test_batches_do_not_wait_for_more_than_they_are_told(broker: FakeBroker, client: Client) -> None:
+async def test_batches_wait_no_longer_than_requested(broker: FakeBroker, client: Client) -> None:
     fill(log_of(broker), 15)
     loop = asyncio.get_running_loop()
     async with client.consumer("t", auto_offset_reset="earliest") as consumer:
@@ -177,7 +177,7 @@ async def test_many_partitions_share_a_fetch_and_take_turns(broker: FakeBroker, 
     assert len({r.partition for r in records[:200]}) == 20
 
 
-async def test_the_next_fetch_is_on_its_way_while_the_user_works(broker: FakeBroker, client: Client) -> None:
+async def test_the_next_fetch_is_in_flight_while_the_user_works(broker: FakeBroker, client: Client) -> None:
     fill(log_of(broker), 20)
     async with client.consumer("t", auto_offset_reset="earliest") as consumer:
         await consumer.getone()
@@ -339,7 +339,7 @@ async def test_pausing_in_the_middle_of_an_iteration(broker: FakeBroker, client:
     assert seen == list(range(10))
 
 
-async def test_an_iteration_inside_an_iteration_hands_nothing_out_twice(broker: FakeBroker, client: Client) -> None:
+async def test_an_iteration_inside_an_iteration_returns_no_record_twice(broker: FakeBroker, client: Client) -> None:
     fill(log_of(broker), 20)
     seen = []
     async with client.consumer("t", auto_offset_reset="earliest") as consumer:
@@ -352,7 +352,7 @@ async def test_an_iteration_inside_an_iteration_hands_nothing_out_twice(broker: 
     assert seen == list(range(20))
 
 
-async def test_a_pause_during_a_look_up_lets_it_end(broker: FakeBroker, client: Client) -> None:
+async def test_a_pause_during_an_offset_lookup_lets_it_finish(broker: FakeBroker, client: Client) -> None:
     fill(log_of(broker), 20)
     async with client.consumer("t", auto_offset_reset="earliest") as consumer:
         assert len((await consumer.getmany(timeout_ms=5000, max_records=5))[T0]) == 5
@@ -367,7 +367,7 @@ async def test_a_pause_during_a_look_up_lets_it_end(broker: FakeBroker, client: 
         assert [r.offset for r in await take(consumer, 20)] == list(range(20))
 
 
-async def test_a_pause_after_a_look_up_that_came_too_late_keeps_it(broker: FakeBroker) -> None:
+async def test_a_pause_after_a_timed_out_offset_lookup_keeps_its_result(broker: FakeBroker) -> None:
     fill(log_of(broker), 20)
     async with (
         flyq.connect(broker.address, request_timeout_ms=100, retry_backoff_ms=1) as client,
@@ -382,7 +382,7 @@ async def test_a_pause_after_a_look_up_that_came_too_late_keeps_it(broker: FakeB
         assert [r.offset for r in await take(consumer, 20)] == list(range(20))
 
 
-async def test_a_pause_does_not_hide_what_the_user_must_be_told(broker: FakeBroker, client: Client) -> None:
+async def test_a_pause_does_not_hide_errors(broker: FakeBroker, client: Client) -> None:
     fill(log_of(broker), 20)
     async with client.consumer("t", auto_offset_reset="none", fetch_max_wait_ms=10) as consumer:
         consumer.seek(T0, 0)
@@ -532,7 +532,7 @@ async def test_damage_in_one_partition_leaves_the_others(broker: FakeBroker, cli
         assert found == list(range(10)) and errors <= 1
 
 
-async def test_a_bomb_costs_no_memory(broker: FakeBroker, client: Client) -> None:
+async def test_a_decompression_bomb_costs_no_memory(broker: FakeBroker, client: Client) -> None:
     bad = bytearray()
     bomb(bad)
     log_of(broker).append(bytes(bad))
@@ -547,7 +547,7 @@ async def test_a_bomb_costs_no_memory(broker: FakeBroker, client: Client) -> Non
             tracemalloc.stop()
 
 
-async def test_a_cut_off_answer_is_damage_not_silence(broker: FakeBroker, client: Client) -> None:
+async def test_a_truncated_response_is_reported_as_damage(broker: FakeBroker, client: Client) -> None:
     fill(log_of(broker), 10)
     data = log_of(broker).batches[0][1][:-3]
 
@@ -596,7 +596,7 @@ def refuse(error: e.FlyqError) -> Any:
      lambda *_: (m.FetchResponse([]), ())],
     ids=["closed", "not leader", "fenced", "offline", "busy", "does not fit"],
 )  # fmt: skip
-async def test_what_may_pass_is_retried_and_told_once(
+async def test_transient_errors_are_retried_and_reported_once(
     broker: FakeBroker, client: Client, events: Events, action: Any
 ) -> None:
     fill(log_of(broker), 10)
@@ -606,7 +606,7 @@ async def test_what_may_pass_is_retried_and_told_once(
     assert len(events.of("fetch_failed")) == 1 and len(events.of("fetch_recovered")) == 1
 
 
-async def test_a_timer_need_not_tell_its_time(
+async def test_a_timer_handle_without_when_is_supported(
     broker: FakeBroker, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """uvloop gives a plain handle, without `when`, for a time that is almost there."""
@@ -641,7 +641,7 @@ async def test_a_consumer_is_never_silent_after_a_restart(broker: FakeBroker, cl
         await events.wait_for("fetch_recovered")
 
 
-async def test_a_silent_broker_is_left(broker: FakeBroker, events: Events) -> None:
+async def test_a_silent_broker_is_disconnected(broker: FakeBroker, events: Events) -> None:
     fill(log_of(broker), 10)
     broker.script(apis.FETCH, HANG)
     async with (
@@ -668,7 +668,7 @@ async def test_a_moved_leader_is_followed(broker: FakeBroker, client: Client) ->
 
 
 @pytest.mark.parametrize(("policy", "offset"), [("earliest", 5), ("latest", 20)])
-async def test_an_offset_that_is_gone_meets_the_policy(
+async def test_an_out_of_range_offset_applies_the_reset_policy(
     broker: FakeBroker, client: Client, events: Events, policy: str, offset: int
 ) -> None:
     fill(log_of(broker), 20)
@@ -680,7 +680,7 @@ async def test_an_offset_that_is_gone_meets_the_policy(
         assert events.of("offset_reset")[0].facts == {"old": 1, "topic": "t", "partition": 0}
 
 
-async def test_an_offset_that_is_gone_without_a_policy_is_the_users(broker: FakeBroker, client: Client) -> None:
+async def test_an_out_of_range_offset_without_a_reset_policy_raises(broker: FakeBroker, client: Client) -> None:
     fill(log_of(broker), 20)
     async with client.consumer("t", auto_offset_reset="none") as consumer:
         consumer.seek(T0, 21)
@@ -691,7 +691,7 @@ async def test_an_offset_that_is_gone_without_a_policy_is_the_users(broker: Fake
 
 
 @pytest.mark.parametrize("policy", ["earliest", "none"])
-async def test_what_was_received_comes_before_a_gap(
+async def test_received_records_are_returned_before_a_gap(
     broker: FakeBroker, client: Client, events: Events, policy: str
 ) -> None:
     """Retention overtakes a reader: what he has received he gets, and only then the policy counts."""
@@ -720,7 +720,7 @@ async def test_what_was_received_comes_before_a_gap(
     assert event.facts["old"] == 20 and "offset 20 is out of range" in event.message
 
 
-async def test_a_topic_that_goes_is_told(broker: FakeBroker, client: Client) -> None:
+async def test_a_deleted_topic_is_reported(broker: FakeBroker, client: Client) -> None:
     async with client.consumer("t", fetch_max_wait_ms=10) as consumer:
         del broker.topics["t"]
         with pytest.raises(e.UnknownTopic):
@@ -728,7 +728,7 @@ async def test_a_topic_that_goes_is_told(broker: FakeBroker, client: Client) -> 
                 await consumer.getone()
 
 
-async def test_a_topic_that_was_gone_is_read_soon_after_it_is_made_again(broker: FakeBroker, client: Client) -> None:
+async def test_a_deleted_topic_is_read_soon_after_it_is_recreated(broker: FakeBroker, client: Client) -> None:
     """Not after metadata_max_age_ms, which is a minute."""
     fill(log_of(broker), 5)
     async with client.consumer("t", auto_offset_reset="earliest", fetch_max_wait_ms=10) as consumer:
@@ -760,7 +760,7 @@ async def test_without_a_policy_and_without_a_position_reading_is_an_error(broke
             assert (await consumer.getone()).offset == 2
 
 
-async def test_a_topic_made_again_is_read_from_its_start(broker: FakeBroker, client: Client, events: Events) -> None:
+async def test_a_recreated_topic_is_read_from_its_start(broker: FakeBroker, client: Client, events: Events) -> None:
     fill(log_of(broker), 20)
     async with client.consumer("t", auto_offset_reset="earliest", fetch_max_wait_ms=10) as consumer:
         await take(consumer, 20)
@@ -769,7 +769,7 @@ async def test_a_topic_made_again_is_read_from_its_start(broker: FakeBroker, cli
     assert "recreated" in events.of("offset_reset")[0].message
 
 
-async def test_a_topic_made_again_inside_a_batch_is_read_from_its_start(
+async def test_a_topic_recreated_inside_a_batch_is_read_from_its_start(
     broker: FakeBroker, client: Client, events: Events
 ) -> None:
     fill(log_of(broker), 40, per_batch=20)
@@ -789,7 +789,7 @@ async def test_a_topic_made_again_inside_a_batch_is_read_from_its_start(
 
 
 @pytest.mark.parametrize("policy", ["latest", "none"])
-async def test_a_look_up_outlives_a_topic_that_is_made_again(broker: FakeBroker, client: Client, policy: str) -> None:
+async def test_an_offset_lookup_survives_topic_recreation(broker: FakeBroker, client: Client, policy: str) -> None:
     """The user has said where to go; the policy is for positions that are lost."""
     fill(log_of(broker), 20)
     old = broker.topics["t"]
@@ -837,7 +837,7 @@ async def test_positions_that_cannot_be_found_yet(broker: FakeBroker, client: Cl
 # -- use and the end --------------------------------------------------------------------------------------
 
 
-async def test_starting_wrongly(broker: FakeBroker, client: Client) -> None:
+async def test_invalid_start_arguments(broker: FakeBroker, client: Client) -> None:
     for alone in ({"group_instance_id": "i"}, {"partition_assignment_strategy": "range"}, {"listener": object()}):
         with pytest.raises(e.UsageError, match="need a group_id"):
             client.consumer("t", **alone)  # type: ignore[arg-type]
@@ -862,7 +862,7 @@ async def test_starting_wrongly(broker: FakeBroker, client: Client) -> None:
             assert [r async for r in consumer.backwards(-1)]
 
 
-async def test_one_task_at_a_time_asks_for_records(broker: FakeBroker, client: Client) -> None:
+async def test_one_task_at_a_time_reads_records(broker: FakeBroker, client: Client) -> None:
     async with client.consumer("t") as consumer:
         waiting = asyncio.ensure_future(consumer.getone())
         await asyncio.sleep(0.01)
@@ -918,7 +918,7 @@ async def test_a_cancelled_read_takes_nothing_from_a_compacted_batch(broker: Fak
         assert [r.offset for r in await take(consumer, 2)] == [4, 6]
 
 
-async def test_a_cancelled_read_takes_nothing_from_what_was_paused(broker: FakeBroker, client: Client) -> None:
+async def test_a_cancelled_read_takes_nothing_from_a_paused_partition(broker: FakeBroker, client: Client) -> None:
     fill(log_of(broker), 5)
     async with client.consumer("t", auto_offset_reset="earliest") as consumer:
         task = await gather_and_wait(broker, consumer, 5)
@@ -942,7 +942,7 @@ async def test_a_cancelled_read_does_not_undo_a_seek(broker: FakeBroker, client:
 
 
 @pytest.mark.parametrize("look_up", [False, True])
-async def test_a_seek_while_a_call_gathers(broker: FakeBroker, client: Client, look_up: bool) -> None:
+async def test_a_seek_while_a_call_collects_records(broker: FakeBroker, client: Client, look_up: bool) -> None:
     """What it has gathered before is not handed out. A second call, which is refused, changes nothing of that."""
     fill(log_of(broker), 5)
     async with client.consumer("t", auto_offset_reset="earliest") as consumer:
@@ -1007,7 +1007,7 @@ async def test_a_cancelled_block_ends_at_once(broker: FakeBroker) -> None:
     assert loop.time() - began < HANG_SECONDS
 
 
-async def test_idle_polling_grows_nothing(broker: FakeBroker, client: Client) -> None:
+async def test_idle_polling_does_not_grow_memory(broker: FakeBroker, client: Client) -> None:
     async with client.consumer("t", fetch_max_wait_ms=1) as consumer:
 
         async def poll(times: int) -> None:

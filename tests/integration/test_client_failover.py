@@ -117,7 +117,7 @@ async def test_a_hint_is_followed_at_once(cluster: FakeCluster) -> None:
 
 
 @pytest.mark.parametrize("how", ["pause", "cut"])
-async def test_a_leader_that_keeps_silent_is_not_waited_for(cluster: FakeCluster, how: str) -> None:
+async def test_a_silent_leader_is_not_waited_for(cluster: FakeCluster, how: str) -> None:
     """Its request is given up as soon as another broker says that it leads no more, long before its own timeout."""
     settings = SETTINGS | {"request_timeout_ms": 60_000}
     async with flyq.connect(cluster.bootstrap, **settings) as client, client.producer() as producer:
@@ -135,7 +135,7 @@ async def test_a_leader_that_keeps_silent_is_not_waited_for(cluster: FakeCluster
     assert cluster.values(0) == [b"a", b"b", b"c"]
 
 
-async def test_what_waits_behind_a_request_without_answer_is_let_go(cluster: FakeCluster) -> None:
+async def test_requests_queued_behind_one_without_a_response_are_released(cluster: FakeCluster) -> None:
     """It waited for the request's timeout, though another broker led by then: also a topic that nobody asked about."""
     cluster.add_topic("behind", 3)
     settings = SETTINGS | {"request_timeout_ms": 60_000}
@@ -155,7 +155,7 @@ async def test_what_waits_behind_a_request_without_answer_is_let_go(cluster: Fak
             assert [(await first).offset, (await behind).offset] == [1, 1]
 
 
-async def test_a_connection_that_is_not_taken_is_not_waited_for(cluster: FakeCluster) -> None:
+async def test_a_connection_that_is_not_accepted_is_not_waited_for(cluster: FakeCluster) -> None:
     """SIGSTOP before anything is connected: the kernel takes the connection, nobody greets."""
     settings = SETTINGS | {"request_timeout_ms": 60_000, "connect_timeout_ms": 60_000}
     async with flyq.connect([cluster.brokers[2].address], **settings) as client, client.producer() as producer:
@@ -168,7 +168,7 @@ async def test_a_connection_that_is_not_taken_is_not_waited_for(cluster: FakeClu
         assert (await asyncio.wait_for(sent, 5)).offset == 0
 
 
-async def test_a_consumer_leaves_a_leader_that_keeps_silent(cluster: FakeCluster) -> None:
+async def test_a_consumer_leaves_a_silent_leader(cluster: FakeCluster) -> None:
     settings = SETTINGS | {"request_timeout_ms": 60_000}
     async with flyq.connect(cluster.bootstrap, **settings) as client, client.producer() as producer:
         watch = client._open_cluster().watch
@@ -184,7 +184,7 @@ async def test_a_consumer_leaves_a_leader_that_keeps_silent(cluster: FakeCluster
             assert (await asyncio.wait_for(consumer.getone(), 5)).value == b"b"
 
 
-async def test_a_leader_without_lease_makes_the_consumer_ask_others(cluster: FakeCluster) -> None:
+async def test_a_leader_without_lease_makes_the_consumer_query_other_brokers(cluster: FakeCluster) -> None:
     """L9: a cut-off leader answers fetches with what it had, and says that it has no lease."""
     async with flyq.connect(cluster.bootstrap, **SETTINGS) as client, client.producer() as producer:
         tp = TopicPartition("t", 0)
@@ -200,7 +200,7 @@ async def test_a_leader_without_lease_makes_the_consumer_ask_others(cluster: Fak
             assert consumer.high_watermark(tp) == 2
 
 
-async def test_offsets_are_asked_of_the_next_leader(cluster: FakeCluster, client: Client) -> None:
+async def test_offsets_are_requested_from_the_next_leader(cluster: FakeCluster, client: Client) -> None:
     tps = {TopicPartition("t", n): "latest" for n in range(3)}
     assert len(await client.admin.list_offsets(tps)) == 3
     cluster.pause(1)
@@ -211,7 +211,7 @@ async def test_offsets_are_asked_of_the_next_leader(cluster: FakeCluster, client
 
 
 @pytest.mark.parametrize("how", ["kill", "pause"])
-async def test_metadata_never_stays_with_a_broker_that_is_gone(cluster: FakeCluster, how: str) -> None:
+async def test_metadata_requests_move_away_from_a_dead_broker(cluster: FakeCluster, how: str) -> None:
     """Whichever it is that the client is connected to, it asks the others in turn."""
     async with flyq.connect(cluster.bootstrap, **SETTINGS) as client:
         inner = client._open_cluster()
@@ -230,7 +230,7 @@ async def test_metadata_never_stays_with_a_broker_that_is_gone(cluster: FakeClus
         assert (await asyncio.wait_for(client.admin.describe_cluster(), HANG_SECONDS)).cluster_id == "fake"
 
 
-async def test_a_new_producer_gets_its_id_from_a_broker_that_answers(cluster: FakeCluster, client: Client) -> None:
+async def test_a_new_producer_gets_its_id_from_a_broker_that_responds(cluster: FakeCluster, client: Client) -> None:
     for broker_id in cluster.brokers:
         await client._open_cluster().connection(broker_id)
     cluster.brokers[1].script(apis.INIT_PRODUCER_ID, HANG)
@@ -261,7 +261,7 @@ async def test_a_change_goes_to_another_broker_when_the_controller_takes_no_requ
         assert not cluster.brokers[1].seen(apis.CREATE_TOPICS)
 
 
-async def test_no_leader_says_why(cluster: FakeCluster) -> None:
+async def test_a_missing_leader_error_names_the_reason(cluster: FakeCluster) -> None:
     async with flyq.connect(cluster.bootstrap, **SETTINGS) as client:
         cluster.lead(0, 0)
         async with client.producer(delivery_timeout_ms=300) as producer:
@@ -275,7 +275,7 @@ async def test_no_leader_says_why(cluster: FakeCluster) -> None:
     [e.LeaseExpired, e.NotEnoughReplicas, e.NotReady, e.NotAvailable, e.PartitionOffline, e.BrokerShuttingDown,
      e.StorageFull],
 )  # fmt: skip
-async def test_what_passes_is_tried_again(cluster: FakeCluster, client: Client, error: type[FlyqError]) -> None:
+async def test_transient_errors_are_retried(cluster: FakeCluster, client: Client, error: type[FlyqError]) -> None:
     tp = TopicPartition("t", 0)
     cluster.brokers[1].script(apis.PRODUCE, error(), error(), error())
     async with client.producer() as producer:
@@ -287,7 +287,7 @@ async def test_what_passes_is_tried_again(cluster: FakeCluster, client: Client, 
     assert cluster.values(0) == [b"a"]
 
 
-async def test_what_does_not_pass_in_time_is_told_with_its_reason(cluster: FakeCluster) -> None:
+async def test_a_timeout_reports_the_last_transient_error(cluster: FakeCluster) -> None:
     """The time is over between two attempts: during one the outcome would be unknown."""
     settings = {**SETTINGS, "retry_backoff_ms": 60_000, "retry_backoff_max_ms": 60_000}
     cluster.brokers[1].always[apis.PRODUCE.name] = lambda *_: _raise(e.NotEnoughReplicas("1 of 2 are in sync"))
@@ -305,7 +305,7 @@ def _raise(error: FlyqError) -> Any:
 
 
 @pytest.mark.parametrize(("acks", "idempotent", "copies"), [("all", True, 1), ("all", False, 2), (1, False, 2)])
-async def test_an_answer_lost_in_a_failover(cluster: FakeCluster, acks: Any, idempotent: bool, copies: int) -> None:
+async def test_a_response_lost_in_a_failover(cluster: FakeCluster, acks: Any, idempotent: bool, copies: int) -> None:
     """P5: with numbers once, without perhaps twice; then it is told."""
     events = Events()
     async with (
@@ -323,7 +323,7 @@ async def test_an_answer_lost_in_a_failover(cluster: FakeCluster, acks: Any, ide
     assert len(events.of("possible_duplicate")) == copies - 1
 
 
-async def test_what_is_given_up_without_an_answer_is_told(cluster: FakeCluster) -> None:
+async def test_a_send_abandoned_without_a_response_is_reported(cluster: FakeCluster) -> None:
     """P5: the outcome is unknown, the client says so, and what comes later is not stopped by it."""
     events = Events()
     async with (
@@ -345,7 +345,7 @@ async def test_what_is_given_up_without_an_answer_is_told(cluster: FakeCluster) 
     assert cluster.values(0) == [b"a", b"b", b"c"]
 
 
-async def test_an_attempt_without_acknowledgement_is_the_only_one(cluster: FakeCluster) -> None:
+async def test_acks_0_is_never_retried(cluster: FakeCluster) -> None:
     """acks=0: a leader that is gone takes along what was on its way; nothing comes twice."""
     async with flyq.connect(cluster.bootstrap, **SETTINGS) as client, client.producer(acks=0) as producer:
         await producer.send_and_wait("t", b"a", partition=0)
@@ -373,7 +373,7 @@ async def test_a_new_producer_does_not_know_what_an_old_one_sent(cluster: FakeCl
     assert cluster.values(0) == [b"a", b"a"]
 
 
-async def test_reconnecting_makes_no_noise(cluster: FakeCluster, caplog: pytest.LogCaptureFixture) -> None:
+async def test_reconnecting_logs_at_most_one_warning(cluster: FakeCluster, caplog: pytest.LogCaptureFixture) -> None:
     """One line when a broker is gone, however often it is tried."""
     with caplog.at_level(logging.WARNING):
         async with flyq.connect(cluster.bootstrap, **SETTINGS) as client, client.producer() as producer:
@@ -388,7 +388,7 @@ async def test_reconnecting_makes_no_noise(cluster: FakeCluster, caplog: pytest.
     assert len(lines) <= 1, lines
 
 
-async def test_damage_found_by_a_broker_is_passed(cluster: FakeCluster, client: Client) -> None:
+async def test_damage_found_by_a_broker_is_skipped(cluster: FakeCluster, client: Client) -> None:
     """The broker says where its log can be read again."""
     async with client.producer() as producer:
         for n in range(10):
@@ -451,7 +451,7 @@ async def test_a_limit_that_was_raised_is_seen(cluster: FakeCluster, client: Cli
             assert (await producer.send_nowait("t", large, partition=0)).offset == 1
 
 
-async def test_a_limit_that_holds_is_asked_for_once_a_second(cluster: FakeCluster, client: Client) -> None:
+async def test_an_unchanged_limit_is_refreshed_once_a_second(cluster: FakeCluster, client: Client) -> None:
     cluster.topics["t"].max_message_bytes = 2_000
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"small", partition=0)
@@ -582,14 +582,14 @@ async def failures(seeds: Iterable[int], rounds: int) -> dict[int, BaseException
     return {seed: result for seed, result in zip(chosen, results, strict=True) if result is not None}
 
 
-async def test_a_storm_loses_duplicates_and_reorders_nothing() -> None:
+async def test_random_faults_lose_duplicate_and_reorder_nothing() -> None:
     """L6, P5, C1, I12, I14 as a client sees them."""
     failed = await failures([1, 2, 3, 4, FIRST, FIRST + 1], 25)
     for seed, error in failed.items():
         raise AssertionError(f"the storms of seeds {[*failed]} failed; this is that of {seed}") from error
 
 
-async def test_the_storm_notices_a_producer_without_numbers(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_random_faults_expose_a_producer_without_idempotence(monkeypatch: pytest.MonkeyPatch) -> None:
     """The check can fail."""
     make = Client.producer
 

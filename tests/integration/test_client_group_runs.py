@@ -128,7 +128,7 @@ async def test_commits_have_no_gaps(broker: FakeBroker, groups: FakeGroups, clie
     assert groups.offsets()[0] == 30
 
 
-async def test_a_stuck_record_bounds_what_is_read(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
+async def test_a_stuck_record_bounds_read_ahead(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
     fill(broker.topics["t"].logs[0], 3_000, per_batch=100)
     started = 0
     stuck = asyncio.Event()
@@ -268,7 +268,7 @@ async def test_sigterm_ends_a_run(broker: FakeBroker, groups: FakeGroups, client
     assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 
 
-async def test_the_end_is_bounded(broker: FakeBroker, groups: FakeGroups) -> None:
+async def test_shutdown_time_is_bounded(broker: FakeBroker, groups: FakeGroups) -> None:
     fill(broker.topics["t"].logs[0], 10)
     began = asyncio.Event()
     cancelled: list[int] = []
@@ -319,7 +319,7 @@ async def test_a_slow_handler_keeps_its_partitions_and_a_hanging_one_loses_them(
         await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_partitions_that_go_take_their_waiting_records_along(
+async def test_revoked_partitions_drop_their_queued_records(
     broker: FakeBroker, groups: FakeGroups, client: Client
 ) -> None:
     """Two members work on the same: nothing is done twice, because nothing goes before it is finished."""
@@ -381,7 +381,7 @@ async def test_a_commit_that_hangs_does_not_stop_the_work(
 # -- offsets that are gone --------------------------------------------------------------------------------------
 
 
-async def test_a_run_that_begins_anew_commits_what_is_done(
+async def test_a_run_that_restarts_commits_handled_records(
     broker: FakeBroker, groups: FakeGroups, client: Client
 ) -> None:
     """Retention has overtaken the group: what is handled after the reset is committed, not where it went on."""
@@ -403,7 +403,7 @@ async def test_a_run_that_begins_anew_commits_what_is_done(
 
 
 @pytest.mark.parametrize("policy", ["earliest", "latest"])
-async def test_a_run_whose_next_offset_is_gone(
+async def test_a_run_whose_next_offset_is_out_of_range(
     broker: FakeBroker, groups: FakeGroups, client: Client, events: Events, policy: str
 ) -> None:
     """The place where it goes on counts when what was read before is done, not earlier; the offset that is gone is

@@ -127,7 +127,7 @@ async def test_an_exception_leaves_its_record_uncommitted(
         assert (await again.getone()).offset == 1
 
 
-async def test_aclose_does_not_say_that_the_record_in_hand_is_done(
+async def test_aclose_does_not_commit_the_record_in_progress(
     broker: FakeBroker, groups: FakeGroups, client: Client
 ) -> None:
     fill(broker.topics["t"].logs[0], 3)
@@ -179,7 +179,7 @@ async def test_batches_are_committed_as_they_are(broker: FakeBroker, groups: Fak
     assert groups.offsets() == {0: 7, 1: 7}
 
 
-async def test_a_seek_is_where_the_group_goes_on(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
+async def test_a_seek_sets_where_the_group_resumes(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
     fill(broker.topics["t"].logs[0], 10)
     async with member(client) as consumer:
         for _ in range(8):
@@ -188,7 +188,7 @@ async def test_a_seek_is_where_the_group_goes_on(broker: FakeBroker, groups: Fak
     assert groups.offsets()[0] == 5
 
 
-async def test_a_commit_under_way_does_not_undo_a_seek(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
+async def test_a_commit_in_flight_does_not_undo_a_seek(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
     fill(broker.topics["t"].logs[0], 10)
     async with member(client, auto_commit_interval_ms=60_000) as consumer:
         await consumer.getmany(timeout_ms=5_000)
@@ -202,7 +202,7 @@ async def test_a_commit_under_way_does_not_undo_a_seek(broker: FakeBroker, group
     assert groups.offsets()[0] == 5
 
 
-async def test_a_seek_while_a_call_gathers_moves_the_group(
+async def test_a_seek_while_a_call_collects_records_moves_the_group(
     broker: FakeBroker, groups: FakeGroups, client: Client
 ) -> None:
     for number in (0, 1):
@@ -216,7 +216,7 @@ async def test_a_seek_while_a_call_gathers_moves_the_group(
     assert [groups.offsets()[number] for number in (0, 1)] == [3, 10]
 
 
-async def test_where_a_partition_began_is_committed(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
+async def test_the_start_position_is_committed(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
     """Else `latest` would skip what is written between two owners."""
     fill(broker.topics["t"].logs[0], 10)
     async with member(client, auto_offset_reset="latest") as consumer:
@@ -249,9 +249,7 @@ async def test_a_commit_past_the_end_is_refused(broker: FakeBroker, groups: Fake
 
 
 @pytest.mark.parametrize("gone", ["below the start", "past the end"])
-async def test_where_a_partition_begins_anew_is_committed(
-    broker: FakeBroker, groups: FakeGroups, client: Client, gone: str
-) -> None:
+async def test_a_reset_position_is_committed(broker: FakeBroker, groups: FakeGroups, client: Client, gone: str) -> None:
     """Retention has overtaken the group, or its log was cut: `latest` skips nothing between two owners then either."""
     log = broker.topics["t"].logs[0]
     fill(log, 10)
@@ -268,7 +266,7 @@ async def test_where_a_partition_begins_anew_is_committed(
         assert [(await consumer.getone()).offset for _ in range(3)] == [10, 11, 12]
 
 
-async def test_a_position_that_is_gone_while_records_are_in_hand(
+async def test_a_position_goes_out_of_range_while_records_are_in_progress(
     broker: FakeBroker, groups: FakeGroups, client: Client
 ) -> None:
     """What is in hand is not done because the next record is not there any more."""
@@ -287,7 +285,7 @@ async def test_a_position_that_is_gone_while_records_are_in_hand(
     assert groups.offsets()[0] == 9
 
 
-async def test_a_partition_is_given_back_where_it_begins_anew(
+async def test_a_revoked_partition_is_released_at_its_reset_position(
     broker: FakeBroker, groups: FakeGroups, client: Client, events: Events
 ) -> None:
     """It was asked back while records before the gap were in hand: its next owner goes on where this one was sent."""
@@ -362,7 +360,9 @@ async def test_offsets_of_a_deleted_topic_are_not_committed_for_its_successor(
     assert groups.offsets() == {0: 0, 1: 1}
 
 
-async def test_what_a_call_gathers_is_not_committed(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
+async def test_records_collected_but_not_returned_are_not_committed(
+    broker: FakeBroker, groups: FakeGroups, client: Client
+) -> None:
     fill(broker.topics["t"].logs[0], 10)
     async with member(client) as consumer:
         gathering = asyncio.ensure_future(anext(consumer.batches(timeout_ms=400)))
@@ -375,9 +375,7 @@ async def test_what_a_call_gathers_is_not_committed(broker: FakeBroker, groups: 
     assert groups.offsets()[0] == 10
 
 
-async def test_a_topic_that_is_deleted_is_no_error_of_the_others(
-    broker: FakeBroker, groups: FakeGroups, client: Client
-) -> None:
+async def test_a_deleted_topic_does_not_fail_the_others(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
     broker.add_topic("u", 1).topic_id = groups.metadata.create("u", 1).topic_id
     groups.news()
     async with client.consumer("t", "u", group_id="g", auto_offset_reset="earliest") as consumer:
@@ -395,7 +393,7 @@ async def test_a_topic_that_is_deleted_is_no_error_of_the_others(
         assert (await waiting).partition == 1
 
 
-async def test_o1_lost_answers_and_restless_retries_commit_once(
+async def test_o1_lost_responses_and_retries_commit_once(
     broker: FakeBroker, groups: FakeGroups, client: Client
 ) -> None:
     fill(broker.topics["t"].logs[0], 3)
@@ -467,7 +465,7 @@ async def test_two_members_share_and_one_takes_over(broker: FakeBroker, groups: 
     assert diary.heard[3] == ("revoked", [0, 1, 2, 3])
 
 
-async def test_a_listener_that_ends_as_cancelled_harms_nobody(
+async def test_a_listener_that_ends_as_cancelled_does_not_break_the_consumer(
     broker: FakeBroker, groups: FakeGroups, client: Client
 ) -> None:
     class Odd(flyq.RebalanceListener):
@@ -502,7 +500,7 @@ async def test_a_partition_is_released_after_its_record_is_done(
             assert await second.getmany(timeout_ms=100) == {}, "nothing is handed out twice"
 
 
-async def test_o3_a_lost_session_is_over_here_before_it_is_over_there(
+async def test_o3_the_client_expires_a_lost_session_before_the_coordinator_does(
     broker: FakeBroker, groups: FakeGroups, client: Client, events: Events
 ) -> None:
     fill(broker.topics["t"].logs[0], 20)
@@ -541,7 +539,7 @@ async def test_a_record_held_too_long(broker: FakeBroker, groups: FakeGroups, cl
         assert len(events.of("partitions_lost")) == 1
 
 
-async def test_a_partition_that_may_not_be_handed_out_at_the_last_moment(
+async def test_a_partition_revoked_just_before_its_records_are_returned(
     broker: FakeBroker, groups: FakeGroups, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The thread of heartbeats may hear of it between any two steps of a call."""
@@ -554,7 +552,7 @@ async def test_a_partition_that_may_not_be_handed_out_at_the_last_moment(
         assert (await consumer.getone()).offset == 1
 
 
-async def test_fenced_and_back(broker: FakeBroker, groups: FakeGroups, client: Client, events: Events) -> None:
+async def test_a_fenced_member_rejoins(broker: FakeBroker, groups: FakeGroups, client: Client, events: Events) -> None:
     fill(broker.topics["t"].logs[0], 5)
     async with member(client) as consumer:
         await consumer.getone()
@@ -604,7 +602,7 @@ async def pair(broker: FakeBroker) -> AsyncIterator[FakeGroups]:
         yield made
 
 
-async def test_the_coordinator_moves_and_the_group_lives(broker: FakeBroker, pair: FakeGroups) -> None:
+async def test_the_coordinator_moves_and_the_group_continues(broker: FakeBroker, pair: FakeGroups) -> None:
     events = Events()
     async with connect(broker, on_state=events) as client, member(client) as consumer:
         fill(broker.topics["t"].logs[0], 50, per_batch=1)
@@ -678,7 +676,7 @@ async def test_without_membership_commits_compare_and_set(
             await one.subscribe("t")  # type: ignore[attr-defined]
 
 
-async def test_a_conflict_of_an_automatic_commit_is_told_by_the_next_call(
+async def test_a_conflict_of_an_automatic_commit_is_raised_by_the_next_call(
     broker: FakeBroker, groups: FakeGroups, client: Client
 ) -> None:
     """Though there still are records of a batch; and not lost on a call that has gathered some when it comes."""
@@ -702,7 +700,7 @@ async def test_a_conflict_of_an_automatic_commit_is_told_by_the_next_call(
             await one.getmany()
 
 
-async def test_without_membership_a_lost_answer_is_no_conflict(broker: FakeBroker, groups: FakeGroups) -> None:
+async def test_without_membership_a_lost_response_is_not_a_conflict(broker: FakeBroker, groups: FakeGroups) -> None:
     """The entry that the next commit meets is the consumer's own. That of somebody else still is a conflict."""
     fill(broker.topics["t"].logs[0], 10)
     fill(broker.topics["t"].logs[1], 10)
@@ -742,7 +740,7 @@ async def test_a_commit_that_one_partition_refuses_counts_for_the_others(
     assert groups.offsets(b"s") == {0: 1, 1: 3}
 
 
-async def test_without_membership_by_itself(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
+async def test_automatic_commits_without_membership(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
     fill(broker.topics["t"].logs[0], 10)
     fill(broker.topics["t"].logs[1], 10)
     settings: dict[str, Any] = {"group_id": "s", "auto_offset_reset": "earliest", "auto_commit_interval_ms": 20}
@@ -786,7 +784,7 @@ async def test_closing_is_bounded_whatever_hangs(broker: FakeBroker, groups: Fak
 
 
 @pytest.mark.parametrize("closes", ["consumer", "client"])
-async def test_a_commit_under_way_ends_with_its_consumer(broker: FakeBroker, groups: FakeGroups, closes: str) -> None:
+async def test_a_commit_in_flight_ends_with_its_consumer(broker: FakeBroker, groups: FakeGroups, closes: str) -> None:
     """So does one that waits for its turn behind it."""
     client = flyq.connect(broker.address, close_timeout_ms=100)
     async with client:
@@ -803,7 +801,7 @@ async def test_a_commit_under_way_ends_with_its_consumer(broker: FakeBroker, gro
         assert [type(end) for end in ends] == [e.ClientClosed] * 2
 
 
-async def test_a_group_that_takes_nobody_says_so(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
+async def test_a_refused_join_is_reported(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
     with pytest.raises(e.InvalidConfig, match="nobody"):
         async with member(client, partition_assignment_strategy="nobody"):
             pass
@@ -823,7 +821,7 @@ async def test_a_group_that_takes_nobody_says_so(broker: FakeBroker, groups: Fak
                 pass
 
 
-async def test_the_group_does_not_answer_at_first(
+async def test_the_group_does_not_respond_at_first(
     broker: FakeBroker, groups: FakeGroups, client: Client, events: Events
 ) -> None:
     fill(broker.topics["t"].logs[0], 1)

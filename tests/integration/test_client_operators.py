@@ -50,7 +50,7 @@ async def stand(client: Client, offsets: dict[TopicPartition, int], **options: A
     return await measure_lag(client._open_cluster(), offsets, timeout=2.0, **options)
 
 
-async def test_the_record_at_the_offset_is_the_one_that_waits(
+async def test_lag_uses_the_timestamp_of_the_record_at_the_offset(
     pair: tuple[FakeBroker, FakeBroker], client: Client
 ) -> None:
     logs = pair[0].topics["t"].logs
@@ -69,7 +69,7 @@ async def test_an_offset_that_the_log_does_not_have(pair: tuple[FakeBroker, Fake
     assert (await stand(client, {TPS[0]: 99}))[TPS[0]] == OffsetLag(4, 10, 0)
 
 
-async def test_holes_are_stepped_over(pair: tuple[FakeBroker, FakeBroker], client: Client) -> None:
+async def test_holes_are_skipped(pair: tuple[FakeBroker, FakeBroker], client: Client) -> None:
     log = pair[0].topics["t"].logs[0]
     fill(log, 100)
     log.append(bytes(hole_batch(0, 4, 1)))
@@ -110,7 +110,7 @@ async def test_a_leader_that_is_silent_does_not_hide_the_others(
     assert isinstance(found[TPS[1]], e.RequestTimedOut)
 
 
-async def test_an_answer_may_leave_groups_out(pair: tuple[FakeBroker, FakeBroker], client: Client) -> None:
+async def test_a_response_may_leave_groups_out(pair: tuple[FakeBroker, FakeBroker], client: Client) -> None:
     asked: list[list[bytes]] = []
 
     def answer(message: Any, payload: Any) -> Any:
@@ -128,7 +128,7 @@ async def test_an_answer_may_leave_groups_out(pair: tuple[FakeBroker, FakeBroker
     assert await client.admin._groups.describe([]) == {}
 
 
-async def test_no_group_is_asked_for_ever(pair: tuple[FakeBroker, FakeBroker]) -> None:
+async def test_group_requests_are_not_retried_forever(pair: tuple[FakeBroker, FakeBroker]) -> None:
     for broker in pair:
         broker.script(apis.DESCRIBE_GROUPS, *[lambda *_: (o.DescribeGroupsResponse(), ())] * 50)
     async with flyq.connect(pair[0].address, request_timeout_ms=500) as client:
@@ -147,7 +147,7 @@ def test_resets_fit_their_requests() -> None:
     assert len(request_parts(small)) == 2
 
 
-async def test_a_look_at_brokers_of_which_one_is_down(pair: tuple[FakeBroker, FakeBroker]) -> None:
+async def test_inspecting_brokers_while_one_is_down(pair: tuple[FakeBroker, FakeBroker]) -> None:
     first, second = pair
     async with flyq.connect(first.address, request_timeout_ms=300) as client:
         await client._open_cluster().connection(1)

@@ -91,7 +91,7 @@ async def test_a_header_list_may_be_used_again(broker: FakeBroker, client: Clien
     assert [list(r.headers) for r in stored(broker)] == [[("n", b"%d" % i)] for i in range(4)]
 
 
-async def test_one_await_for_room_one_for_the_result(broker: FakeBroker, client: Client) -> None:
+async def test_one_await_for_buffer_space_and_one_for_the_result(broker: FakeBroker, client: Client) -> None:
     broker.script(apis.PRODUCE, HANG)
     async with client.producer() as producer:
         delivery = await producer.send("t", b"v")
@@ -105,7 +105,7 @@ async def test_one_await_for_room_one_for_the_result(broker: FakeBroker, client:
         assert delivery.done and delivery.result() == await delivery == meta and delivery.exception() is None
 
 
-async def test_a_waiter_that_gives_up_takes_nobody_along(broker: FakeBroker, client: Client) -> None:
+async def test_a_cancelled_waiter_does_not_cancel_others(broker: FakeBroker, client: Client) -> None:
     async with client.producer(linger_ms=50) as producer:
         delivery = await producer.send("t", b"v")
 
@@ -168,7 +168,7 @@ async def test_callbacks(broker: FakeBroker, client: Client) -> None:
         assert seen == [0]
 
 
-async def test_a_callback_that_raises_harms_nobody(
+async def test_a_callback_that_raises_does_not_break_the_producer(
     broker: FakeBroker, client: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The others of its batch and of the request were never told, and nothing more was sent to the partition."""
@@ -209,7 +209,7 @@ async def test_send_many_of_more_than_the_buffer(broker: FakeBroker, client: Cli
     assert [r.value for r in stored(broker)] == values
 
 
-async def test_records_go_by_key_or_where_they_are_told(broker: FakeBroker, client: Client) -> None:
+async def test_records_are_routed_by_key_or_explicit_partition(broker: FakeBroker, client: Client) -> None:
     broker.add_topic("six", 6)
     broker.add_topic("turns", 3, partitioner="round-robin")
     async with client.producer() as producer:
@@ -272,7 +272,7 @@ async def test_order_holds_per_partition_through_refusals(broker: FakeBroker, cl
     assert not events.of("possible_duplicate")
 
 
-async def test_lost_answers_add_copies_that_are_told_and_change_no_order(
+async def test_lost_responses_cause_reported_duplicates_and_keep_order(
     broker: FakeBroker, client: Client, events: Events
 ) -> None:
     """P5: each unknown outcome may add one copy. Nothing is lost, first copies are in order, and no record has more
@@ -295,7 +295,7 @@ async def test_lost_answers_add_copies_that_are_told_and_change_no_order(
 # -- linger and buffer ------------------------------------------------------------------------------------
 
 
-async def test_linger_gathers_company_but_not_for_longer(broker: FakeBroker, client: Client) -> None:
+async def test_linger_batches_records_until_its_deadline(broker: FakeBroker, client: Client) -> None:
     loop = asyncio.get_running_loop()
     async with client.producer(linger_ms=100) as producer:
         await producer.send_and_wait("t", b"warm")
@@ -319,7 +319,7 @@ async def test_linger_holds_while_a_task_keeps_sending(broker: FakeBroker, clien
         await producer.flush()
 
 
-async def test_without_linger_records_gather_while_a_request_is_under_way(broker: FakeBroker, client: Client) -> None:
+async def test_without_linger_records_gather_while_a_request_is_in_flight(broker: FakeBroker, client: Client) -> None:
     async with client.producer() as producer:
         await asyncio.gather(*(producer.send_and_wait("t", b"%d" % i) for i in range(500)))
     assert len(broker.seen(apis.PRODUCE)) < 20
@@ -358,7 +358,7 @@ async def test_back_pressure_by_bytes_first_come_first_served(broker: FakeBroker
     assert order == [i for i in range(40) if i != 30]
 
 
-async def test_room_lets_send_nowait_go_on(broker: FakeBroker, client: Client) -> None:
+async def test_free_buffer_space_lets_send_nowait_continue(broker: FakeBroker, client: Client) -> None:
     async with client.producer(buffer_memory=4096, batch_size=1024, max_request_bytes=2048) as producer:
         sent = 0
         while sent < 200:
@@ -408,7 +408,7 @@ async def test_send_many_and_send_may_look_for_a_topic_at_the_same_time(broker: 
 
 
 @pytest.mark.parametrize("many", [1000, 1], ids=["remembered", "forgotten"])
-async def test_a_topic_that_was_hidden_goes_on_with_its_numbers(
+async def test_a_temporarily_missing_topic_keeps_its_sequence_numbers(
     broker: FakeBroker, client: Client, monkeypatch: pytest.MonkeyPatch, many: int
 ) -> None:
     """Rights that are taken and given back: they began at 0 again, and acknowledged records were not in the log."""
@@ -435,7 +435,7 @@ async def test_a_topic_that_was_hidden_goes_on_with_its_numbers(
     assert len(broker.seen(apis.INIT_PRODUCER_ID)) == (1 if many > 1 else 2)
 
 
-async def test_topics_that_are_gone_are_forgotten(
+async def test_deleted_topics_are_forgotten(
     broker: FakeBroker, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(topics, "_MANY", 5)
@@ -466,7 +466,7 @@ async def test_a_missing_topic_fails_the_delivery(broker: FakeBroker, client: Cl
         assert (await producer.send_and_wait("nope", b"v")).offset == 0
 
 
-async def test_what_is_wrong_with_a_record_is_told_at_once(broker: FakeBroker, client: Client) -> None:
+async def test_an_invalid_record_raises_at_once(broker: FakeBroker, client: Client) -> None:
     async with client.producer(max_request_bytes=2000) as producer:
         for value, fields in (("text", {}), (b"v", {"key": 5}), (b"v", {"timestamp": -1})):
             with pytest.raises(e.InvalidRecord):
@@ -497,14 +497,14 @@ async def test_an_unhashable_topic_is_an_invalid_name(client: Client) -> None:
     [DROP, refuse(e.NotLeader()), refuse(e.BrokerBusy()), refuse(e.StorageFull()), e.BrokerShuttingDown()],
     ids=["closed", "not leader", "busy", "disk full", "shutting down"],
 )
-async def test_what_may_pass_is_retried(broker: FakeBroker, client: Client, action: Any) -> None:
+async def test_transient_errors_are_retried(broker: FakeBroker, client: Client, action: Any) -> None:
     broker.script(apis.PRODUCE, action, action, action)
     async with client.producer() as producer:
         assert (await producer.send_and_wait("t", b"v")).offset == 0
     assert len(stored(broker)) == 1 and len(broker.seen(apis.PRODUCE)) == 4
 
 
-async def test_what_cannot_pass_is_told(broker: FakeBroker, client: Client, events: Events) -> None:
+async def test_permanent_errors_are_reported(broker: FakeBroker, client: Client, events: Events) -> None:
     broker.script(apis.PRODUCE, refuse(e.RejectedByValidator("rule 7, record 0")))
     async with client.producer() as producer:
         with pytest.raises(e.RejectedByValidator, match="rule 7"):
@@ -513,7 +513,9 @@ async def test_what_cannot_pass_is_told(broker: FakeBroker, client: Client, even
     assert [ev.facts["error"] for ev in events.of("delivery_failed")] == ["RejectedByValidator"]
 
 
-async def test_a_lost_answer_may_duplicate_and_says_so(broker: FakeBroker, client: Client, events: Events) -> None:
+async def test_a_lost_response_is_reported_as_a_possible_duplicate(
+    broker: FakeBroker, client: Client, events: Events
+) -> None:
     """P5: an unknown outcome may add one copy; that is told, not hidden."""
     broker.script(apis.PRODUCE, DROP_AFTER)
     async with client.producer(enable_idempotence=False) as producer:
@@ -532,7 +534,7 @@ async def test_a_lost_answer_may_duplicate_and_says_so(broker: FakeBroker, clien
     ],
     ids=["disk", "mistake", "unreadable"],
 )
-async def test_what_may_be_written_although_it_was_refused_keeps_its_numbers(
+async def test_a_refused_batch_that_may_be_written_keeps_its_sequence_numbers(
     broker: FakeBroker, client: Client, events: Events, answer: Any
 ) -> None:
     """They were given to the next record: the broker took that for a copy, acknowledged it, and it was lost."""
@@ -552,14 +554,14 @@ async def test_what_may_be_written_although_it_was_refused_keeps_its_numbers(
     assert len(events.of("possible_duplicate")) == 1
 
 
-async def test_a_refusal_is_no_possible_duplicate(broker: FakeBroker, client: Client, events: Events) -> None:
+async def test_a_refusal_is_not_a_possible_duplicate(broker: FakeBroker, client: Client, events: Events) -> None:
     broker.script(apis.PRODUCE, refuse(e.NotEnoughReplicas()))
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"v")
     assert not events.of("possible_duplicate")
 
 
-async def test_delivery_timeout_says_what_is_known(broker: FakeBroker) -> None:
+async def test_delivery_timeout_reports_the_known_outcome(broker: FakeBroker) -> None:
     broker.always[apis.PRODUCE.name] = refuse(e.NotEnoughReplicas("1 of 2 in sync"))
     loop = asyncio.get_running_loop()
     async with (
@@ -579,7 +581,7 @@ async def test_delivery_timeout_says_what_is_known(broker: FakeBroker) -> None:
         assert caught.value.details["outcome"] == "unknown"
 
 
-async def test_a_silent_broker_is_left_after_the_request_timeout(broker: FakeBroker, events: Events) -> None:
+async def test_a_silent_broker_is_disconnected_after_the_request_timeout(broker: FakeBroker, events: Events) -> None:
     broker.script(apis.PRODUCE, HANG)
     async with (
         asyncio.timeout(SECONDS),
@@ -590,7 +592,7 @@ async def test_a_silent_broker_is_left_after_the_request_timeout(broker: FakeBro
     assert len(events.of("disconnected")) == 1
 
 
-async def test_a_broker_that_is_away_for_a_while(broker: FakeBroker, client: Client, events: Events) -> None:
+async def test_a_broker_that_is_down_for_a_while(broker: FakeBroker, client: Client, events: Events) -> None:
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"1")
         port = broker.port
@@ -625,7 +627,7 @@ async def test_a_partition_without_leader_waits_for_one(broker: FakeBroker, clie
         assert (await delivery).offset == 0
 
 
-async def test_a_topic_deleted_and_made_again(broker: FakeBroker, client: Client) -> None:
+async def test_a_topic_deleted_and_recreated(broker: FakeBroker, client: Client) -> None:
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"1")
         broker.add_topic("t")
@@ -635,7 +637,7 @@ async def test_a_topic_deleted_and_made_again(broker: FakeBroker, client: Client
             await producer.send_and_wait("t", b"3")
 
 
-async def test_an_answer_that_does_not_fit_is_not_believed(broker: FakeBroker, client: Client) -> None:
+async def test_a_mismatched_response_is_rejected(broker: FakeBroker, client: Client) -> None:
     broker.script(apis.PRODUCE, lambda *_: (m.ProduceResponse([]), ()))
     async with client.producer() as producer:
         assert (await producer.send_and_wait("t", b"v")).offset == 0
@@ -644,7 +646,7 @@ async def test_an_answer_that_does_not_fit_is_not_believed(broker: FakeBroker, c
 # -- the end ----------------------------------------------------------------------------------------------
 
 
-async def test_closing_delivers_what_was_taken(broker: FakeBroker, client: Client) -> None:
+async def test_closing_delivers_accepted_records(broker: FakeBroker, client: Client) -> None:
     async with client.producer(linger_ms=60_000) as producer:
         deliveries = [producer.send_nowait("t", b"%d" % i) for i in range(5)]
     assert [d.result().offset for d in deliveries] == list(range(5))
@@ -659,7 +661,7 @@ async def test_closing_delivers_what_was_taken(broker: FakeBroker, client: Clien
 
 
 @pytest.mark.parametrize("plain", [True, False])
-async def test_closing_ends_a_send_many_that_is_under_way(
+async def test_closing_ends_a_send_many_that_is_in_progress(
     broker: FakeBroker, client: Client, monkeypatch: pytest.MonkeyPatch, plain: bool
 ) -> None:
     """It appended to the closed producer, and waited for ever."""
@@ -673,7 +675,7 @@ async def test_closing_ends_a_send_many_that_is_under_way(
     assert len(stored(broker)) == 11
 
 
-async def test_closing_refuses_who_was_just_given_room(broker: FakeBroker, client: Client) -> None:
+async def test_closing_refuses_a_send_that_just_got_buffer_space(broker: FakeBroker, client: Client) -> None:
     producer = client.producer(buffer_memory=2048, batch_size=1024)
     broker.script(apis.PRODUCE, HANG)
     first = await producer.send("t", bytes(1500))
@@ -756,7 +758,7 @@ async def test_a_cancelled_block_ends_in_the_stated_time(broker: FakeBroker) -> 
     assert loop.time() - began < HANG_SECONDS
 
 
-async def test_flush_waits_for_all_and_no_longer_than_told(broker: FakeBroker, client: Client) -> None:
+async def test_flush_waits_for_all_and_no_longer_than_its_timeout(broker: FakeBroker, client: Client) -> None:
     async with client.producer(linger_ms=60_000) as producer:
         delivery = producer.send_nowait("t", b"v")
         await producer.flush()

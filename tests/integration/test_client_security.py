@@ -97,7 +97,7 @@ def log_in(view: SecurityView, name: str, password: str) -> None:
     client.check(server.final(client.final(server.first(client.first()))))
 
 
-async def test_rules_are_enforced_for_everybody(door: Door) -> None:
+async def test_acls_are_enforced_for_every_user(door: Door) -> None:
     async with door.connect(ADMIN) as client:
         admin = client.admin
         await admin.create_topics(["orders", "secrets"])
@@ -138,7 +138,7 @@ async def test_rules_are_enforced_for_everybody(door: Door) -> None:
         await admin.enforce_acls(False)
 
 
-async def test_a_stranger_gets_nothing_once_rules_are_enforced(door: Door) -> None:
+async def test_an_anonymous_client_is_denied_once_acls_are_enforced(door: Door) -> None:
     async with door.connect(ADMIN) as client:
         await client.admin.create_topics(["orders"])
         await client.admin.create_user("admin")
@@ -149,7 +149,7 @@ async def test_a_stranger_gets_nothing_once_rules_are_enforced(door: Door) -> No
                 await stranger.admin.list_topics()
 
 
-async def test_who_could_not_undo_it_does_not_switch_it_on(door: Door) -> None:
+async def test_an_anonymous_client_cannot_enable_acl_enforcement(door: Door) -> None:
     async with door.connect(ANONYMOUS) as client:
         await client.admin.alter_acls([EVERYTHING])
         with pytest.raises(e.NotAuthorized, match="authenticate as a user"):
@@ -173,7 +173,7 @@ async def test_quotas(door: Door) -> None:
         assert await admin.alter_quota("User:*", remove=["connections"]) == {}
 
 
-async def test_a_rule_about_what_nothing_asks_for_is_refused(door: Door) -> None:
+async def test_an_acl_with_an_inapplicable_operation_is_refused(door: Door) -> None:
     async with door.connect(ANONYMOUS) as client:
         with pytest.raises(e.InvalidRequest, match="read does not apply to cluster"):
             await client.admin.alter_acls([Acl(SHOP, Operation.READ, ResourceKind.CLUSTER, "cluster")])

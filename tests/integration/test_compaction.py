@@ -115,7 +115,7 @@ async def test_a_consumer_that_reads_while_it_is_compacted(broker: Broker, clien
     assert seen == {b"k%d" % (n % 5): n for n in range(595, 600)}
 
 
-async def test_deleted_keys_go(broker: Broker, client: Client) -> None:
+async def test_deleted_keys_are_removed(broker: Broker, client: Client) -> None:
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"here", key=b"gone")
         await producer.send_and_wait("t", None, key=b"gone")
@@ -136,7 +136,7 @@ async def test_a_record_without_a_key_is_refused(client: Client) -> None:
     assert [record.key for record in await read_all(client)] == [b""]
 
 
-async def test_what_was_there_before_the_policy_stays(broker: Broker, client: Client) -> None:
+async def test_keyless_records_from_before_the_policy_are_kept(broker: Broker, client: Client) -> None:
     await client.admin.create_topics({"u": {"num_partitions": 1, "configs": {"segment.bytes": "4096"}}})
     async with client.producer(batch_size=1024) as producer:
         for number in range(60):
@@ -153,7 +153,7 @@ async def test_what_was_there_before_the_policy_stays(broker: Broker, client: Cl
     assert len(found) < 60
 
 
-async def test_what_is_under_way_is_told(tmp_path: Path) -> None:
+async def test_compaction_progress_is_reported(tmp_path: Path) -> None:
     """One pass at a time, as fast as it may; who waits for it hears its end."""
     slow = config(tmp_path)
     storage = StorageSection(housekeeping_interval_ms=3_600_000, compaction_bytes_per_second=8 * 1024 * 1024)
@@ -182,7 +182,7 @@ async def test_what_is_under_way_is_told(tmp_path: Path) -> None:
         assert all(one.bytes_per_second == 8 * 1024 * 1024 for one in rows)
 
 
-async def test_who_waits_too_long_is_told_that_it_goes_on(tmp_path: Path) -> None:
+async def test_a_timed_out_wait_reports_that_compaction_continues(tmp_path: Path) -> None:
     slow = config(tmp_path)
     storage = StorageSection(housekeeping_interval_ms=3_600_000, compaction_bytes_per_second=1024 * 1024)
     slow = BrokerConfig(broker=slow.broker, listen=slow.listen, storage=storage)

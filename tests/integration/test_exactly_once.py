@@ -89,7 +89,7 @@ def check(found: dict[int, list[bytes]], sent: Sent) -> None:
 
 
 @pytest.mark.parametrize("policy", ["group", "os"])
-async def test_lost_answers(broker: Broker, policy: str) -> None:
+async def test_lost_responses(broker: Broker, policy: str) -> None:
     """The connection is cut after the append and before the answer, again and again."""
     events = Events()
     async with (
@@ -109,7 +109,7 @@ async def test_lost_answers(broker: Broker, policy: str) -> None:
         assert not events.of("possible_duplicate") and not events.of("producer_epoch_raised")
 
 
-async def test_without_numbers_the_same_makes_duplicates(broker: Broker) -> None:
+async def test_lost_responses_cause_duplicates_without_idempotence(broker: Broker) -> None:
     """P5: what the other tests prove is owed to the numbers; and it is told."""
     events = Events()
     async with (
@@ -190,7 +190,7 @@ async def test_kill_9_of_the_broker_under_load(server: Server, policy: str) -> N
         assert not events.of("possible_duplicate") and not events.of("producer_epoch_raised")
 
 
-async def test_an_expired_producer_goes_on(tmp_path: Path) -> None:
+async def test_an_expired_producer_continues(tmp_path: Path) -> None:
     """UNKNOWN_PRODUCER: nothing is in doubt, so nothing but an event is seen of it (P5)."""
     clock, events = ManualClock(), Events()
     config = BrokerConfig(broker=BrokerSection(data_dir=str(tmp_path)), listen=ListenSection(port=0))
@@ -232,7 +232,7 @@ async def test_scripted_losses(fake: FakeBroker) -> None:
     assert len(sent) == 600 and not events.of("possible_duplicate")
 
 
-async def test_an_id_is_asked_for_with_the_first_record(fake: FakeBroker) -> None:
+async def test_an_id_is_requested_with_the_first_record(fake: FakeBroker) -> None:
     async with flyq.connect(fake.address) as client:
         async with client.producer() as producer:
             assert fake.seen(apis.INIT_PRODUCER_ID) == []
@@ -245,7 +245,7 @@ async def test_an_id_is_asked_for_with_the_first_record(fake: FakeBroker) -> Non
         assert len(fake.seen(apis.INIT_PRODUCER_ID)) == 1, "without acks=all there are no numbers"
 
 
-async def test_no_identity_to_be_had(fake: FakeBroker) -> None:
+async def test_no_producer_id_is_available(fake: FakeBroker) -> None:
     fake.script(apis.INIT_PRODUCER_ID, e.NotAuthorized("not you"), e.NotAuthorized("not you"))
     async with asyncio.timeout(10), flyq.connect(fake.address) as client, client.producer() as producer:
         for _ in range(2):
@@ -254,7 +254,7 @@ async def test_no_identity_to_be_had(fake: FakeBroker) -> None:
         assert (await producer.send_and_wait("t", b"v", partition=0)).offset == 0
 
 
-async def test_given_up_with_an_unknown_outcome_is_told(fake: FakeBroker) -> None:
+async def test_an_abandoned_batch_is_reported_with_an_unknown_outcome(fake: FakeBroker) -> None:
     """P5: a typed error and an event; later records go on under a newer epoch, once the broker is there again."""
     events = Events()
     async with (
@@ -277,7 +277,7 @@ async def test_given_up_with_an_unknown_outcome_is_told(fake: FakeBroker) -> Non
     assert [(h.producer_epoch, h.base_sequence) for h, _ in log.batches] == [(0, 0), (0, 1), (1, 0)]
 
 
-async def test_closing_while_there_is_no_identity(fake: FakeBroker) -> None:
+async def test_closing_while_there_is_no_producer_id(fake: FakeBroker) -> None:
     fake.script(apis.INIT_PRODUCER_ID, HANG)
     async with asyncio.timeout(10), flyq.connect(fake.address, close_timeout_ms=100) as client:
         async with client.producer() as producer:

@@ -160,7 +160,7 @@ def index_files(directory: Path) -> list[Path]:
     return sorted(directory.glob("t-*/lookup/*"))
 
 
-async def test_look_ups_equal_a_full_scan(broker: Broker, client: Client) -> None:
+async def test_lookups_equal_a_full_scan(broker: Broker, client: Client) -> None:
     await client.admin.create_topics(TOPIC)
     await fill(client, 0, 6000)
     await compare(client)  # whatever is indexed by now
@@ -215,7 +215,7 @@ async def test_fields_are_changed_online(tmp_path: Path, broker: Broker, client:
     assert described(broker) == []
 
 
-async def test_retention_and_a_topic_made_again(tmp_path: Path, broker: Broker, client: Client) -> None:
+async def test_retention_and_a_recreated_topic(tmp_path: Path, broker: Broker, client: Client) -> None:
     await client.admin.create_topics(TOPIC)
     await fill(client, 0, 4000)
     await all_indexed(broker, files=1)
@@ -256,7 +256,7 @@ async def test_bad_requests(broker: Broker, client: Client) -> None:
         connection.close()
 
 
-async def test_a_record_that_cannot_be_read_is_no_obstacle(broker: Broker, client: Client) -> None:
+async def test_an_unreadable_record_does_not_block_lookups(broker: Broker, client: Client) -> None:
     await client.admin.create_topics(TOPIC)
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"[" * 100_000, key=b"bomb", partition=0)

@@ -132,7 +132,7 @@ async def trouble(brokers: list[FakeBroker], random: Random) -> None:
 
 
 @pytest.mark.parametrize("seed", [2 * SEED + 1, 2 * SEED + 2])
-async def test_what_is_told_is_true(seed: int) -> None:
+async def test_delivery_reports_match_the_log(seed: int) -> None:
     random = Random(seed)
     sent = Sent()
     settings: dict[str, Any] = {"request_timeout_ms": 200, "metadata_max_age_ms": 50, "retry_backoff_max_ms": 50}

@@ -33,7 +33,7 @@ QUICK = [
 """Found within a few seeds; the test seed selects two."""
 
 
-def test_every_breakage_fits_and_can_run(tmp_path: Path) -> None:
+def test_every_planted_defect_applies_and_can_run(tmp_path: Path) -> None:
     assert len(ALL) >= 12
     for breakage in ALL.values():
         for file, text in broken(breakage).items():
@@ -47,11 +47,11 @@ def test_every_breakage_fits_and_can_run(tmp_path: Path) -> None:
     assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
-def test_the_document_tells_of_each() -> None:
+def test_every_planted_defect_is_documented() -> None:
     assert f"{table(ALL.values())}\n\n" in DOCUMENT.read_text(), "run make planted ARGS=--write"
 
 
-def test_a_place_that_has_changed_is_refused() -> None:
+def test_a_defect_whose_source_has_changed_is_refused() -> None:
     diff = "--- a/flyq/version.py\n+++ b/flyq/version.py\n@@ -1,1 +1,1 @@\n-{}\n+x = 1\n"
     head = "What.\nfind: tests.sim.raft.run\n\n"
     with pytest.raises(PatchOutdated, match="0 times"):
@@ -61,7 +61,7 @@ def test_a_place_that_has_changed_is_refused() -> None:
 
 
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
-def test_a_breakage_is_found(name: str, tmp_path: Path) -> None:
+def test_a_planted_defect_is_found(name: str, tmp_path: Path) -> None:
     assert hunt.hunt(ALL[name], tmp_path, first=FIRST, seconds=3600, seeds=500).violation
 
 
@@ -74,7 +74,7 @@ def test_a_breakage_is_found(name: str, tmp_path: Path) -> None:
         (hunt.Ended(False, "seed 5 failed at step 3: Violation: I5: gone"), "without the breakage too: .*I5: gone"),
     ],
 )
-def test_what_the_breakage_has_not_done_is_not_found(
+def test_an_unrelated_failure_does_not_count_as_detection(
     ended: hunt.Ended | None, why: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(hunt, "copied", lambda *_: None)

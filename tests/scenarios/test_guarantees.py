@@ -243,7 +243,7 @@ def named() -> list[tuple[str, str, str]]:
     return NAMED.findall((ROOT / "docs" / "reference" / "guarantees.md").read_text())
 
 
-def test_every_row_names_tests_that_are_there() -> None:
+def test_every_row_names_tests_that_exist() -> None:
     assert len(named()) > 20
     for file, test, parameter in named():
         path = ROOT / file
@@ -253,7 +253,7 @@ def test_every_row_names_tests_that_are_there() -> None:
             assert parameter in STORIES, parameter
 
 
-def test_every_story_is_in_the_document() -> None:
+def test_every_scenario_is_in_the_document() -> None:
     told = {parameter for file, test, parameter in named() if test == "test_row"}
     assert told == set(STORIES)
 

@@ -12,11 +12,11 @@ STORIES = sorted(Path(__file__).parent.glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
-def test_story(path: Path) -> None:
+def test_scenario(path: Path) -> None:
     Story().play(path)
 
 
-def test_there_are_enough() -> None:
+def test_there_are_enough_scenarios() -> None:
     assert len(STORIES) >= 20
 
 

@@ -31,7 +31,7 @@ def crashes(piece: int) -> int:
 
 
 @pytest.mark.parametrize("piece", range(PIECES))
-def test_compaction_takes_only_what_it_may(piece: int) -> None:
+def test_compaction_removes_only_eligible_records(piece: int) -> None:
     """S8, S4, P2, I3, I14 over many seeds; a failure prints how to replay it."""
     assert crashes(piece) >= SEEDS // PIECES
 
@@ -43,7 +43,7 @@ def test_compaction_takes_only_what_it_may(piece: int) -> None:
         (1422, "deleted segments were still read after the log was begun anew"),
     ],
 )
-def test_seeds_that_once_failed(seed: int, what: str) -> None:
+def test_regression_seeds(seed: int, what: str) -> None:
     assert run_seed(seed, what="compaction") > 0, what
 
 
@@ -122,7 +122,7 @@ def _oldest_instead_of_newest(monkeypatch: pytest.MonkeyPatch) -> None:
         (_oldest_instead_of_newest, 1),
     ],
 )
-def test_a_rule_switched_off_is_noticed(
+def test_a_mutant_is_detected(
     monkeypatch: pytest.MonkeyPatch, switch_off: Callable[[pytest.MonkeyPatch], None], likely: int
 ) -> None:
     """`likely`: a seed that noticed it once, so it is asked first."""

@@ -41,7 +41,7 @@ def run_all(small: bool) -> tuple[int, int]:
 
 
 @pytest.mark.parametrize("small", [False, True])
-def test_look_ups_equal_a_full_scan(small: bool) -> None:
+def test_lookups_equal_a_full_scan(small: bool) -> None:
     hits, damages = run_all(small)
     assert hits > 100 * SEEDS
     assert damages > SEEDS

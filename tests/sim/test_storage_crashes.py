@@ -24,7 +24,7 @@ def crashes(what: str, piece: int) -> int:
 
 
 @pytest.mark.parametrize("piece", range(PIECES))
-def test_a_recovered_log_is_what_was_written(piece: int) -> None:
+def test_a_recovered_log_matches_the_written_records(piece: int) -> None:
     """I3, I14, I16 over many seeds; a failure prints how to replay it."""
     assert crashes("log", piece) >= SEEDS // PIECES  # the faults took effect
 
@@ -43,12 +43,12 @@ def test_a_recovered_log_is_what_was_written(piece: int) -> None:
         (1795594442906, "a batch that was lost counted as the producer's last use, which had expired (the model)"),
     ],
 )
-def test_seeds_that_once_failed(seed: int, what: str) -> None:
+def test_regression_seeds(seed: int, what: str) -> None:
     assert run_seed(seed) > 0, what
 
 
 @pytest.mark.parametrize("piece", range(PIECES))
-def test_a_broker_finds_its_partitions_and_tells_its_losses(piece: int) -> None:
+def test_a_broker_finds_its_partitions_and_reports_its_losses(piece: int) -> None:
     """B1, B3, B4 over many seeds."""
     assert crashes("manager", piece) >= SEEDS // PIECES
 
@@ -86,7 +86,7 @@ def nothing(*_: object, **__: object) -> None:
         ("flyq.storage.datadir.markers.Marker.add", "manager"),  # B3
     ],
 )
-def test_a_step_left_out_is_noticed(monkeypatch: pytest.MonkeyPatch, broken: str, what: str) -> None:
+def test_a_skipped_step_is_detected(monkeypatch: pytest.MonkeyPatch, broken: str, what: str) -> None:
     """The checks can fail."""
     monkeypatch.setattr(broken, nothing)
     first = RARE.get(broken, 0)

@@ -100,7 +100,7 @@ def header(
         (pack_frame(Kind.RESPONSE, 0, 1, 1, HELLO[FRAME_SIZE:]), e.MalformedFrame),
     ],
 )
-async def test_broken_frames_get_an_error_frame_and_the_end(
+async def test_broken_frames_get_an_error_frame_and_a_disconnect(
     stranger: Stranger, data: bytes, error: type[e.FlyqError]
 ) -> None:
     stranger.send(data)
@@ -293,7 +293,7 @@ async def test_bytes_one_at_a_time_are_served(stranger: Stranger) -> None:
     assert (await stranger.frame())[0].kind == Kind.RESPONSE
 
 
-async def test_a_connection_cut_in_the_middle_of_a_produce_appends_nothing(rig: Any, stranger: Stranger) -> None:
+async def test_a_connection_closed_in_the_middle_of_a_produce_appends_nothing(rig: Any, stranger: Stranger) -> None:
     data = good()
     part = m.ProducePartition(rig.topics["good"], 0, len(data))
     frame = pack_frame(Kind.REQUEST, apis.PRODUCE.key, 1, 3, encode_message(m.ProduceRequest([part])), len(data))
@@ -302,7 +302,7 @@ async def test_a_connection_cut_in_the_middle_of_a_produce_appends_nothing(rig: 
     stranger.writer.transport.abort()  # the fixture looks at what is in the log
 
 
-async def test_a_client_that_never_reads_holds_up_nobody(rig: Any, stranger: Stranger) -> None:
+async def test_a_client_that_never_reads_does_not_block_others(rig: Any, stranger: Stranger) -> None:
     """It asks for far more than the sockets take, and reads nothing."""
     await rig.create("big")
     for _ in range(8):
@@ -316,7 +316,7 @@ async def test_a_client_that_never_reads_holds_up_nobody(rig: Any, stranger: Str
         assert len((await rig.fetch("big", 8))[1]) == n + 1
 
 
-async def test_many_connections_that_say_nothing(rig: Any, stranger: Stranger) -> None:
+async def test_many_idle_connections(rig: Any, stranger: Stranger) -> None:
     silent = [await asyncio.open_connection("127.0.0.1", rig.port) for _ in range(200)]
     for _, writer in silent[::2]:
         writer.write(b"GET /v1/binary HTTP/1.1\r\nHos")

@@ -27,7 +27,7 @@ async def fill(rig: Any) -> None:
     await rig.stop()
 
 
-async def test_a_flipped_bit_is_an_error_for_its_reader_and_a_reason_on_the_health_page(rig: Any) -> None:
+async def test_a_flipped_bit_fails_the_fetch_and_is_reported_by_health(rig: Any) -> None:
     await fill(rig)
     await rig.start()
     path = log_file(rig, "orders-0")
@@ -72,7 +72,7 @@ async def test_a_log_that_is_shorter_than_it_was_keeps_its_partition_offline(rig
 
 
 @pytest.mark.parametrize("clean", [True, False])
-async def test_a_damaged_record_is_not_cut_by_a_later_start_but_by_an_operator(rig: Any, clean: bool) -> None:
+async def test_a_damaged_record_is_not_truncated_by_a_later_start_but_by_an_operator(rig: Any, clean: bool) -> None:
     """S4, M5: it was acknowledged. Recovered by hand, the partition serves what is whole."""
     await fill(rig)
     path = log_file(rig, "orders-0")

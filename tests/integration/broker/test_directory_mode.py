@@ -73,7 +73,7 @@ async def test_a_members_directory_is_refused_untouched_standalone(tmp_path: Pat
 
 
 @pytest.mark.parametrize("member", [False, True])
-async def test_the_only_copy_of_the_metadata_is_never_given_up(tmp_path: Path, member: bool) -> None:
+async def test_the_only_copy_of_the_metadata_is_never_discarded(tmp_path: Path, member: bool) -> None:
     rig = await used(tmp_path / "data", member=member)
     raft = tmp_path / "data/raft"
     journal = (raft / "journal").read_bytes()

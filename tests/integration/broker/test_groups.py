@@ -60,7 +60,7 @@ def has_members(rig: Any, count: int, group: bytes = GROUP) -> bool:
 # -- members --------------------------------------------------------------------------------------------------------
 
 
-async def test_many_share_and_some_leave(rig: Any) -> None:
+async def test_partitions_are_rebalanced_as_members_join_and_leave(rig: Any) -> None:
     await topic(rig, 12)
     members = [member(rig)]
     await settle(members, 12)
@@ -75,7 +75,7 @@ async def test_many_share_and_some_leave(rig: Any) -> None:
     assert (await gone.send(gone.epoch)).error == errors.UnknownMember.code
 
 
-async def test_who_says_nothing_is_out_after_its_session(rig: Any) -> None:
+async def test_a_silent_member_is_removed_after_its_session_timeout(rig: Any) -> None:
     await topic(rig)
     stays = member(rig)
     await stays.beat()
@@ -90,7 +90,7 @@ async def test_who_says_nothing_is_out_after_its_session(rig: Any) -> None:
     assert results[0].error == errors.UnknownMember.code
 
 
-async def test_a_static_member_comes_back_to_what_it_had(rig: Any) -> None:
+async def test_a_static_member_regains_its_assignment(rig: Any) -> None:
     await topic(rig)
     first, other = member(rig, instance=b"host-1"), member(rig)
     await settle([first, other], 6)
@@ -121,7 +121,7 @@ async def test_an_operator_removes_members(rig: Any) -> None:
     assert result.removed == 0
 
 
-async def test_members_and_offsets_outlive_the_broker(rig: Any) -> None:
+async def test_members_and_offsets_survive_a_broker_restart(rig: Any) -> None:
     topic_id = await topic(rig)
     one = member(rig)
     await settle([one], 6)
@@ -136,7 +136,7 @@ async def test_members_and_offsets_outlive_the_broker(rig: Any) -> None:
         await logs_follow(rig.connection, lambda: image(rig))
 
 
-async def test_other_subscriptions_other_assignors(rig: Any) -> None:
+async def test_changed_subscriptions_and_assignors(rig: Any) -> None:
     await topic(rig, 3, "a")
     await topic(rig, 3, "b")
     one, other = member(rig, b"range", "a", "b", assignor="range"), member(rig, b"range", "a", "b")
@@ -148,7 +148,7 @@ async def test_other_subscriptions_other_assignors(rig: Any) -> None:
     assert {key[0] for key in one.owned} == {rig.topics["a"]}
 
 
-async def test_new_partitions_and_new_topics_are_given_out(rig: Any) -> None:
+async def test_new_partitions_and_new_topics_are_assigned(rig: Any) -> None:
     await topic(rig, 2)
     one = member(rig, GROUP, "t", "later")
     await settle([one], 2)
@@ -162,7 +162,7 @@ async def test_new_partitions_and_new_topics_are_given_out(rig: Any) -> None:
 # -- commits --------------------------------------------------------------------------------------------------------
 
 
-async def test_what_a_commit_is_refused_for(rig: Any) -> None:
+async def test_commit_errors(rig: Any) -> None:
     topic_id = await topic(rig, 2)
     one, other = member(rig), member(rig)
     await settle([one, other], 2)
@@ -185,7 +185,7 @@ async def test_what_a_commit_is_refused_for(rig: Any) -> None:
     assert (await fetch_offsets(rig.connection, GROUP)) == {mine: 3}
 
 
-async def test_a_commit_past_the_end_is_taken(rig: Any) -> None:
+async def test_a_commit_past_the_end_is_accepted(rig: Any) -> None:
     """Which records there are is the leader's to know, not the group's: a reader there hears OffsetOutOfRange."""
     topic_id = await topic(rig, 1)
     one = member(rig)
@@ -237,7 +237,7 @@ async def test_operators_reset_and_delete(rig: Any) -> None:
     assert described.groups[0].error == errors.UnknownGroup.code
 
 
-async def test_a_deleted_topic_takes_its_offsets_along(rig: Any) -> None:
+async def test_deleting_a_topic_deletes_its_offsets(rig: Any) -> None:
     gone, kept = await topic(rig, 1, "gone"), await topic(rig, 1, "kept")
     one = member(rig, GROUP, "gone", "kept")
     await settle([one], 2)
@@ -270,7 +270,7 @@ async def test_ids_are_any_bytes(rig: Any, group: bytes) -> None:
     await logs_follow(rig.connection, lambda: image(rig))
 
 
-async def test_ids_of_no_length_or_too_much(rig: Any) -> None:
+async def test_empty_and_oversized_ids(rig: Any) -> None:
     await topic(rig, 1)
     for group in (b"", bytes(MAX_GROUP_ID + 1)):
         with pytest.raises(FlyqError) as caught:
@@ -280,7 +280,7 @@ async def test_ids_of_no_length_or_too_much(rig: Any) -> None:
     assert (await rig.http("/v1/groups/none"))[0] == 404
 
 
-async def test_joins_that_make_no_sense(rig: Any) -> None:
+async def test_invalid_joins(rig: Any) -> None:
     await topic(rig, 1)
     for options, topics, code in (
         ({"assignor": "magic"}, ("t",), errors.InvalidConfig.code),
@@ -300,7 +300,7 @@ async def test_joins_that_make_no_sense(rig: Any) -> None:
     assert has_members(rig, 0, b"bad")
 
 
-async def test_a_full_group_says_so(rig: Any) -> None:
+async def test_a_full_group_refuses_joins(rig: Any) -> None:
     await topic(rig, 1)
     one = member(rig)
     await one.beat()
@@ -314,7 +314,7 @@ async def test_a_full_group_says_so(rig: Any) -> None:
 # -- __consumer_offsets ---------------------------------------------------------------------------------------------
 
 
-async def test_clients_read_it_and_change_nothing(rig: Any) -> None:
+async def test_the_offsets_topic_is_read_only_for_clients(rig: Any) -> None:
     topic_id = await topic(rig, 1)
     one = member(rig)
     await settle([one], 1)
@@ -387,7 +387,7 @@ def harm_directory(directory: Path) -> None:
         (harm_flipped, True), (harm_directory, True),
     ],
 )  # fmt: skip
-async def test_a_log_that_was_harmed_is_written_anew(rig: Any, harm: Any, clean: bool) -> None:
+async def test_a_corrupt_offsets_log_is_rewritten(rig: Any, harm: Any, clean: bool) -> None:
     topic_id = await topic(rig, 4)
     one = member(rig)
     await settle([one], 4)
@@ -457,7 +457,7 @@ def _batch_of_age(now: int, age: int) -> bytearray:
     return build_batch([Message(b"x")], now_ms=now - age * 1000)
 
 
-async def test_deleted_records_are_no_lag(rig: Any) -> None:
+async def test_deleted_records_do_not_count_as_lag(rig: Any) -> None:
     topic_id = await topic(rig, 1)
     one = member(rig)
     await settle([one], 1)
@@ -471,7 +471,7 @@ async def test_deleted_records_are_no_lag(rig: Any) -> None:
     assert 'flyq_consumer_group_lag{group="workers",partition="0",topic="t"} 2.0' in text
 
 
-async def test_groups_come_in_pages(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_groups_are_paginated(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.broker.services.admin.groups.PAGE_GROUPS", 3)
     topic_id = await topic(rig, 1)
     ids = [b"g/%d\xff" % n for n in range(7)]

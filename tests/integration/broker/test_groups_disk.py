@@ -49,7 +49,7 @@ async def join(connection: ClientConnection) -> PlayedMember:
     return member
 
 
-async def test_commits_go_on_while_their_log_has_no_room(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_commits_continue_while_the_offsets_log_has_no_space(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(offsets_logs, "RETRY_SECONDS", 0.02)
     fs = SimFileSystem(1)
     async with serving(fs) as (broker, connection):
@@ -72,7 +72,7 @@ async def test_commits_go_on_while_their_log_has_no_room(monkeypatch: pytest.Mon
         await logs_follow(connection, lambda: broker.core.image)
 
 
-async def test_who_reads_them_before_they_are_made_is_told_to_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_reading_the_offsets_logs_before_they_exist_raises_not_ready(monkeypatch: pytest.MonkeyPatch) -> None:
     """Metadata knows the topic a moment before its logs are there; it was called unknown."""
     may_open, open_logs = asyncio.Event(), OffsetsLogs._open
 
@@ -91,7 +91,7 @@ async def test_who_reads_them_before_they_are_made_is_told_to_wait(monkeypatch: 
         await logs_follow(connection, lambda: broker.core.image)
 
 
-async def test_a_broker_starts_without_room_for_them(
+async def test_a_broker_starts_without_space_for_the_offsets_logs(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """S7: something must serve to make room. They come when there is some."""
@@ -117,7 +117,7 @@ async def test_a_broker_starts_without_room_for_them(
         await logs_follow(connection, lambda: broker.core.image)
 
 
-async def test_the_power_fails() -> None:
+async def test_power_loss() -> None:
     """Nothing flushes these logs: what is lost of them is written anew."""
     fs = SimFileSystem(1)
     async with serving(fs, clean=False) as (broker, connection):

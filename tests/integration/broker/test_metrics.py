@@ -78,7 +78,7 @@ async def test_the_catalogue_and_the_broker_agree(rig: Any, make_batch: Any) -> 
     assert empty(found) == OF_CLUSTERS | OF_TROUBLE | OF_TLS
 
 
-async def test_indexes_are_told_as_by_the_protocol(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_index_metrics_match_the_protocol(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     def not_yet(log: Log, max_segments: int = 1) -> bool:
         time.sleep(0.1)
         return True
@@ -120,7 +120,7 @@ async def test_topics_instead_of_partitions(rig: Any, make_batch: Any) -> None:
     assert ("offset", "orders") in told(found["flyq_index_density"])
 
 
-async def test_a_group_is_called_whatever_it_likes(rig: Any, make_batch: Any) -> None:
+async def test_any_group_id_is_a_valid_label(rig: Any, make_batch: Any) -> None:
     await work(rig, make_batch, b'a"} 1\n\x1b[31m\\\xff')
     found = await families(rig)
     assert found.keys() == METRICS.keys()

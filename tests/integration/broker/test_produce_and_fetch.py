@@ -35,7 +35,7 @@ from tests.support.timeouts import LONG_MS
 
 @pytest.mark.parametrize("policy", ["group", "interval", "os"])
 @pytest.mark.parametrize("acks", [1, -1])
-async def test_what_was_produced_is_fetched(rig: Any, policy: str, acks: int) -> None:
+async def test_produced_records_are_fetched(rig: Any, policy: str, acks: int) -> None:
     await rig.create("orders", flush_policy=policy)
     first = await rig.produce("orders", b"a", b"b", acks=acks)
     second = await rig.produce("orders", b"c", acks=acks)
@@ -46,7 +46,7 @@ async def test_what_was_produced_is_fetched(rig: Any, policy: str, acks: int) ->
     assert (result.high_watermark, result.log_start_offset) == (3, 0)
 
 
-async def test_acks_0_is_not_answered_and_kept_in_order(rig: Any) -> None:
+async def test_acks_0_gets_no_response_and_keeps_order(rig: Any) -> None:
     topic_id = await rig.create("orders")
     for n in range(10):
         data = rig_batch(b"%d" % n)
@@ -56,7 +56,7 @@ async def test_acks_0_is_not_answered_and_kept_in_order(rig: Any) -> None:
     assert await rig.values("orders") == [b"%d" % n for n in range(10)] + [b"last"]
 
 
-async def test_several_partitions_fail_alone(rig: Any) -> None:
+async def test_partitions_of_one_request_fail_independently(rig: Any) -> None:
     topic_id = await rig.create("orders", 2)
     good, bad = rig_batch(b"x"), rig_batch(b"y")
     bad[-1] ^= 1
@@ -104,7 +104,7 @@ async def test_a_long_poll_of_several_partitions(rig: Any) -> None:
     assert [record.value for record in read_records(data)] == [b"news"]
 
 
-async def test_a_long_poll_ends_empty_with_its_time(rig: Any) -> None:
+async def test_a_long_poll_returns_empty_at_its_timeout(rig: Any) -> None:
     await rig.create("orders")
     result, records = await rig.fetch("orders", max_wait_ms=30)
     assert (result.error, result.high_watermark, records) == (0, 0, [])
@@ -123,7 +123,7 @@ async def test_min_bytes_gathers_over_several_produces(rig: Any) -> None:
     assert [record.offset for record in records] == [0, 1, 2]
 
 
-async def test_a_long_poll_ends_when_the_topic_goes(rig: Any) -> None:
+async def test_a_long_poll_ends_when_the_topic_is_deleted(rig: Any) -> None:
     await rig.create("orders")
     waiting = asyncio.ensure_future(rig.fetch("orders", max_wait_ms=20_000))
     await rig.ask(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["orders"]))
@@ -144,7 +144,7 @@ async def test_the_first_batch_comes_even_when_it_is_too_large(rig: Any) -> None
 
 
 @pytest.mark.parametrize(("offset", "fails"), [(3, False), (4, True), (2**62, True)])
-async def test_offsets_out_of_range_are_told_at_once(rig: Any, offset: int, fails: bool) -> None:
+async def test_offsets_out_of_range_are_reported_at_once(rig: Any, offset: int, fails: bool) -> None:
     await rig.create("orders")
     await rig.produce("orders", b"a", b"b", b"c")
     result, _ = await rig.fetch("orders", offset, max_wait_ms=20_000 if fails else 0)
@@ -260,7 +260,7 @@ def reseal(data: bytearray) -> None:
 
 
 @pytest.mark.parametrize("sequence", [-1, 7])
-async def test_an_answered_produce_leaves_nothing_in_memory(rig: Any, sequence: int) -> None:
+async def test_a_completed_produce_leaves_nothing_in_memory(rig: Any, sequence: int) -> None:
     """Who waited for an answer was held by the answer he got, and that by him, for ever; so was an error by its own
     traceback."""
     await rig.create("t")

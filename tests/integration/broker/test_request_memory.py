@@ -42,7 +42,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 @pytest.mark.parametrize("acks", [0, 1])
 @pytest.mark.parametrize("slow", ["disk", "worker"])
-async def test_what_waits_for_a_slow_disk_or_worker_is_bounded(broker: Any, acks: int, slow: str) -> None:
+async def test_requests_waiting_for_a_slow_disk_or_worker_use_bounded_memory(broker: Any, acks: int, slow: str) -> None:
     """20 MiB for a budget of 4: the broker takes what it may and reads on when that is written."""
     served, fs = broker
     gate = threading.Event()

@@ -69,7 +69,7 @@ async def test_a_dry_run_changes_nothing(rig: Any) -> None:
     assert len(answer.topics[0].partitions) == 1
 
 
-async def test_new_topics_are_writable_when_the_answer_comes(rig: Any) -> None:
+async def test_new_topics_are_writable_when_the_response_arrives(rig: Any) -> None:
     for n in range(20):
         await rig.create(f"t{n}", 3)
         for partition in range(3):
@@ -89,7 +89,7 @@ async def test_alter_partitions_and_configs(rig: Any) -> None:
     assert [p.partition for p in answer.topics[0].partitions] == [0, 1, 2]
 
 
-async def test_an_alteration_is_whole_or_not_at_all(rig: Any) -> None:
+async def test_an_alteration_is_atomic(rig: Any) -> None:
     await rig.create("a", 2)
     changes = [
         (m.TopicAlteration("a", {"retention.ms": "x"}, [], 5), InvalidConfig),
@@ -105,7 +105,7 @@ async def test_an_alteration_is_whole_or_not_at_all(rig: Any) -> None:
     assert {config.origin for config in answer.topics[0].configs.values()} == {"default"}
 
 
-async def test_a_strategy_for_a_partition_that_there_is(rig: Any) -> None:
+async def test_a_per_partition_strategy_requires_an_existing_partition(rig: Any) -> None:
     own = {"index.strategy.partitions": "0=per-batch,2=sparse-time"}
     with pytest.raises(InvalidConfig, match="there is no partition 2, the topic has 2"):
         await rig.create("t", 2, **own)
@@ -121,7 +121,7 @@ async def test_a_strategy_for_a_partition_that_there_is(rig: Any) -> None:
     assert not (await altered(0)).error
 
 
-async def test_a_changed_configuration_is_in_effect_when_the_answer_comes(rig: Any) -> None:
+async def test_a_changed_configuration_is_in_effect_when_the_response_arrives(rig: Any) -> None:
     await rig.create("a")
     assert (await rig.produce("a", b"x" * 2000)).error == 0
     change = m.TopicAlteration("a", {"max.message.bytes": "1024"})
@@ -129,7 +129,7 @@ async def test_a_changed_configuration_is_in_effect_when_the_answer_comes(rig: A
     assert (await rig.produce("a", b"x" * 2000)).error
 
 
-async def test_delete_and_make_again(rig: Any) -> None:
+async def test_delete_and_recreate(rig: Any) -> None:
     old = await rig.create("a")
     await rig.produce("a", b"old")
     answer, _ = await rig.ask(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["a", "missing"]))
@@ -142,7 +142,7 @@ async def test_delete_and_make_again(rig: Any) -> None:
     assert (await rig.fetch("a"))[0].error == UnknownTopicId.code
 
 
-async def test_metadata_pages_and_names_what_is_missing(rig: Any) -> None:
+async def test_metadata_is_paginated_and_names_missing_topics(rig: Any) -> None:
     for n in range(5):
         await rig.create(f"t{n}")
     answer, _ = await rig.ask(apis.METADATA, m.MetadataRequest(after="t2"))

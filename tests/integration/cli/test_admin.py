@@ -16,7 +16,7 @@ def document(flyq: Flyq, *arguments: object) -> Any:
     return json.loads(done.out)
 
 
-def test_a_topics_life(flyq: Flyq, topic: str) -> None:
+def test_topic_lifecycle(flyq: Flyq, topic: str) -> None:
     name = topic + "-life"
     assert flyq("admin", "topics", "create", name, "-p", 2, "-c", "retention.ms=7d", "--dry-run").out == (
         f"{name}: would be created\n".encode()
@@ -54,7 +54,7 @@ def test_a_topics_life(flyq: Flyq, topic: str) -> None:
     assert flyq("admin", "topics", "delete", name, "-y", "--if-exists").out == f"{name}: does not exist\n".encode()
 
 
-def test_partly_failed(flyq: Flyq, topic: str) -> None:
+def test_partial_failure(flyq: Flyq, topic: str) -> None:
     done = flyq("admin", "topics", "create", topic, topic + "-new", "--format", "json")
     assert done.code == 3
     rows = json.loads(done.out)["results"]
@@ -69,7 +69,7 @@ def test_partly_failed(flyq: Flyq, topic: str) -> None:
     assert "missing" in described.err
 
 
-def test_a_topic_to_list_that_is_not_there(flyq: Flyq, topic: str) -> None:
+def test_listing_a_missing_topic(flyq: Flyq, topic: str) -> None:
     none = flyq("admin", "topics", "list", "nosuch")
     assert (none.code, none.err) == (4, "flyq: error: nosuch: there is no topic 'nosuch'\n")
     some = flyq("admin", "topics", "list", topic, "nosuch", "--format", "json")
@@ -176,7 +176,7 @@ def test_cluster(flyq: Flyq, topic: str, address: str) -> None:
         (["topics", "alter", "x"], "no changes specified"),
     ],
 )
-def test_mistakes(flyq: Flyq, arguments: list[str], told: str) -> None:
+def test_usage_errors(flyq: Flyq, arguments: list[str], told: str) -> None:
     done = flyq("admin", *arguments)
     assert (done.code, len(done.err.splitlines())) == (2, 1)
     assert told in done.err

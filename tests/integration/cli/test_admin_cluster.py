@@ -72,7 +72,7 @@ def test_healthy(admin: Admin) -> None:
     assert admin("cluster", "health") == (0, b"healthy\n", "")
 
 
-def test_a_broker_that_is_gone_but_not_fenced_yet(brokers: AdminBrokers, ask: Any) -> None:
+def test_a_broker_that_is_down_but_not_fenced_yet(brokers: AdminBrokers, ask: Any) -> None:
     brokers.down(3)
     found = ask("cluster", "health", code=10)
     assert found["healthy"] is False
@@ -81,7 +81,7 @@ def test_a_broker_that_is_gone_but_not_fenced_yet(brokers: AdminBrokers, ask: An
     assert "127.0.0.1:" in reason["reason"]
 
 
-def test_a_fenced_broker_and_what_it_costs(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
+def test_a_fenced_broker_and_its_impact(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
     brokers.down(3)
     brokers.metadata.fence(3)
     found = ask("cluster", "health", code=10)["reasons"]
@@ -104,7 +104,7 @@ def test_a_fenced_broker_and_what_it_costs(brokers: AdminBrokers, ask: Any, admi
     assert table.splitlines()[0].split() == ["WHAT", "REASON", "RUNBOOK"]
 
 
-def test_what_a_broker_says_of_itself(brokers: AdminBrokers, ask: Any) -> None:
+def test_problems_reported_by_a_broker(brokers: AdminBrokers, ask: Any) -> None:
     brokers.health[2] = ["the disk is nearly full"]
     [reason] = ask("cluster", "health", code=10)["reasons"]
     # these brokers tell no codes, as older ones do not
@@ -113,7 +113,7 @@ def test_what_a_broker_says_of_itself(brokers: AdminBrokers, ask: Any) -> None:
     assert row["reasons"] == ["the disk is nearly full"]
 
 
-def test_a_voter_that_never_came(brokers: AdminBrokers, ask: Any) -> None:
+def test_a_voter_that_never_joined(brokers: AdminBrokers, ask: Any) -> None:
     for raft in brokers.raft.values():
         raft.voters = (1, 2, 3, 4, 5)
     found = ask("cluster", "health", code=10)["reasons"]
@@ -135,7 +135,7 @@ def test_leaderless(brokers: AdminBrokers, ask: Any) -> None:
 # -- partitions -------------------------------------------------------------------------------------------
 
 
-def test_lag_as_each_leader_tells_it(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
+def test_lag_as_reported_by_each_leader(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
     state = brokers.metadata.state("orders", 1)
     assert state.leader is not None
     slow, other = [b for b in state.replicas if b != state.leader]
@@ -189,7 +189,7 @@ def test_health_over_http(brokers: AdminBrokers) -> None:
     assert cluster["under_replicated"] == 4
 
 
-def test_partitions_that_are_not_there(admin: Admin) -> None:
+def test_unknown_partitions(admin: Admin) -> None:
     assert admin("partitions", "list", "nosuch").code == 4
     assert admin("partitions", "list", "-r", "nosuch.*").code == 4
     assert admin("partitions", "describe", "orders", "-p", 9).code == 4
@@ -249,7 +249,7 @@ def test_recovering_a_partition(brokers: AdminBrokers, admin: Admin, ask: Any) -
     assert "nothing to recover" in again.err
 
 
-def test_recovery_asks_for_what_it_needs(brokers: AdminBrokers, admin: Admin) -> None:
+def test_recovery_requires_its_arguments_and_confirmation(brokers: AdminBrokers, admin: Admin) -> None:
     lose(brokers)
     assert admin("partitions", "recover", "orders", "--broker", 1, "--reason", " ", "-y").code == 2
     assert admin("partitions", "recover", "orders", "--broker", 1, "-y").code == 2

@@ -60,7 +60,7 @@ def filled(flyq: Flyq, topic: str) -> str:
 # -- reading in a group -----------------------------------------------------------------------------------
 
 
-def test_a_group_goes_on_where_it_stands(flyq: Flyq, filled: str, group: str) -> None:
+def test_a_group_resumes_from_its_committed_offsets(flyq: Flyq, filled: str, group: str) -> None:
     first = flyq("consume", filled, "-g", group, "-o", "start", "-e", "-f", "%p/%o\n")
     assert first.code == 0, first.err
     assert sorted(first.out.split()) == sorted(b"%d/%d" % (p, o) for p in range(3) for o in range(10))
@@ -77,12 +77,12 @@ def test_a_group_goes_on_where_it_stands(flyq: Flyq, filled: str, group: str) ->
     assert committed(flyq, group) == {0: 10, 1: 15, 2: 10}
 
 
-def test_a_new_group_begins_at_the_end_unless_told_otherwise(flyq: Flyq, filled: str, group: str) -> None:
+def test_a_new_group_starts_at_the_end_by_default(flyq: Flyq, filled: str, group: str) -> None:
     assert flyq("consume", filled, "-g", group, "-e") == (0, b"", "")
     assert flyq("consume", filled, "-g", group + "-2", "-e", "-o", "start").out.count(b"\n") == 30
 
 
-def test_what_is_filtered_out_is_done_too(flyq: Flyq, topic: str, group: str) -> None:
+def test_filtered_records_are_committed_too(flyq: Flyq, topic: str, group: str) -> None:
     for key in "abc":
         flyq("produce", topic, key, "-k", key, "-p", 0)
     assert flyq("consume", topic, "-g", group, "-o", "start", "-e", "--key", "b").out == b"b\n"
@@ -142,7 +142,7 @@ def test_ids_of_any_bytes(flyq: Flyq, filled: str, group: str) -> None:
     assert id_text(b"\xff") == "\\xff"
 
 
-def test_groups_that_are_not_there(flyq: Flyq, filled: str, group: str) -> None:
+def test_unknown_groups(flyq: Flyq, filled: str, group: str) -> None:
     flyq("admin", "groups", "reset-offsets", group, filled, "--to-latest", "-y")
     for verb in (["list"], ["describe"], ["delete", "-y"], ["export-offsets"]):
         none = flyq("admin", "groups", *verb, "missing-group")
@@ -227,7 +227,7 @@ def test_members_and_their_lag(flyq: Flyq, spawn: Spawn, filled: str, group: str
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_member_that_is_told_to_stop_commits_and_leaves(
+def test_a_signalled_member_commits_and_leaves(
     flyq: Flyq, spawn: Spawn, filled: str, group: str, address: str, number: signal.Signals
 ) -> None:
     consumer = spawn("consume", filled, "-g", group, "-o", "start", "-f", "%p\n", "-b", address)
@@ -280,7 +280,7 @@ def test_resets(flyq: Flyq, filled: str, group: str) -> None:
     assert committed(flyq, group) == {0: 1, 1: 1, 2: 1}
 
 
-def test_a_reset_is_asked_for(flyq: Flyq, filled: str, group: str) -> None:
+def test_a_reset_requires_confirmation(flyq: Flyq, filled: str, group: str) -> None:
     done = flyq("admin", "groups", "reset-offsets", group, filled, "--to-earliest")
     assert done.code == 2
     assert f"{group} {filled}-0: nothing -> 0" in done.err
@@ -328,7 +328,7 @@ def test_export_and_import(flyq: Flyq, filled: str, group: str, tmp_path: Path, 
     assert committed(flyq, names[1]) == {0: 4, 1: 0, 2: 4}
 
 
-def test_a_file_that_does_not_fit(flyq: Flyq, filled: str, group: str) -> None:
+def test_an_invalid_import_file(flyq: Flyq, filled: str, group: str) -> None:
     lines = f"group,topic,partition,offset\n{group}1,{filled},0,5\n{group}2,{filled},7,5\n{group}3,nosuch,0,1\n"
     done = flyq("admin", "groups", "import-offsets", "-", "-y", "--format", "json", stdin=lines.encode())
     assert done.code == 3, done

@@ -100,7 +100,7 @@ def test_verify_and_rebuild(flyq: Flyq, filled: str) -> None:
     assert document(flyq, "verify", filled)["healthy"] is True
 
 
-def test_what_is_not_there(flyq: Flyq, topic: str) -> None:
+def test_unknown_targets(flyq: Flyq, topic: str) -> None:
     assert flyq("admin", "indexes", "list", topic + "-missing").code == 4
     assert flyq("admin", "indexes", "list", topic, "-p", 9).code == 4
 
@@ -149,7 +149,7 @@ def test_secondary_indexes_are_shown(flyq: Flyq, looked_up: str) -> None:
     assert wrong.code != 0 and "available indexes: json:user.id, key, offset,time" in wrong.err
 
 
-def test_secondary_indexes_are_checked_and_built_anew(flyq: Flyq, looked_up: str) -> None:
+def test_secondary_indexes_are_checked_and_rebuilt(flyq: Flyq, looked_up: str) -> None:
     before = indexed(flyq, looked_up)
     assert flyq("admin", "indexes", "verify", looked_up).out == b"9 indexes checked: all are valid\n"
     looked = flyq("admin", "indexes", "rebuild", looked_up, "-p", 0, "-i", "json:user.id", "--dry-run")

@@ -29,7 +29,7 @@ def rows(flyq: Flyq, noun: str) -> list[dict[str, Any]]:
     return found
 
 
-def test_a_users_life(flyq: Flyq, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_user_lifecycle(flyq: Flyq, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     secret = tmp_path / "password"
     secret.write_text("open sesame\nand no more\n")
     create = ("admin", "users", "create", "ann")
@@ -57,13 +57,13 @@ def test_a_users_life(flyq: Flyq, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         (["swordfish"], "unexpected extra argument"),
     ],
 )
-def test_passwords_that_are_none(flyq: Flyq, more: list[str], why: str) -> None:
+def test_invalid_passwords(flyq: Flyq, more: list[str], why: str) -> None:
     done = flyq("admin", "users", "create", "nobody", *more)
     assert done.code == 2
     assert why in done.err
 
 
-def test_a_tokens_life(flyq: Flyq, user: str) -> None:
+def test_token_lifecycle(flyq: Flyq, user: str) -> None:
     done = flyq("admin", "tokens", "create", user, "-s", "describe", "--expires", "1h", "--note", "pages")
     assert done.code == 0
     text = done.out.decode().strip()
@@ -89,14 +89,14 @@ def test_a_tokens_life(flyq: Flyq, user: str) -> None:
         (("--note", "pages\n"), "printable ASCII"),
     ],
 )
-def test_tokens_that_nobody_meant(flyq: Flyq, user: str, option: tuple[str, str], why: str) -> None:
+def test_invalid_token_options(flyq: Flyq, user: str, option: tuple[str, str], why: str) -> None:
     done = flyq("admin", "tokens", "create", user, *option)
     assert done.code and why in done.err
     assert "metadata command" not in done.err
     assert not [row for row in rows(flyq, "tokens") if row["user"] == user]
 
 
-def test_rules(flyq: Flyq, user: str, topic: str) -> None:
+def test_acls(flyq: Flyq, user: str, topic: str) -> None:
     principal = f"User:{user}"
     rule = (principal, "-o", "read", "-o", "describe", "--topic", f"{topic}*", "--group", "a b\\xff")
     assert flyq("admin", "acls", "create", *rule).out == b"4 ACLs added, 0 already existed\n"
@@ -115,7 +115,7 @@ def test_rules(flyq: Flyq, user: str, topic: str) -> None:
     assert (wrong.code, "not a pattern" in wrong.err) == (2, True)
 
 
-def test_dry_runs_say_what_would_be_and_change_nothing(flyq: Flyq, user: str) -> None:
+def test_dry_runs_report_changes_without_applying_them(flyq: Flyq, user: str) -> None:
     subject, nobody = f"User:{user}", f"{user}-2"
     token_id = flyq("admin", "tokens", "create", user).out.decode().split("_")[1]
     rule = (subject, "-o", "read", "--topic", "a")
@@ -151,7 +151,7 @@ def test_dry_runs_say_what_would_be_and_change_nothing(flyq: Flyq, user: str) ->
     assert [rows(flyq, noun) for noun in nouns] == before
 
 
-def test_nobody_locks_himself_out(flyq: Flyq, topic: str) -> None:
+def test_an_admin_cannot_lock_themselves_out(flyq: Flyq, topic: str) -> None:
     done = flyq("admin", "acls", "enforce", "on", "-y")
     assert done.code == 1
     assert "authenticate as a user with the ACL `all on all *`" in done.err

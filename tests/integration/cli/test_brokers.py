@@ -25,7 +25,7 @@ def address_of(process: subprocess.Popen[bytes]) -> str:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_dev_says_how_to_use_it_and_takes_its_directory_along(spawn: Spawn, flyq: Flyq, number: int) -> None:
+def test_dev_prints_usage_and_removes_its_directory(spawn: Spawn, flyq: Flyq, number: int) -> None:
     process = spawn("dev", "--port", "0", "-t", "orders:3", "-t", "users")
     address = address_of(process)
     directory = Path(read_line(process.stdout).split(b",")[0].removeprefix(b"Data is stored in ").decode())
@@ -83,7 +83,7 @@ def test_killed_and_started_again(spawn: Spawn, flyq: Flyq, tmp_path: Path) -> N
     assert stop(process)[0] == 0
 
 
-def test_a_port_that_is_taken(spawn: Spawn, tmp_path: Path) -> None:
+def test_a_port_in_use(spawn: Spawn, tmp_path: Path) -> None:
     process = spawn("dev", "--port", "0")
     port = address_of(process).rpartition(":")[2]
     for command in (("dev",), ("serve", "--data-dir", str(tmp_path))):
@@ -95,7 +95,7 @@ def test_a_port_that_is_taken(spawn: Spawn, tmp_path: Path) -> None:
     assert stop(process)[0] == 0
 
 
-def test_serve_as_its_configuration_says(spawn: Spawn, flyq: Flyq, tmp_path: Path) -> None:
+def test_serve_follows_its_configuration(spawn: Spawn, flyq: Flyq, tmp_path: Path) -> None:
     config = tmp_path / "flyq.toml"
     config.write_text(
         f'[broker]\ndata_dir = "{tmp_path}/data"\n[listen]\nport = 0\n'
@@ -114,7 +114,7 @@ def test_serve_as_its_configuration_says(spawn: Spawn, flyq: Flyq, tmp_path: Pat
     assert (code, out, err) == (0, b"", b"")
 
 
-def test_serve_refuses_what_must_not_be(tmp_path: Path) -> None:
+def test_serve_refuses_invalid_configurations(tmp_path: Path) -> None:
     config = tmp_path / "flyq.toml"
     config.write_text("[listen]\nprot = 1\n")
     done = one("serve", "-c", str(config))
@@ -126,7 +126,7 @@ def test_serve_refuses_what_must_not_be(tmp_path: Path) -> None:
     assert b"--insecure" in done.stderr
 
 
-def test_a_directory_that_is_no_directory(tmp_path: Path) -> None:
+def test_a_data_directory_that_is_not_a_directory(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     done = one("dev", "--port", "0", "--data-dir", str(tmp_path / "file"))
     assert done.returncode == 1

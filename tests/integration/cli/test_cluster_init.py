@@ -36,7 +36,7 @@ def test_init(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert "already contains" in (err := capsys.readouterr().err) and "nothing was changed" in err
 
 
-def test_a_table_and_what_to_do_with_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_init_prints_a_table_and_next_steps(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["admin", "cluster", "init", "--brokers", "7@127.0.0.1", "--dir", str(tmp_path / "c")]) == 0
     shown = capsys.readouterr()
     assert shown.out.split("\n")[1].split() == ["7", "127.0.0.1:7171", "7172", "7173", f"{tmp_path}/c/7/flyq.toml"]

@@ -71,7 +71,7 @@ def test_a_dry_run_changes_nothing(flyq: Flyq, topic: str) -> None:
     assert row["took_ms"] is None
 
 
-def test_what_cannot_be_compacted(flyq: Flyq, topic: str) -> None:
+def test_topics_that_cannot_be_compacted(flyq: Flyq, topic: str) -> None:
     [row, *_] = rows_of(flyq, "describe", topic)
     assert (row["state"], row["reason"]) == ("not-compacted", "cleanup.policy is delete")
     done = flyq("admin", "compaction", "run", topic)
@@ -83,7 +83,7 @@ def test_what_cannot_be_compacted(flyq: Flyq, topic: str) -> None:
     assert (done.code, "broker" in done.err) == (4, True)
 
 
-def test_wrong_words_for_compaction(flyq: Flyq, topic: str) -> None:
+def test_compaction_usage_errors(flyq: Flyq, topic: str) -> None:
     for verb in ("describe", "run"):
         done = flyq("admin", "compaction", verb, "no-such-topic")
         assert (done.code, "no-such-topic" in done.err) == (4, True)

@@ -21,7 +21,7 @@ from tests.support.commands import environment, read_line
 from tests.support.source_tree import source_tree
 
 
-def test_there_and_back(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_round_trip(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     source_tree(tmp_path, 500, lines=200)
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         assert runner.run(__main__.run(str(tmp_path))) == 0
@@ -48,7 +48,7 @@ def children_of(pid: int) -> list[int]:
 
 @pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="needs /proc to see the brokers")
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
-def test_whoever_ends_it_ends_all(number: int, code: int, tmp_path: Path) -> None:
+def test_ending_the_demo_stops_all_brokers(number: int, code: int, tmp_path: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-m", "flyq.cli.demo"],
         env=environment(TMPDIR=str(tmp_path)), stdout=subprocess.PIPE, stderr=subprocess.PIPE,
@@ -68,7 +68,7 @@ def test_whoever_ends_it_ends_all(number: int, code: int, tmp_path: Path) -> Non
     assert [*tmp_path.iterdir()] == []
 
 
-def test_brokers_that_do_not_start_are_told(
+def test_brokers_that_do_not_start_are_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     broken = tmp_path / "python"
@@ -82,7 +82,7 @@ def test_brokers_that_do_not_start_are_told(
     assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 
 
-async def test_a_broker_that_ends_by_itself_ends_the_work(tmp_path: Path) -> None:
+async def test_an_unexpected_broker_exit_ends_the_demo(tmp_path: Path) -> None:
     cluster = LocalCluster(str(tmp_path), 1)
     with pytest.raises(FlyqError, match="broker 1 exited unexpectedly with code -9"):
         async with cluster:

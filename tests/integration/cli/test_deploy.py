@@ -28,7 +28,7 @@ def flyq(*arguments: str, **settings: str) -> subprocess.Popen[bytes]:
     )
 
 
-def test_the_example_configuration_starts_a_broker_that_stops_as_systemd_asks(tmp_path: Path) -> None:
+def test_the_example_configuration_starts_a_broker_that_stops_as_systemd_expects(tmp_path: Path) -> None:
     settings = {"FLYQ_BROKER__DATA_DIR": str(tmp_path / "data"), "FLYQ_LISTEN__PORT": "0"}
     process = flyq("serve", "-c", str(DEPLOY / "flyq.toml"), **settings)
     while b"FlyQ is ready at 127.0.0.1:" not in (line := read_line(process.stderr)):

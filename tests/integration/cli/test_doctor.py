@@ -61,7 +61,7 @@ def something_else(answer: bytes) -> Iterator[str]:
 MACHINE = "slow-fsync,event-loop-lag,disk-full,filesystem,open-files"
 
 
-def test_a_broker_that_is_well(flyq: Flyq, address: str, topic: str) -> None:
+def test_a_healthy_broker(flyq: Flyq, address: str, topic: str) -> None:
     rows = found_by(flyq, "--ignore", MACHINE, codes=(0,))
     seen = {row["what"]: row for row in rows}
     assert seen[f"bootstrap {address}"]["severity"] == "ok"
@@ -86,7 +86,7 @@ def test_a_group_that_is_far_behind(flyq: Flyq, topic: str) -> None:
     assert row["severity"] == "warning" and f"{group} is 2 h 0 m behind in {topic}-0 (2 records)" in row["seen"]
 
 
-def test_addresses_where_no_broker_is(flyq: Flyq, address: str) -> None:
+def test_addresses_without_a_broker(flyq: Flyq, address: str) -> None:
     with something_else(b"HTTP/1.0 200 OK\r\n\r\nhello") as web, something_else(b"SSH-2.0-x\r\n") as other:
         rows = found_by(flyq, "-b", f"{address},{CLOSED_ADDRESS},{web},{other}", "--ignore", MACHINE, codes=(10,))
         wrong = {row["what"]: (row["severity"], row["code"]) for row in rows if row["severity"] in ("error", "warning")}
@@ -98,7 +98,7 @@ def test_addresses_where_no_broker_is(flyq: Flyq, address: str) -> None:
         assert found_by(flyq, "-b", f"{address},{web}", "--ignore", MACHINE + ",not-flyq", codes=(0,))
 
 
-def test_nobody_is_there(flyq: Flyq, tmp_path: Path) -> None:
+def test_no_broker_is_reachable(flyq: Flyq, tmp_path: Path) -> None:
     bundle = tmp_path / "out.zip"
     rows = found_by(flyq, "-b", CLOSED_ADDRESS, "--bundle", bundle, codes=(5,))
     assert [(row["severity"], row["code"]) for row in rows] == [
@@ -132,7 +132,7 @@ def test_a_bundle(flyq: Flyq, topic: str, tmp_path: Path) -> None:
     assert "folder" in done.err
 
 
-def test_wrong_words_for_doctor(flyq: Flyq) -> None:
+def test_doctor_usage_errors(flyq: Flyq) -> None:
     done = flyq("doctor", "--ignore", "clok")
     assert (done.code, "did you mean 'clock'" in done.err) == (2, True)
     assert flyq("doctor", "-b", "http://x").code == 2
@@ -153,7 +153,7 @@ def look(flyq: Flyq, brokers: AdminBrokers, **options: Any) -> dict[str, str]:
     return {row["code"]: row["seen"] for row in rows if row["severity"] in ("error", "warning")}
 
 
-def test_a_broker_is_away(flyq: Flyq, brokers: AdminBrokers) -> None:
+def test_a_broker_is_down(flyq: Flyq, brokers: AdminBrokers) -> None:
     brokers.down(3)
     wrong = look(flyq, brokers, codes=(10,))
     assert {"advertised-unreachable", "broker-unreachable", "voter-missing"} <= set(wrong)

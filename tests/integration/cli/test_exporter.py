@@ -74,7 +74,7 @@ def test_lag_and_health_under_both_names(flyq: Flyq, spawn: Spawn, topic: str, a
     assert wait_for(url, f'flyq_consumer_group_lag{{group="{group}",{at}}}', 0)[seconds] == 0
 
 
-def test_a_cluster_that_is_away(spawn: Spawn) -> None:
+def test_an_unreachable_cluster(spawn: Spawn) -> None:
     [port] = free_ports(1)
     url = started(spawn, "-b", f"127.0.0.1:{port}", "--timeout", "500ms")
     page = read(url)
@@ -88,7 +88,7 @@ def test_a_cluster_that_is_away(spawn: Spawn) -> None:
         wait_for(url, "flyq_up", 0)
 
 
-async def test_what_is_too_much_is_counted(topic: str, address: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_series_over_the_limits_are_counted(topic: str, address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, most in (("MAX_PARTITIONS", 2), ("MAX_POSITIONS", 5), ("MAX_TIMESTAMP_READS", 2)):
         monkeypatch.setattr(snapshot, name, most)
     async with flyq_client.connect(address) as client:
@@ -109,7 +109,7 @@ async def test_what_is_too_much_is_counted(topic: str, address: str, monkeypatch
     assert known == [2, 4, 5], "times that are known already are not read again"
 
 
-def test_how_it_ends(flyq: Flyq, spawn: Spawn, address: str) -> None:
+def test_shutdown(flyq: Flyq, spawn: Spawn, address: str) -> None:
     [port] = free_ports(1)
     process = spawn("exporter", "--listen", f"127.0.0.1:{port}", "-b", address)
     assert re.search(rb"ready at http://127.0.0.1:\d+/metrics", read_line(process.stderr))

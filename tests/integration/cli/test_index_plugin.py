@@ -82,7 +82,7 @@ def test_an_installed_strategy(installed: dict[str, str], flyq: Flyq, tmp_path: 
         assert tags(flyq, address)[1] <= {"sparse-bytes:4096", "aligned:65536"}
 
 
-def test_it_is_what_a_strategy_has_to_be(installed: dict[str, str]) -> None:
+def test_the_plugin_passes_the_conformance_suite(installed: dict[str, str]) -> None:
     suite = "tests/conformance/test_index_strategies.py"
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", suite, "-k", STRATEGY],

@@ -26,7 +26,7 @@ def grouped(flyq: Flyq, topic: str) -> str:
         "admin indexes list", "admin indexes describe", "top --once -n 1000",
     ],
 )  # fmt: skip
-def test_it_is_looked_at(flyq: Flyq, grouped: str, command: str) -> None:
+def test_the_internal_topic_can_be_inspected(flyq: Flyq, grouped: str, command: str) -> None:
     named = flyq(*command.split(), OWN)
     assert (named.code, named.err) == (0, "")
     fitting = flyq(*command.split(), "-r", ".*", "--format", "json")
@@ -34,7 +34,7 @@ def test_it_is_looked_at(flyq: Flyq, grouped: str, command: str) -> None:
     assert f'"{OWN}"' in fitting.out.decode() and f'"{grouped}"' in fitting.out.decode()
 
 
-def test_its_segments(flyq: Flyq, grouped: str) -> None:
+def test_segments_of_the_internal_topic(flyq: Flyq, grouped: str) -> None:
     done = flyq("admin", "segments", "describe", OWN, "--format", "json")
     assert {row["topic"] for row in json.loads(done.out)["segments"]} == {OWN}
 
@@ -46,7 +46,7 @@ def test_its_segments(flyq: Flyq, grouped: str) -> None:
         "partitions elect-leaders", "partitions recover --broker 1 --reason x", "indexes rebuild", "compaction run",
     ],
 )  # fmt: skip
-def test_it_is_not_changed(flyq: Flyq, grouped: str, command: str) -> None:
+def test_the_internal_topic_cannot_be_altered(flyq: Flyq, grouped: str, command: str) -> None:
     """A dry run says what the real run would."""
     for how in ("--dry-run", "-y"):
         named = flyq("admin", *command.split(), OWN, how)
@@ -59,7 +59,7 @@ def test_it_is_not_changed(flyq: Flyq, grouped: str, command: str) -> None:
     assert "no modifiable topic matches the expression" in alone.err
 
 
-def test_its_records_are_not_deleted(flyq: Flyq, grouped: str) -> None:
+def test_records_of_the_internal_topic_cannot_be_deleted(flyq: Flyq, grouped: str) -> None:
     for how in ("--dry-run", "-y"):
         done = flyq("admin", "partitions", "delete-records", OWN, "-o", "end", how)
         assert (done.code, done.out) == (1, b"")

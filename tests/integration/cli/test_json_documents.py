@@ -44,7 +44,7 @@ def names(cell: str) -> list[str]:
     return found
 
 
-def test_the_table_is_read_as_it_is_written() -> None:
+def test_the_documented_field_table_is_parsed() -> None:
     assert promised("admin topics alter") == {"results": ["name", "result", "error"]}
     assert promised("admin configs describe") == {
         "configs": ["topic", "key", "value", "origin", "meaning"], "errors": ["name", "error"],

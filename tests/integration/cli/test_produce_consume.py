@@ -16,7 +16,7 @@ from tests.support.closed_port import CLOSED_ADDRESS, reserve_port
 from tests.support.commands import Flyq, Spawn, environment, on_terminal, read_line, stop
 
 
-def test_bytes_go_there_and_back(flyq: Flyq, topic: str) -> None:
+def test_bytes_round_trip(flyq: Flyq, topic: str) -> None:
     random.seed(7)
     lines = [random.randbytes(random.randrange(200)).replace(b"\n", b" ") for _ in range(500)] + [
         b"",
@@ -122,7 +122,7 @@ def test_offsets(flyq: Flyq, topic: str) -> None:
     assert (gone.code, "begins at 4" in gone.err) == (1, True)
 
 
-def test_what_vanishes_under_a_reader_is_told_in_the_words_of_the_command(
+def test_data_deleted_during_consume_is_reported_in_cli_terms(
     flyq: Flyq, spawn: Spawn, topic: str, address: str
 ) -> None:
     flyq("produce", topic, "x", "-p", 0)
@@ -170,14 +170,14 @@ def test_an_input_file(flyq: Flyq, topic: str, tmp_path: Path) -> None:
         (["produce", "a/b", "--create-topic"], b"x", 2, "contains '/'"),
     ],
 )
-def test_mistakes(flyq: Flyq, topic: str, arguments: list[str], stdin: bytes, code: int, told: str) -> None:
+def test_usage_errors(flyq: Flyq, topic: str, arguments: list[str], stdin: bytes, code: int, told: str) -> None:
     done = flyq(*(argument.format(topic=topic) for argument in arguments), stdin=stdin)
     assert done.code == code, done.err
     assert told in done.err
     assert "Traceback" not in done.err
 
 
-def test_all_before_a_malformed_line_is_written_and_accounted_for(flyq: Flyq, topic: str) -> None:
+def test_lines_before_a_malformed_line_are_written_and_counted(flyq: Flyq, topic: str) -> None:
     good = 25_000
     lines = b"".join(b'{"value": "%d"}\n' % number for number in range(good))
     done = flyq("produce", topic, "-f", "json", "--format", "json", stdin=lines + b"bad\n" + lines)
@@ -244,7 +244,7 @@ def test_a_consumer_sees_what_is_produced_later_and_ends_on_ctrl_c(
     assert b"Traceback" not in err
 
 
-def test_a_producer_waiting_for_input_has_sent_what_came_and_ends_on_ctrl_c(
+def test_a_producer_waiting_for_input_has_sent_earlier_lines_and_ends_on_ctrl_c(
     spawn: Spawn, flyq: Flyq, topic: str, address: str
 ) -> None:
     process = spawn("produce", topic, "-b", address)
@@ -260,7 +260,7 @@ def test_a_producer_waiting_for_input_has_sent_what_came_and_ends_on_ctrl_c(
     assert b"Traceback" not in process.stderr.read()
 
 
-def test_a_reader_that_goes_away(flyq: Flyq, topic: str, address: str) -> None:
+def test_a_closed_output_pipe(flyq: Flyq, topic: str, address: str) -> None:
     flyq("produce", topic, "x" * 1000, "-n", 3000)
     end, start_of_pipe = os.pipe()
     process = subprocess.Popen(
@@ -281,7 +281,7 @@ def test_rate_is_an_upper_bound(flyq: Flyq, topic: str) -> None:
     assert int(lines[-1]) - int(lines[0]) >= 250
 
 
-def test_no_address_answers() -> None:
+def test_no_address_responds() -> None:
     second = f"127.0.0.1:{reserve_port()}"
     done = subprocess.run(
         [sys.executable, "-m", "flyq", "consume", "t", "-b", f"{CLOSED_ADDRESS},{second}", "--timeout", "3s"],

@@ -141,12 +141,12 @@ def test_the_program_is_typed(tmp_path: Path, program: str) -> None:
     assert done.returncode == 0, done.stdout
 
 
-def test_a_newcomer_meets_what_there_is() -> None:
+def test_the_tutorial_introduces_the_main_features() -> None:
     beginning = TUTORIAL.partition("## Three brokers")[0]
     for name in ("flyq tail", "--where", "index.secondary", "flyq admin indexes", "flyq exporter", ".backwards("):
         assert name in beginning
 
 
-def test_every_directory_it_speaks_of_is_there() -> None:
+def test_every_mentioned_directory_exists() -> None:
     for name in re.findall(r"(?m)(?:`|^)make ([\w-]+)", README):
         assert re.search(rf"^{name}:", (ROOT / "Makefile").read_text(), re.MULTILINE), name

@@ -60,7 +60,7 @@ def test_compacted_segments(flyq: Flyq, topic: str) -> None:
     assert active["compacted_to"] == active["base_offset"] < active["next_offset"]
 
 
-def test_wrong_words_for_segments(flyq: Flyq, topic: str) -> None:
+def test_segments_usage_errors(flyq: Flyq, topic: str) -> None:
     for arguments, word in (
         (("no-such-topic",), "no-such-topic"),
         ((topic, "-p", 9), "partition 9"),

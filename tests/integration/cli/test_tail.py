@@ -24,7 +24,7 @@ def test_the_newest_of_all_partitions_in_order(flyq: Flyq, topic: str) -> None:
     assert flyq("tail", topic, "-n", 1, "--record-format", "%t/%p/%o=%v\\n").out == f"{topic}/2/9=29\n".encode()
 
 
-def test_those_that_are_wanted_however_far_back(flyq: Flyq, spawn: Spawn, topic: str, address: str) -> None:
+def test_matching_records_are_found_however_old(flyq: Flyq, spawn: Spawn, topic: str, address: str) -> None:
     for number in range(5):
         flyq("produce", topic, f"mine-{number}", "-k", "mine", "-H", f"n={number}")
         flyq("produce", topic, "other", "-k", f"other-{number}", "-n", 300)
@@ -48,7 +48,7 @@ def test_several_topics_by_expression(flyq: Flyq, topic: str) -> None:
     assert flyq("tail", "-r", f"{topic}-[ab]", "-n", 3).out == b"2\n3\n4\n"
 
 
-def test_it_follows(flyq: Flyq, spawn: Spawn, topic: str, address: str) -> None:
+def test_follow(flyq: Flyq, spawn: Spawn, topic: str, address: str) -> None:
     put(flyq, topic, 1, 2, 3)
     process = spawn("tail", topic, "-n", "2", "-f", "-b", address)
     assert [read_line(process.stdout) for _ in range(2)] == [b"2\n", b"3\n"]
@@ -60,7 +60,7 @@ def test_it_follows(flyq: Flyq, spawn: Spawn, topic: str, address: str) -> None:
     assert (code, out) == (130, b"")
 
 
-def test_what_is_wrong_is_said(flyq: Flyq, topic: str) -> None:
+def test_errors_are_reported(flyq: Flyq, topic: str) -> None:
     assert flyq("tail", topic + "-missing").code == 4
     assert flyq("tail", topic, "-p", 9).code == 4
     assert flyq("tail", topic, "-n", -1).code == 2

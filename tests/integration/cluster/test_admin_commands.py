@@ -94,7 +94,7 @@ async def _raft_moves(cluster: ProcessCluster) -> None:
     assert all(row["behind"] is not None for row in nodes)
 
 
-async def test_the_only_whole_copy_is_lost(cluster: ProcessCluster) -> None:
+async def test_the_only_complete_replica_is_lost(cluster: ProcessCluster) -> None:
     """Acknowledged by one replica alone (M = 1), and then its disk goes: an operator accepts what the other one has."""
     await admin(cluster, "topics", "create", "duo", "-r", 2, "-c", "min.insync.replicas=1")
     leader = await cluster.leader("duo")
@@ -150,7 +150,7 @@ async def _leaderless(cluster: ProcessCluster, why: str) -> None:
     await _duo(cluster, lambda s: s.leader is None and any(why in p.reason for p in s.problems), why)
 
 
-async def test_compaction_of_every_copy(cluster: ProcessCluster) -> None:
+async def test_compaction_of_every_replica(cluster: ProcessCluster) -> None:
     await admin(
         cluster, "topics", "create", "table", "-p", 1, "-c", "cleanup.policy=compact", "-c", "segment.bytes=4KiB"
     )
@@ -230,7 +230,7 @@ async def test_doctor_of_a_cluster(cluster: ProcessCluster, tmp_path: Path) -> N
     }
 
 
-async def test_users_and_rules_are_the_whole_clusters(cluster: ProcessCluster) -> None:
+async def test_users_and_acls_are_cluster_wide(cluster: ProcessCluster) -> None:
     """Made through one broker, known by all, and by one that was away and by all after a restart."""
     away, *others = cluster.nodes.values()
     await away.kill()

@@ -26,7 +26,7 @@ async def refused(node: Node, code: int = 1) -> str:
     return node.log.read_text().splitlines()[-1]
 
 
-async def test_a_minority_alone_says_why_and_serves_nothing(cluster: ProcessCluster) -> None:
+async def test_a_minority_alone_reports_why_and_serves_nothing(cluster: ProcessCluster) -> None:
     async with Traffic(cluster) as traffic:
         alone, *others = cluster.nodes.values()
         for node in others:
@@ -60,7 +60,7 @@ async def test_a_minority_alone_says_why_and_serves_nothing(cluster: ProcessClus
         await traffic.stop()
 
 
-async def test_a_data_directory_of_an_older_life_is_told_and_brought_up_to_date(
+async def test_a_data_directory_of_an_older_incarnation_is_reported_and_catches_up(
     cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     node = cluster.nodes[3]
@@ -91,7 +91,7 @@ async def test_the_same_broker_twice(cluster: ProcessCluster) -> None:
     assert "another" in line.lower(), line
 
 
-async def test_certificates_of_others_are_refused(cluster: ProcessCluster, tmp_path: Path) -> None:
+async def test_certificates_of_other_clusters_are_refused(cluster: ProcessCluster, tmp_path: Path) -> None:
     """Of another broker, of another cluster, expired: the broker itself says so. Signed by somebody else for the very
     same name: the others do not let it in, and go on."""
     node, identity = cluster.nodes[3], cluster_identity(cluster, 3)

@@ -82,7 +82,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Script]:
         made("down")
 
 
-def test_a_cluster_from_nothing_to_its_end(script: Script) -> None:
+def test_cluster_lifecycle(script: Script) -> None:
     out = script("up")
     (bootstrap,) = re.findall(r"^bootstrap: (.+)$", out, re.MULTILINE)
     assert re.fullmatch(r"127\.0\.0\.1:\d+(,127\.0\.0\.1:\d+){2}", bootstrap)
@@ -110,7 +110,7 @@ def test_a_cluster_from_nothing_to_its_end(script: Script) -> None:
         assert (script.directory / str(node) / "data" / "clean-shutdown").exists()
 
 
-def test_half_a_cluster_is_made_again_and_two_at_once_make_one(script: Script) -> None:
+def test_a_partial_cluster_is_recreated_and_concurrent_runs_create_only_one(script: Script) -> None:
     script.directory.mkdir()
     (script.directory / "cluster.plan").write_text("1 20001 20002 20003\n")  # what a cut attempt leaves
     (script.directory / "1").mkdir()
@@ -125,7 +125,7 @@ def test_half_a_cluster_is_made_again_and_two_at_once_make_one(script: Script) -
     assert "bootstrap_servers" in (script.directory / "client.toml").read_text()
 
 
-def test_who_only_looks_waits_for_nobody(running: Script) -> None:
+def test_read_only_commands_do_not_wait_for_the_lock(running: Script) -> None:
     """Another cluster.sh may wait for a minute for what one wants to look at."""
     with (running.directory / ".lock").open("w") as held:
         fcntl.flock(held, fcntl.LOCK_EX)
@@ -135,7 +135,7 @@ def test_who_only_looks_waits_for_nobody(running: Script) -> None:
             logs.kill()
 
 
-def test_a_pid_file_that_names_somebody_else_harms_nobody(running: Script) -> None:
+def test_a_pid_file_of_an_unrelated_process_does_not_kill_it(running: Script) -> None:
     """The number may belong to another process by now, one as old as the file says even."""
     file = running.directory / "1" / "broker.pid"
     real = file.read_text()
@@ -153,7 +153,7 @@ def test_a_pid_file_that_names_somebody_else_harms_nobody(running: Script) -> No
             file.write_text(real)
 
 
-def test_a_broker_that_ended_by_itself_is_told_with_its_last_words(script: Script) -> None:
+def test_an_exited_broker_is_reported_with_its_last_log_lines(script: Script) -> None:
     script("up", "--nodes", "1")
     os.kill(script.pid(1), signal.SIGKILL)
     (script.directory / "1" / "node.pem").write_text("no certificate")
@@ -173,24 +173,24 @@ def test_a_broker_that_ended_by_itself_is_told_with_its_last_words(script: Scrip
         (("kill", "1"), 4, "there is no cluster"),
     ],
 )
-def test_wrong_words(script: Script, arguments: tuple[str, ...], code: int, words: str) -> None:
+def test_usage_errors(script: Script, arguments: tuple[str, ...], code: int, words: str) -> None:
     assert words in script(*arguments, code=code)
 
 
-def test_a_directory_of_somebody_else_is_not_touched(script: Script) -> None:
+def test_an_unrelated_directory_is_not_touched(script: Script) -> None:
     script.directory.mkdir()
     (script.directory / "thesis.txt").write_text("precious")
     assert "not empty" in script("up", code=2)
     assert (script.directory / "thesis.txt").read_text() == "precious"
 
 
-def test_a_node_that_there_is_not(running: Script) -> None:
+def test_an_unknown_node(running: Script) -> None:
     assert "there is no node 2; nodes: 1" in running("stop", "2", code=4)
     assert "specify a node: 1" in running("stop", code=2)
     assert "has 1 nodes, not 3" in running("up", "--nodes", "3", code=2)
 
 
-def test_reasons_of_any_answer() -> None:
+def test_reasons_are_extracted_from_any_response() -> None:
     assert reasons('{"reasons": ["a", "b"]}') == "a; b"
     assert reasons("<html>\n no") == "<html> no"
     assert reasons("[]") == "[]"

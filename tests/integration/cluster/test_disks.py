@@ -42,7 +42,7 @@ async def is_healthy(cluster: ProcessCluster, node: Node) -> None:
     await cluster.until(healthy, f"{node!r} is healthy again", 20)
 
 
-async def test_damage_under_a_leader_that_runs_is_found_and_refetched(cluster: ProcessCluster) -> None:
+async def test_damage_on_a_running_leader_is_found_and_refetched(cluster: ProcessCluster) -> None:
     """S5: whoever reads finds it; the copy is dropped, and another replica leads, which has the record."""
     async with Traffic(cluster, partitions=1) as traffic:
         await traffic.acknowledged(50)
@@ -56,7 +56,7 @@ async def test_damage_under_a_leader_that_runs_is_found_and_refetched(cluster: P
         await is_healthy(cluster, leader)
 
 
-async def test_damage_in_what_a_killed_follower_had_flushed_is_found_at_its_start(cluster: ProcessCluster) -> None:
+async def test_damage_in_flushed_data_of_a_killed_follower_is_found_at_startup(cluster: ProcessCluster) -> None:
     """S4: not a torn tail, and so the copy is set aside and fetched again."""
     async with Traffic(cluster, partitions=1) as traffic:
         follower = cluster.others(await cluster.leader(traffic.topic))[0]
@@ -70,7 +70,7 @@ async def test_damage_in_what_a_killed_follower_had_flushed_is_found_at_its_star
         await is_healthy(cluster, follower)
 
 
-async def test_damage_in_what_nobody_reads_is_found_and_refetched(cluster: ProcessCluster) -> None:
+async def test_damage_in_unread_data_is_found_and_refetched(cluster: ProcessCluster) -> None:
     """S5: in a sealed segment of a follower, by the scrub alone."""
     async with Traffic(cluster, partitions=1, configs={"segment.bytes": "64KiB"}) as traffic:
         await traffic.fill(500, 1000)
@@ -92,7 +92,7 @@ async def test_damage_in_what_nobody_reads_is_found_and_refetched(cluster: Proce
         await is_healthy(cluster, follower)
 
 
-async def test_a_segment_that_is_gone(cluster: ProcessCluster) -> None:
+async def test_a_missing_segment(cluster: ProcessCluster) -> None:
     async with Traffic(cluster, partitions=1) as traffic:
         follower = cluster.others(await cluster.leader(traffic.topic))[0]
         await traffic.acknowledged(50)
@@ -104,7 +104,7 @@ async def test_a_segment_that_is_gone(cluster: ProcessCluster) -> None:
 
 
 @pytest.mark.parametrize("call", ["write", "sync"])
-async def test_a_leader_whose_disk_breaks_costs_its_producers_nothing(cluster: ProcessCluster, call: str) -> None:
+async def test_a_disk_failure_on_the_leader_does_not_fail_producers(cluster: ProcessCluster, call: str) -> None:
     """S3: it stops. To its producers that is a change of leaders: they send again what it may have taken."""
     async with Traffic(cluster, partitions=1) as traffic:
         leader = await cluster.leader(traffic.topic)

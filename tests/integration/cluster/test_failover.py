@@ -21,7 +21,7 @@ async def test_the_gap_of_each_fault_without_a_network(tmp_path: Path) -> None:
 
 
 @pytest.mark.privileged
-async def test_the_gap_of_a_cut(tmp_path: Path) -> None:
+async def test_the_gap_of_a_network_partition(tmp_path: Path) -> None:
     result = await measure(tmp_path / "cluster", ("cut",), 1, PARTITIONS, quiet=True)
     if "cut" in result.skipped:
         pytest.skip(result.skipped["cut"])

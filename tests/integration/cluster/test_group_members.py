@@ -16,7 +16,7 @@ HEARTBEAT_MS = 200
 """Members hear soon that others have come or gone."""
 
 
-async def test_members_come_and_go(cluster: ProcessCluster) -> None:
+async def test_members_join_and_leave(cluster: ProcessCluster) -> None:
     """Clean ends hand over without doing anything twice."""
     async with GroupAtWork(cluster, rate=RATE, heartbeat_ms=HEARTBEAT_MS) as work:
         first = await work.start(3)

@@ -161,7 +161,7 @@ async def stored_records(node: Node, number: int) -> list[tuple[bytes | None, by
     return await asyncio.to_thread(read)
 
 
-async def test_the_coordinator_is_killed_and_the_group_goes_on(cluster: ProcessCluster) -> None:
+async def test_the_coordinator_is_killed_and_the_group_continues(cluster: ProcessCluster) -> None:
     topic_id = await create(cluster)
     players = [Player(cluster) for _ in range(3)]
     await settled(players)
@@ -220,7 +220,7 @@ async def fill_the_journal(cluster: ProcessCluster, size: int) -> None:
     connection.close()
 
 
-async def test_a_broker_that_was_away_gets_a_snapshot_and_writes_its_log_anew(cluster: ProcessCluster) -> None:
+async def test_a_broker_that_was_down_gets_a_snapshot_and_rewrites_its_log(cluster: ProcessCluster) -> None:
     """O5: what it has missed is not in the journal any more; its log has holes where others have records."""
     topic_id = await create(cluster)
     players = [Player(cluster)]
@@ -239,7 +239,7 @@ async def test_a_broker_that_was_away_gets_a_snapshot_and_writes_its_log_anew(cl
     assert await offsets_of(cluster) == {(topic_id, n): 3 for n in range(PARTITIONS)}
 
 
-async def test_a_broker_with_an_emptied_disk_has_the_log_again(cluster: ProcessCluster) -> None:
+async def test_a_broker_with_an_emptied_disk_restores_the_log(cluster: ProcessCluster) -> None:
     topic_id = await create(cluster)
     players = [Player(cluster)]
     await settled(players)
@@ -253,7 +253,7 @@ async def test_a_broker_with_an_emptied_disk_has_the_log_again(cluster: ProcessC
     assert await offsets_of(cluster) == {(topic_id, n): 5 for n in range(PARTITIONS)}
 
 
-async def test_a_rolling_restart_keeps_everybody(cluster: ProcessCluster) -> None:
+async def test_a_rolling_restart_keeps_all_members(cluster: ProcessCluster) -> None:
     topic_id = await create(cluster)
     players = [Player(cluster) for _ in range(3)]
     await settled(players)
@@ -266,7 +266,7 @@ async def test_a_rolling_restart_keeps_everybody(cluster: ProcessCluster) -> Non
     await logs_are_the_same(cluster)
 
 
-async def test_lag_is_told_by_every_broker(cluster: ProcessCluster) -> None:
+async def test_lag_is_reported_by_every_broker(cluster: ProcessCluster) -> None:
     """Whoever is asked over REST asks the leaders; each exports what it leads."""
     await create(cluster)
     players = [Player(cluster)]

@@ -12,7 +12,7 @@ PARTITIONS = 3
 
 
 @pytest.mark.parametrize("seconds", [1, 8], ids=["slow", "hung"])
-async def test_a_controller_with_a_stalled_disk_gives_up_every_role(cluster: ProcessCluster, seconds: int) -> None:
+async def test_a_controller_with_a_stalled_disk_resigns_every_role(cluster: ProcessCluster, seconds: int) -> None:
     client = await cluster.client()
     await client.admin.create_topics({"t": {"num_partitions": PARTITIONS}})
     await client.admin.create_topics({"sole": {"num_partitions": PARTITIONS, "replication_factor": 1}})

@@ -59,7 +59,7 @@ async def compare(client: Client, value: int) -> int:
     return len(found)
 
 
-async def test_leaders_are_killed(cluster: ProcessCluster) -> None:
+async def test_lookups_survive_killed_leaders(cluster: ProcessCluster) -> None:
     client = await cluster.client()
     await client.admin.create_topics({"t": {"num_partitions": PARTITIONS, "configs": CONFIGS}})
     await produce(client, 0, 4000)
@@ -91,7 +91,7 @@ async def _look_all_the_time(client: Client) -> None:
         least = len(found)
 
 
-async def test_any_broker_answers(cluster: ProcessCluster) -> None:
+async def test_any_broker_serves_lookups(cluster: ProcessCluster) -> None:
     client = await cluster.client()
     await client.admin.create_topics({"t": {"num_partitions": PARTITIONS, "configs": CONFIGS}})
     await produce(client, 0, 600)

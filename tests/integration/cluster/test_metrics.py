@@ -47,7 +47,7 @@ async def produce(cluster: ProcessCluster, count: int) -> None:
             await producer.send_and_wait("orders", b"%d" % number, partition=number % PARTITIONS)
 
 
-async def test_the_numbers_tell_what_happens(cluster: ProcessCluster) -> None:
+async def test_metrics_reflect_cluster_events(cluster: ProcessCluster) -> None:
     client = await cluster.client()
     await client.admin.create_topics({"orders": {"num_partitions": PARTITIONS}})
     await cluster.in_sync()

@@ -27,7 +27,7 @@ async def test_a_paused_leader_wakes_as_a_zombie(cluster: ProcessCluster) -> Non
         await traffic.verify()
 
 
-async def test_a_pause_shorter_than_a_session_is_nothing(cluster: ProcessCluster) -> None:
+async def test_a_pause_shorter_than_a_session_changes_no_leader(cluster: ProcessCluster) -> None:
     async with Traffic(cluster) as traffic:
         leader = await cluster.leader(traffic.topic)
         before = await cluster.partitions()
@@ -39,7 +39,7 @@ async def test_a_pause_shorter_than_a_session_is_nothing(cluster: ProcessCluster
         await traffic.verify()
 
 
-async def test_a_stalled_event_loop_on_the_raft_leader_costs_nobody_else_the_session(cluster: ProcessCluster) -> None:
+async def test_a_stalled_event_loop_on_the_raft_leader_expires_no_other_session(cluster: ProcessCluster) -> None:
     """B5: who could not listen does not judge those who spoke meanwhile."""
     controller = await cluster.raft_leader()
     await controller.stop()

@@ -100,7 +100,7 @@ async def test_a_long_poll_wakes_for_any_leader(thin: Thin, cluster: ProcessClus
         offsets[n] = 1
 
 
-async def test_a_leader_that_is_gone_is_told_and_passes(thin: Thin, cluster: ProcessCluster) -> None:
+async def test_a_dead_leader_causes_only_transient_errors(thin: Thin, cluster: ProcessCluster) -> None:
     gone = cluster.nodes[2]
     led = next(p.partition for p in thin.topic.partitions if p.leader == gone.node_id)
     await gone.kill()

@@ -109,7 +109,7 @@ async def consumed(client: Client, count: int) -> list[int]:
     return sorted(found)
 
 
-async def test_one_leaves_in_order_and_comes_back(trio: Trio) -> None:
+async def test_a_broker_stops_gracefully_and_rejoins(trio: Trio) -> None:
     await trio.start(*IDS)
     assert [trio.reasons(n) for n in IDS] == ["", "", ""]
     async with trio.client() as client:
@@ -130,7 +130,7 @@ async def test_one_leaves_in_order_and_comes_back(trio: Trio) -> None:
         assert incarnations == {1: 1, 2: 2, 3: 1}
 
 
-async def test_one_that_vanishes_is_fenced_and_others_lead(trio: Trio) -> None:
+async def test_a_crashed_broker_is_fenced_and_others_lead(trio: Trio) -> None:
     await trio.start(*IDS)
     async with trio.client() as client:
         await client.admin.create_topics({"orders": {"num_partitions": 3}})
@@ -143,7 +143,7 @@ async def test_one_that_vanishes_is_fenced_and_others_lead(trio: Trio) -> None:
         assert await consumed(client, 100) == list(range(100))
 
 
-async def test_every_broker_takes_admin_commands_and_says_what_stands_against_them(trio: Trio) -> None:
+async def test_every_broker_accepts_admin_commands_and_explains_refusals(trio: Trio) -> None:
     await trio.start(*IDS)
     clients = [trio.client(n) for n in IDS]
     try:
@@ -163,7 +163,7 @@ async def test_every_broker_takes_admin_commands_and_says_what_stands_against_th
             await client.__aexit__(None, None, None)
 
 
-async def test_a_minority_says_why_it_cannot_serve(trio: Trio) -> None:
+async def test_a_minority_reports_why_it_cannot_serve(trio: Trio) -> None:
     """No split brain: what a lone broker is asked to change is refused, and nothing was done."""
     await trio.start(*IDS)
     async with trio.client() as client:
@@ -179,7 +179,7 @@ async def test_a_minority_says_why_it_cannot_serve(trio: Trio) -> None:
     assert trio.running[1].core.image.topic("lost") is None
 
 
-async def test_a_broker_that_cannot_join_says_why_and_can_be_stopped(trio: Trio) -> None:
+async def test_a_broker_that_cannot_join_reports_why_and_can_be_stopped(trio: Trio) -> None:
     starting = asyncio.ensure_future(trio.start(1))
     await trio.until(lambda: 1 in trio.running and trio.running[1]._core is not None, "a start")
     await trio.until(lambda: "not registered in the cluster: " in trio.reasons(1), "a reason")
@@ -191,7 +191,7 @@ async def test_a_broker_that_cannot_join_says_why_and_can_be_stopped(trio: Trio)
     await trio.start(*IDS)
 
 
-async def test_whose_data_directory_it_is_not(trio: Trio, tmp_path: Path) -> None:
+async def test_another_brokers_data_directory_is_refused(trio: Trio, tmp_path: Path) -> None:
     await trio.start(*IDS)
     await trio.stop(*IDS)
     foreign = Trio(tmp_path / "other")
@@ -206,7 +206,7 @@ async def test_whose_data_directory_it_is_not(trio: Trio, tmp_path: Path) -> Non
         await trio.start(1)
 
 
-async def test_another_clusters_broker_stays_outside(trio: Trio, tmp_path: Path) -> None:
+async def test_a_broker_of_another_cluster_cannot_join(trio: Trio, tmp_path: Path) -> None:
     """Its certificates are of another authority: nothing of it is read (R4)."""
     stranger = Trio(tmp_path / "other")
     for name in ("authority.pem", "node.pem", "node.key"):
@@ -217,7 +217,7 @@ async def test_another_clusters_broker_stays_outside(trio: Trio, tmp_path: Path)
     assert [trio.reasons(n) for n in (1, 2)] == ["", ""]
 
 
-async def test_a_second_process_with_the_same_id_ends_nothing(trio: Trio, tmp_path: Path) -> None:
+async def test_a_second_process_with_the_same_id_does_not_stop_the_first(trio: Trio, tmp_path: Path) -> None:
     """A copy of a broker, folder and all: the one that is connected keeps its place (RF19)."""
     await trio.start(*IDS)
     twin = tmp_path / "twin"

@@ -22,7 +22,7 @@ async def test_a_broker_that_does_not_exist_is_not_merely_unreachable(cluster: P
     assert (status, json.loads(body)["error"]["message"].split(":")[0]) == (404, "there is no group no\\xffbody")
 
 
-async def test_every_broker_tells_of_all(cluster: ProcessCluster) -> None:
+async def test_every_broker_reports_on_the_whole_cluster(cluster: ProcessCluster) -> None:
     client = await cluster.client()
     await client.admin.create_topics({"t": {"num_partitions": 3, "replication_factor": 3}})
     async with client.producer() as producer:

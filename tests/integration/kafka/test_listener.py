@@ -85,7 +85,7 @@ async def test_the_native_port_explains_itself_once(tmp_path: Path, caplog: pyte
     assert caplog.text.count("start the broker with --kafka") == 1
 
 
-async def test_a_stop_answers_waiting_fetches_and_leaves_nothing(tmp_path: Path) -> None:
+async def test_a_stop_completes_waiting_fetches_and_leaves_nothing(tmp_path: Path) -> None:
     tasks = asyncio.all_tasks()
     async with kafka_broker(tmp_path) as broker, raw_client(broker.kafka_address) as raw:
         registry = broker.core.registry

@@ -13,7 +13,7 @@ from tests.support.kafka_requests import batch, produce_request, produced
 NAME = "__debezium-heartbeat.shop"
 
 
-async def test_it_is_created_automatically_and_used_like_any_other(tmp_path: Path) -> None:
+async def test_an_underscore_topic_is_created_automatically_and_used_like_any_other(tmp_path: Path) -> None:
     async with kafka_broker(tmp_path) as broker, raw_client(broker.kafka_address) as raw:
         [topic] = (await raw.call(MetadataRequest([MetadataRequestTopic(name=NAME)]))).topics
         assert (topic.error_code, topic.is_internal) == (0, False)

@@ -142,7 +142,7 @@ def test_every_alert_fires_when_it_should(prometheus: Programs, tmp_path: Path) 
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_the_rules_have_no_complaints(prometheus: Programs) -> None:
+def test_the_alert_rules_pass_validation(prometheus: Programs) -> None:
     done = subprocess.run(
         [prometheus.promtool, "check", "rules", "--lint=all", "--lint-fatal", str(RULES)],
         capture_output=True,

@@ -69,7 +69,7 @@ async def read_all(client: flyq.client.api.Client, topic: str) -> list[bytes | N
     return values
 
 
-async def test_what_is_acknowledged_survives_power_cuts(disk: LoopDisk, broker: Process) -> None:
+async def test_acknowledged_records_survive_power_loss(disk: LoopDisk, broker: Process) -> None:
     """I16, I17: flush.policy=group, under load, the disk keeps nothing that was not flushed."""
     acked: list[int] = []
     number = 0

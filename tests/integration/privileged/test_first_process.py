@@ -16,7 +16,7 @@ from tests.support.loop_disk import require_privileges
 pytestmark = pytest.mark.privileged
 
 
-def test_it_ends_by_sigterm_whatever_it_does() -> None:
+def test_sigterm_always_ends_pid_1() -> None:
     require_privileges("unshare")
     nowhere = f"127.0.0.1:{free_ports(1)[0]}"
     command = (

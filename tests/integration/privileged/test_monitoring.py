@@ -185,7 +185,7 @@ async def secured(
         await secure.broker.stop()
 
 
-def test_the_configuration_has_no_complaints(prometheus: Programs) -> None:
+def test_the_configuration_passes_validation(prometheus: Programs) -> None:
     command = [prometheus.promtool, "check", "config", "--lint=all", "--lint-fatal", CONFIGURATION / "prometheus.yml"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -66,7 +66,7 @@ async def drained(reader: asyncio.StreamReader) -> None:
             pass
 
 
-async def test_strangers(target: Target, tmp_path: Path) -> None:
+async def test_unauthenticated_peers(target: Target, tmp_path: Path) -> None:
     """Plain text, garbage, pickles, another authority, no certificate: a hundred of each."""
     other = load_peer_tls(TestAuthority(tmp_path / "x").files(1, authority=target.cluster.authority.file)).client
     nobody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -98,7 +98,7 @@ async def test_strangers(target: Target, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("target", [{"handshake_seconds": 1.0}], ids=[""], indirect=True)
-async def test_slow_strangers_and_a_port_scan(target: Target) -> None:
+async def test_slow_unauthenticated_peers_and_a_port_scan(target: Target) -> None:
     """Single bytes, and a thousand connections that say nothing: each holds a slot until its deadline at most."""
     open_: list[asyncio.StreamWriter] = []
     for _ in range(1000):
@@ -148,7 +148,7 @@ async def impersonated(target: Target, life: bytes) -> tuple[asyncio.StreamReade
     return reader, writer
 
 
-async def test_a_member_gone_mad(target: Target) -> None:
+async def test_a_member_that_sends_invalid_frames(target: Target) -> None:
     """With a good certificate and hello, then anything: the link is cut, the two others go on."""
     other = target.cluster.nodes[(target.node.node_id + 1) % 3]
     await other.kill()
@@ -178,7 +178,7 @@ OUT_OF_PLACE: list[messages.Message] = [
 ]
 
 
-async def test_messages_out_of_place_change_nothing(target: Target) -> None:
+async def test_unexpected_messages_change_nothing(target: Target) -> None:
     """Well formed, from a member, and of terms, indexes and elections that never were (RF6): a thousand of each."""
     other = target.cluster.nodes[(target.node.node_id + 1) % 3]
     await other.kill()

@@ -68,7 +68,7 @@ async def test_kill_9(cluster_of: ClusterOf, whom: str) -> None:
     await load.check()
 
 
-async def test_a_storm_of_kills(cluster_of: ClusterOf) -> None:
+async def test_repeated_kills(cluster_of: ClusterOf) -> None:
     """Random victims at random moments, mostly before an election is over; one or more at once, under load and with
     many snapshots."""
     rng = random.Random(11)
@@ -89,7 +89,7 @@ async def test_a_storm_of_kills(cluster_of: ClusterOf) -> None:
 
 
 @pytest.mark.parametrize("whom", ["leader", "follower"])
-async def test_a_paused_node_wakes_and_harms_nobody(cluster_of: ClusterOf, whom: str) -> None:
+async def test_a_paused_node_resumes_without_disrupting_the_cluster(cluster_of: ClusterOf, whom: str) -> None:
     cluster = await cluster_of(raft=FAST)
     load = Load(cluster)
     load.start()
@@ -228,7 +228,7 @@ class Cuts:
 
 
 @pytest.mark.parametrize("cut", ["both ways", "hears", "speaks"])
-async def test_a_leader_that_is_cut_off(cluster_of: ClusterOf, cut: str) -> None:
+async def test_an_isolated_leader(cluster_of: ClusterOf, cut: str) -> None:
     cluster = await cluster_of(start=False, raft=HASTY)
     async with Cuts(cluster) as cuts:
         await cluster.start(initialise=True)
@@ -248,7 +248,7 @@ async def test_a_leader_that_is_cut_off(cluster_of: ClusterOf, cut: str) -> None
         await load.check()
 
 
-async def test_a_node_that_was_cut_off_for_long_calls_no_election(cluster_of: ClusterOf) -> None:
+async def test_a_node_that_was_isolated_for_long_starts_no_election(cluster_of: ClusterOf) -> None:
     """PreVote (RF8): the term is what it was, before and after, although that node is quicker than the others to call
     elections."""
     cluster = await cluster_of(start=False, raft=FAST)

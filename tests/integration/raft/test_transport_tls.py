@@ -147,7 +147,7 @@ async def test_an_address_that_fails_the_handshake_is_skipped(net: Net, monkeypa
         assert (await events.next())[:2] == ("connected", 0)
 
 
-async def test_what_follows_the_hello_at_once_arrives(net: Net) -> None:
+async def test_frames_sent_right_after_the_hello_arrive(net: Net) -> None:
     """The end that accepts may speak as soon as the link stands; the other has not judged its hello then."""
     bodies = [b"%d" % n + b"x" * 300_000 for n in range(8)]
 
@@ -161,7 +161,7 @@ async def test_what_follows_the_hello_at_once_arrives(net: Net) -> None:
     assert [await events.next() for _ in bodies] == [("message", 0, body) for body in bodies]
 
 
-async def test_a_broken_link_is_told_and_made_again(net: Net) -> None:
+async def test_a_broken_link_is_reported_and_reconnected(net: Net) -> None:
     low, low_events = await net.node(0, [1])
     high, high_events = await net.node(1, [0])
     for _ in range(3):
@@ -175,7 +175,7 @@ async def test_a_broken_link_is_told_and_made_again(net: Net) -> None:
 
 
 @pytest.mark.parametrize("stage", ["tcp", "tls", "hello"])
-async def test_a_link_that_breaks_while_it_is_made_is_made_again(net: Net, stage: str) -> None:
+async def test_a_link_that_breaks_while_connecting_is_reconnected(net: Net, stage: str) -> None:
     """The peer dies after `stage`, three times; then it is there."""
     server_tls = net.authority.tls(0).server
     seen = 0
@@ -203,7 +203,7 @@ async def test_a_link_that_breaks_while_it_is_made_is_made_again(net: Net, stage
     assert dialer.send(0, b"x")
 
 
-async def test_a_hello_shows_incarnation_life_and_rejoin(net: Net) -> None:
+async def test_a_hello_carries_incarnation_process_id_and_rejoin(net: Net) -> None:
     _, events = await net.node(0, [1])
     recorder = Recorder(1)
     recorder.hello = Hello(CLUSTER, 1, 9, b"L" * 16, True)
@@ -211,7 +211,7 @@ async def test_a_hello_shows_incarnation_life_and_rejoin(net: Net) -> None:
     assert await events.next() == ("connected", 1, recorder.hello)
 
 
-async def test_an_idle_link_lives_and_a_silent_one_dies(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_idle_link_stays_open_and_a_silent_one_is_closed(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     net.settings = replace(RAFT, idle=0.05, dead=0.4)
     _, low_events = await net.node(0, [1])
     high, high_events = await net.node(1, [0])
@@ -223,7 +223,7 @@ async def test_an_idle_link_lives_and_a_silent_one_dies(net: Net, monkeypatch: p
     assert (await low_events.next())[:2] == ("lost", 1)
 
 
-async def test_what_a_peer_does_not_read_is_bounded(net: Net) -> None:
+async def test_unread_data_for_a_peer_is_bounded(net: Net) -> None:
     transport, events = await net.node(0, [1])
     reader, writer = await net.dial(transport.port, net.authority.tls(1))
     writer.write(encode_frame(KIND_HELLO, encode_hello(Recorder(1).hello)))
@@ -239,7 +239,7 @@ async def test_what_a_peer_does_not_read_is_bounded(net: Net) -> None:
     assert reader is not None
 
 
-async def test_a_taken_port_is_a_typed_error(net: Net) -> None:
+async def test_a_port_in_use_is_a_typed_error(net: Net) -> None:
     transport, _ = await net.node(0, [1])
     other = TlsTransport(Identity(CLUSTER, 1), Address("127.0.0.1", transport.port), {}, net.authority.tls(1))
     with pytest.raises(ConfigError, match=str(transport.port)):
@@ -264,7 +264,7 @@ async def refusal_of(net: Net, act: Callable[[TlsTransport], Awaitable[None]], r
 @pytest.mark.parametrize(
     "data", [b"GET / HTTP/1.1\r\n\r\n", b"\x80\x04\x95garbage.", bytes(5000), b"\x16\x03\x01\xff\xff" * 999]
 )
-async def test_a_stranger_without_tls_is_refused(net: Net, data: bytes) -> None:
+async def test_a_peer_without_tls_is_refused(net: Net, data: bytes) -> None:
     async def act(transport: TlsTransport) -> None:
         reader, writer = await net.dial(transport.port, None)
         writer.write(data)
@@ -273,7 +273,7 @@ async def test_a_stranger_without_tls_is_refused(net: Net, data: bytes) -> None:
     await refusal_of(net, act, Refusal.TLS)
 
 
-async def test_a_stranger_without_a_certificate_is_refused(net: Net) -> None:
+async def test_a_peer_without_a_certificate_is_refused(net: Net) -> None:
     import ssl
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -330,7 +330,7 @@ GOOD = Recorder(1).hello
         (bytes(100), Refusal.HELLO),
     ],
 )
-async def test_a_member_that_starts_wrongly_is_refused(net: Net, data: bytes, refusal: Refusal) -> None:
+async def test_a_member_with_an_invalid_handshake_is_refused(net: Net, data: bytes, refusal: Refusal) -> None:
     async def act(transport: TlsTransport) -> None:
         reader, writer = await net.dial(transport.port, net.authority.tls(1))
         writer.write(data)
@@ -349,7 +349,7 @@ async def test_a_member_that_starts_wrongly_is_refused(net: Net, data: bytes, re
         encode_frame(KIND_MESSAGE, b"malformed"),
     ],
 )
-async def test_a_linked_member_that_breaks_the_rules_is_cut_off(net: Net, data: bytes) -> None:
+async def test_a_linked_member_that_violates_the_protocol_is_disconnected(net: Net, data: bytes) -> None:
     transport, events = await net.node(0, [1, 2])
     reader, writer = await net.dial(transport.port, net.authority.tls(1))
     writer.write(encode_frame(KIND_HELLO, encode_hello(GOOD)))
@@ -389,7 +389,7 @@ async def test_a_port_scan_takes_no_more_than_the_slots(net: Net) -> None:
     assert (await events.next())[:2] == ("connected", 1)
 
 
-async def test_a_second_process_with_the_same_id_is_refused_while_the_first_lives(
+async def test_a_second_process_with_the_same_id_is_refused_while_the_first_runs(
     net: Net, caplog: pytest.LogCaptureFixture
 ) -> None:
     transport, events = await net.node(0, [1])
@@ -408,9 +408,7 @@ async def test_a_second_process_with_the_same_id_is_refused_while_the_first_live
     assert hello.life == b"B" * 16
 
 
-async def test_a_node_that_started_anew_takes_the_place_of_its_dead_link(
-    net: Net, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_restarted_node_replaces_its_dead_link(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     """The machine of the first life lost its power: its link looks alive and answers nothing."""
     monkeypatch.setattr("flyq.net.peer.tls.CHALLENGE_TIMEOUT", 0.3)
     transport, events = await net.node(0, [1])

@@ -206,7 +206,7 @@ async def test_a_large_payload_lies_in_a_buffer_of_its_own_size(net: Net) -> Non
     assert MIB < len(data.obj) < MIB + 200
 
 
-async def test_a_lost_link_ends_calls_and_is_made_again_at_once(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_lost_link_ends_calls_and_reconnects_at_once(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport_tls, "REFUSED_BACKOFF", LONG_SECONDS)
     one, two = await net.pair()
     for asking, peer in ((one, 2), (two, 1)):
@@ -239,7 +239,7 @@ async def test_both_sides_learn_that_a_host_refuses(net: Net) -> None:
         await three.network.call(1, 1, b"", timeout=TIMEOUT)
 
 
-async def test_knocking_is_no_intrusion(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connection_probes_are_not_counted_as_refusals(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     """While a broker that dials is up but not linked, the other knocks at its port and disturbs nothing."""
     net.settings = replace(PEER, max_backoff=0.05)
     one = await net.broker(1, [2])
@@ -254,7 +254,7 @@ async def test_knocking_is_no_intrusion(net: Net, monkeypatch: pytest.MonkeyPatc
     assert two.events.empty()
 
 
-async def test_a_slow_reader_is_bounded_and_told(net: Net) -> None:
+async def test_a_slow_reader_is_bounded_and_reported(net: Net) -> None:
     one = await net.broker(1, [2])
     _, writer = await net.dial(one, hello=hello())
     await one.next("connected")
@@ -281,7 +281,7 @@ async def test_a_slow_reader_is_bounded_and_told(net: Net) -> None:
     assert one.network.unsent(2) == 0
 
 
-async def test_what_waits_arrives_when_a_slow_reader_goes_on(net: Net) -> None:
+async def test_queued_frames_arrive_when_a_slow_reader_resumes(net: Net) -> None:
     one, two = await net.pair()
     link = two.network._tls_transport._links[1]  # type: ignore[union-attr]
     assert link._transport is not None
@@ -401,7 +401,7 @@ CALL = b"".join(encode_message(PeerKind.CALL, 1, 1, b""))
         hello(),
     ],
 )
-async def test_a_member_that_breaks_the_rules_is_cut_off(net: Net, data: bytes) -> None:
+async def test_a_member_that_violates_the_protocol_is_disconnected(net: Net, data: bytes) -> None:
     one = await net.broker(1, [2])
     reader, writer = await net.dial(one, hello=hello())
     await one.next("connected")
@@ -467,7 +467,7 @@ async def test_an_expired_certificate_is_refused(secure: Net, tmp_path: Path) ->
     assert not six.network.connected(5)
 
 
-async def test_nothing_is_deciphered_before_the_certificate_is_judged(
+async def test_nothing_is_decrypted_before_the_certificate_is_validated(
     secure: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """R4: bytes of a good TLS connection with a foreign identity reach no parser."""

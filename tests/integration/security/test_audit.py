@@ -41,7 +41,7 @@ def words() -> Iterator[io.StringIO]:
         logger.propagate = propagate
 
 
-async def test_a_day_is_told_whole_and_without_secrets(secure: Any, words: io.StringIO) -> None:
+async def test_the_audit_log_is_complete_and_has_no_secrets(secure: Any, words: io.StringIO) -> None:
     password = secure.admin_login.password
     bob = await secure.user("bob", [Acl("User:bob", Operation.READ, ResourceKind.TOPIC, "public")])
     async with secure.connect() as client:

@@ -73,7 +73,7 @@ def self_signed(_: KeyPair) -> KeyPair:
         (self_signed, "self-signed certificate"),
     ],
 )
-async def test_a_client_refuses_what_is_not_the_brokers(
+async def test_a_client_refuses_a_certificate_that_is_not_the_brokers(
     secure: Any, make: Callable[[KeyPair], KeyPair], told: str
 ) -> None:
     kept = await secure.open(secure.admin_login)
@@ -88,7 +88,7 @@ async def test_a_client_refuses_what_is_not_the_brokers(
     kept.abort()
 
 
-async def test_files_that_do_not_fit_change_nothing(secure: Any, caplog: pytest.LogCaptureFixture) -> None:
+async def test_invalid_certificate_files_change_nothing(secure: Any, caplog: pytest.LogCaptureFixture) -> None:
     new = issue_node(own_authority(secure), Identity("c", 1), NOW, HOSTS)
     (secure.directory / "1" / "node.pem").write_bytes(new.certificate)  # its key has not come yet
     for _ in range(2):
@@ -98,7 +98,7 @@ async def test_files_that_do_not_fit_change_nothing(secure: Any, caplog: pytest.
     put(secure, new)
 
 
-async def test_who_speaks_no_tls_is_told(secure: Any) -> None:
+async def test_a_plaintext_client_gets_a_clear_error(secure: Any) -> None:
     with pytest.raises(BrokerUnreachable, match="it may require TLS"):
         async with secure.connect(Login(), ssl=None):
             pass
@@ -108,7 +108,7 @@ async def test_who_speaks_no_tls_is_told(secure: Any) -> None:
     (await secure.open(secure.admin_login, old)).abort()
 
 
-async def test_a_clients_certificate_says_who_it_is(secure: Any, tmp_path: Path) -> None:
+async def test_a_client_certificate_determines_the_principal(secure: Any, tmp_path: Path) -> None:
     clients, strangers = create_authority("clients", NOW), create_authority("strangers", NOW)
     files = {}
     for name, authority in (("known", clients), ("false", strangers)):

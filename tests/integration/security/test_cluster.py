@@ -23,7 +23,7 @@ from tests.support.cluster import Node, ProcessCluster
 WITHIN = 60
 
 
-async def test_rights_hold_on_every_broker(tmp_path: Path) -> None:
+async def test_acls_apply_on_every_broker(tmp_path: Path) -> None:
     async with ProcessCluster(tmp_path / "cluster", security=True, shim=False) as cluster:
         admin = (await cluster.client()).admin
         await admin.create_topics({"orders": {"num_partitions": 1}, "plans": {"num_partitions": 1}})

@@ -8,7 +8,7 @@ from flyq.cli.common.runtime import make_target
 from flyq.cli.doctor.facts import collect
 
 
-async def test_a_bundle_has_metrics_whoever_asks_by_whatever_he_has(secure: Any) -> None:
+async def test_a_bundle_has_metrics_with_every_kind_of_credential(secure: Any) -> None:
     """`client.toml` of a new cluster has a password, and `/metrics` is not shown for one."""
     facts = await collect(make_target(str(secure.directory / "client.toml"), None, None), metrics=True)
     assert "flyq_build_info" in facts.metrics[1]

@@ -62,7 +62,7 @@ async def silent(port: int, first: bytes) -> socket.socket:
 
 
 @pytest.mark.parametrize("first", [b"", b"\x16\x03\x01\x02\x00\x01\x00"], ids=["silent", "half a hello"])
-async def test_half_open_connections_keep_nobody_out(secure: Any, first: bytes) -> None:
+async def test_half_open_connections_do_not_block_other_clients(secure: Any, first: bytes) -> None:
     opened: list[socket.socket] = []
     async with working(secure):
         try:
@@ -114,7 +114,7 @@ async def test_a_client_that_hangs_does_not_hold_up_the_stop(secure: Any) -> Non
         await hanging
 
 
-async def test_a_stranger_may_not_stay(secure: Any) -> None:
+async def test_an_unauthenticated_connection_times_out(secure: Any) -> None:
     """TLS is established, the greeting was said, and then nothing."""
     connection = await secure.open()
     registry = secure.broker.core.registry

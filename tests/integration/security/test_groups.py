@@ -14,7 +14,7 @@ from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
 
 
-async def test_who_may_no_longer_read_loses_his_partitions(secure: Any) -> None:
+async def test_a_member_that_loses_read_permission_loses_its_partitions(secure: Any) -> None:
     """He kept them until his session was over, or for ever, and his consumer said nothing."""
     right = Acl("User:ann", Operation.READ, ResourceKind.TOPIC, "orders")
     login = await secure.user("ann", [right, Acl("User:ann", Operation.READ, ResourceKind.GROUP, "billing")])
@@ -39,7 +39,7 @@ async def test_who_may_no_longer_read_loses_his_partitions(secure: Any) -> None:
                     await anns.getmany(timeout_ms=1_000)
 
 
-async def test_who_has_no_right_to_the_group_is_told(secure: Any) -> None:
+async def test_a_member_without_group_permission_gets_an_error(secure: Any) -> None:
     """It looked for the group's coordinator for ever, and whoever had made it waited."""
     login = await secure.user("shop", [Acl("User:shop", Operation.READ, ResourceKind.TOPIC, "orders")])
     async with secure.connect() as client:
@@ -50,7 +50,7 @@ async def test_who_has_no_right_to_the_group_is_told(secure: Any) -> None:
                 await reader.getone()
 
 
-async def test_a_member_that_does_not_name_its_topics_is_judged_by_them(secure: Any) -> None:
+async def test_a_heartbeat_without_topics_is_authorized_against_the_subscription(secure: Any) -> None:
     """It stayed as long as it sent heartbeats: they name topics only when these change."""
     right = Acl("User:ann", Operation.READ, ResourceKind.TOPIC, "orders")
     login = await secure.user("ann", [right, Acl("User:ann", Operation.READ, ResourceKind.GROUP, "billing")])

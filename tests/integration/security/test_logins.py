@@ -74,12 +74,12 @@ def zero_proof(final: bytes) -> bytes:
         (zero_proof, "the user name or the password is wrong"),
     ],
 )
-async def test_what_is_no_proof(secure: Any, change: Callable[[bytes], bytes], said: str) -> None:
+async def test_invalid_proofs(secure: Any, change: Callable[[bytes], bytes], said: str) -> None:
     connection, client, first = await begin(secure)
     assert await refused(connection, change(client.final(first))) == said
 
 
-async def test_a_login_that_was_listened_to_cannot_be_repeated(secure: Any) -> None:
+async def test_a_captured_login_cannot_be_replayed(secure: Any) -> None:
     connection, client, first = await begin(secure)
     final = client.final(first)
     client.check(await say(connection, final))
@@ -89,7 +89,7 @@ async def test_a_login_that_was_listened_to_cannot_be_repeated(secure: Any) -> N
     connection.abort()
 
 
-async def test_nobody_learns_whether_there_is_a_user(secure: Any) -> None:
+async def test_a_login_does_not_reveal_whether_a_user_exists(secure: Any) -> None:
     told = set()
     for user in ("admin", "nobody"):
         connection, client, first = await begin(secure, user, "wrong")
@@ -99,7 +99,7 @@ async def test_nobody_learns_whether_there_is_a_user(secure: Any) -> None:
     assert len(told) == 1
 
 
-async def test_who_is_in_between_cannot_pass_a_login_on(secure: Any) -> None:
+async def test_a_man_in_the_middle_cannot_relay_a_login(secure: Any) -> None:
     """The client has seen another certificate."""
     connection = await secure.open()
     own = endpoint_binding(connection.certificate)
@@ -108,7 +108,7 @@ async def test_who_is_in_between_cannot_pass_a_login_on(secure: Any) -> None:
     assert "channel binding mismatch" in await refused(connection, final)
 
 
-async def test_a_login_cannot_be_talked_down(secure: Any) -> None:
+async def test_a_login_cannot_be_downgraded(secure: Any) -> None:
     """`y`: the client would have bound the login to TLS, but was told that the broker cannot."""
     password = secure.admin_login.password
     connection = await secure.open()
@@ -120,7 +120,7 @@ async def test_a_login_cannot_be_talked_down(secure: Any) -> None:
     await refused(begun, b"c=biws,r=x,p=AA==", SCRAM)
 
 
-async def test_whoever_guesses_has_to_wait(secure: Any) -> None:
+async def test_password_guessing_is_throttled(secure: Any) -> None:
     for _ in range(5):
         with pytest.raises(AuthenticationFailed):
             await secure.open(Login("admin", "wrong"))
@@ -128,13 +128,13 @@ async def test_whoever_guesses_has_to_wait(secure: Any) -> None:
         await secure.open(secure.admin_login)
 
 
-async def test_a_wrong_password_is_said_as_it_is(secure: Any) -> None:
+async def test_a_wrong_password_gets_a_clear_error(secure: Any) -> None:
     with pytest.raises(AuthenticationFailed, match="the user name or the password is wrong"):
         async with secure.connect(Login("admin", "wrong")):
             pass
 
 
-async def test_a_stranger_gets_no_large_frame_in(secure: Any) -> None:
+async def test_an_unauthenticated_client_cannot_send_a_large_frame(secure: Any) -> None:
     connection = await secure.open()
     with pytest.raises(NotAuthorized, match="authentication required"):
         await connection.call(apis.METADATA, m.MetadataRequest(), m.MetadataResponse, timeout=20)
@@ -146,7 +146,7 @@ async def test_a_stranger_gets_no_large_frame_in(secure: Any) -> None:
         await connection.closed
 
 
-async def test_who_loses_his_credential_is_out(secure: Any) -> None:
+async def test_revoking_a_credential_closes_its_connections(secure: Any) -> None:
     """By another password, by a token that is deleted, and with the user."""
     async with secure.connect() as client:
         admin = client.admin
@@ -171,7 +171,7 @@ async def test_who_loses_his_credential_is_out(secure: Any) -> None:
                 await secure.open(login)
 
 
-async def test_a_connection_logs_in_again_and_stays(secure: Any) -> None:
+async def test_a_connection_reauthenticates_and_stays_open(secure: Any) -> None:
     await secure.broker.stop()
     await secure.start(FLYQ_LISTEN__SESSION_MS="3000")
     connection = await secure.open(secure.admin_login)

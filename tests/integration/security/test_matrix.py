@@ -155,7 +155,7 @@ async def test_every_page(secure: Any) -> None:
         assert (await secure.http(page, "Cookie: flyq_login=password:admin:99999999999999:00"))[0] == 401
 
 
-async def test_health_pages_name_no_files_to_strangers(secure: Any) -> None:
+async def test_health_pages_name_no_files_to_unauthenticated_clients(secure: Any) -> None:
     """Why a broker fails is about a file most times, and its path names a topic."""
     async with secure.connect() as client:
         shown = f"Authorization: Bearer {await client.admin.create_token('admin')}"

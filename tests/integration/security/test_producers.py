@@ -37,7 +37,7 @@ async def new_id(connection: ClientConnection) -> int:
     return found.producer_id
 
 
-async def test_nobody_writes_under_the_producer_id_of_another_user_not_even_after_a_restart(secure: Any) -> None:
+async def test_another_users_producer_id_cannot_be_used_even_after_a_restart(secure: Any) -> None:
     """The other's next batch was taken for a copy then: acknowledged, and not in the log."""
     logins = [await secure.user(name, [may_write(name)]) for name in ("shop", "thief")]
     async with secure.connect() as client:

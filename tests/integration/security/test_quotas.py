@@ -46,7 +46,7 @@ def waited(secure: Any, limit: str) -> float:
 
 
 @pytest.mark.usefixtures("no_idle_credit")
-async def test_a_producer_gets_what_it_may_and_no_error(secure: Any) -> None:
+async def test_a_producer_is_throttled_to_its_quota_without_errors(secure: Any) -> None:
     login = await limited(secure, bytes_in_per_second=200 * KIB)
     async with secure.connect(login) as client, client.producer(batch_size=16 * KIB) as producer:
         loop = asyncio.get_running_loop()
@@ -64,7 +64,7 @@ async def test_a_producer_gets_what_it_may_and_no_error(secure: Any) -> None:
 
 
 @pytest.mark.usefixtures("no_idle_credit")
-async def test_a_consumer_gets_what_it_may_and_others_do_not_wait(secure: Any) -> None:
+async def test_a_consumer_is_throttled_to_its_quota_without_delaying_others(secure: Any) -> None:
     login = await limited(secure, bytes_out_per_second=150 * KIB)
     async with secure.connect() as client, client.producer() as producer:
         for _ in range(10):
@@ -84,7 +84,7 @@ async def test_a_consumer_gets_what_it_may_and_others_do_not_wait(secure: Any) -
     assert waited(secure, "bytes_out_per_second") > 0.5
 
 
-async def test_numbers_of_things(secure: Any) -> None:
+async def test_partition_and_group_quotas(secure: Any) -> None:
     login = await limited(secure, partitions=5, groups=1)
     async with secure.connect(login) as client:
         await client.admin.create_topics({"a": {"num_partitions": 3}})
@@ -106,7 +106,7 @@ async def test_connections_and_producer_ids(secure: Any) -> None:
         connection.abort()
 
 
-async def test_nobody_can_shut_everybody_out(secure: Any) -> None:
+async def test_quotas_cannot_lock_out_every_user(secure: Any) -> None:
     async with secure.connect() as client:
         for limit in ("requests_per_second", "connections", "bytes_in_per_second"):
             with pytest.raises(InvalidRequest, match="add a deny ACL"):
@@ -118,7 +118,7 @@ async def test_nobody_can_shut_everybody_out(secure: Any) -> None:
 
 
 @pytest.mark.usefixtures("no_idle_credit")
-async def test_rest_clients_are_told_to_wait(secure: Any) -> None:
+async def test_rest_clients_are_throttled(secure: Any) -> None:
     await limited(secure, requests_per_second=1)
     async with secure.connect() as client:
         token = await client.admin.create_token("batch")

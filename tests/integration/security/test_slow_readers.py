@@ -13,7 +13,7 @@ from flyq.model.messages.core import FetchPartition, FetchRequest
 from flyq.protocol import apis
 
 
-async def test_what_they_leave_is_counted_and_gone_with_them(secure: Any) -> None:
+async def test_unsent_bytes_are_counted_and_freed_on_disconnect(secure: Any) -> None:
     """uvloop's TLS keeps its protocol's methods, so that a closed connection was a circle with megabytes in it."""
     async with secure.connect() as client:
         await client.admin.create_topics(["much"])

@@ -52,7 +52,9 @@ async def connect(timeout: float = 10.0) -> tuple[asyncio.StreamReader, asyncio.
 
 
 @pytest.mark.parametrize("how", ["cut", "deafen", "mute"])
-async def test_a_cut_silences_what_stands_and_heals(network: Network, server: None, how: str) -> None:
+async def test_a_network_partition_silences_open_connections_and_heals(
+    network: Network, server: None, how: str
+) -> None:
     with network.entered():
         reader, writer = await connect()
         writer.write(b"one")
@@ -69,7 +71,7 @@ async def test_a_cut_silences_what_stands_and_heals(network: Network, server: No
         writer.close()
 
 
-async def test_a_cut_between_two_hosts_leaves_the_others_alone(network: Network, server: None) -> None:
+async def test_a_network_partition_between_two_hosts_leaves_the_others_alone(network: Network, server: None) -> None:
     network.drop(2, 1)
     with network.entered():
         _, writer = await connect()

@@ -83,7 +83,7 @@ def test_between_two_records_of_a_batch(client: sync.Client, filled: str) -> Non
         assert consumer.high_watermark(tp) == 1000
 
 
-def test_a_slow_loop_says_how_far_it_is(client: sync.Client, filled: str) -> None:
+def test_a_slow_loop_reports_its_position(client: sync.Client, filled: str) -> None:
     """The asyncio consumer below knows, although nothing was called meanwhile: what commits rest on."""
     with client.consumer(filled, auto_offset_reset="earliest") as consumer:
         for _ in itertools.islice(consumer, 20):
@@ -128,7 +128,7 @@ def test_one_thread_at_a_time(client: sync.Client, topic: str) -> None:
     thread.join(10)
 
 
-def test_waiting_has_a_limit(client: sync.Client, topic: str) -> None:
+def test_waiting_has_a_timeout(client: sync.Client, topic: str) -> None:
     """What is over in time has taken nothing; the consumer goes on."""
     with client.consumer(topic, auto_offset_reset="earliest") as consumer, client.producer() as producer:
         for ask in (consumer.getone, lambda: next(iter(consumer)), lambda: next(consumer.batches())):
@@ -145,7 +145,7 @@ def test_waiting_has_a_limit(client: sync.Client, topic: str) -> None:
 
 
 @pytest.mark.parametrize("how", ["getmany", "batches"])
-def test_interrupted_when_the_answer_was_there(
+def test_a_result_that_arrives_during_an_interrupt_is_returned_later(
     client: sync.Client, filled: str, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     """A result that came when its thread had gone is handed out again."""
@@ -165,7 +165,7 @@ def test_interrupted_when_the_answer_was_there(
         assert consumer.getone().offset == 1
 
 
-def test_look_ups(client: sync.Client, topic: str) -> None:
+def test_lookups(client: sync.Client, topic: str) -> None:
     client.admin.alter_topics({topic: {"set": {"index.secondary": "key"}}})
     with client.producer() as producer:
         producer.send_many(topic, [(b"k%d" % (i % 3), b"%d" % i) for i in range(1500)])

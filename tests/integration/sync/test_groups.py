@@ -60,7 +60,7 @@ def test_records_of_an_interrupted_call_are_not_committed_after_a_revocation(
     assert committed(client, filled, f"{filled}-g") <= 0
 
 
-def test_a_record_is_done_when_the_next_is_asked_for(client: sync.Client, filled: str) -> None:
+def test_a_record_is_done_when_the_next_is_requested(client: sync.Client, filled: str) -> None:
     """Leaving the block well says that the last one is done, leaving it by an exception that it is not."""
     tp = TopicPartition(filled, 0)
     with client.consumer(filled, group_id=f"{filled}-g", **QUICK) as consumer:
@@ -95,7 +95,7 @@ def test_a_record_is_done_when_the_next_is_asked_for(client: sync.Client, filled
                 call()
 
 
-def test_a_slow_loop_commits_on_its_way(client: sync.Client, filled: str) -> None:
+def test_a_slow_loop_commits_periodically(client: sync.Client, filled: str) -> None:
     """Within a batch that was lent: all but the record in hand."""
     with client.consumer(filled, group_id=f"{filled}-g", **QUICK) as consumer:
         for record in consumer:
@@ -108,7 +108,7 @@ def test_a_slow_loop_commits_on_its_way(client: sync.Client, filled: str) -> Non
                 break
 
 
-def test_what_is_in_hand_is_known_at_once(client: sync.Client, filled: str) -> None:
+def test_the_record_in_progress_is_tracked_at_once(client: sync.Client, filled: str) -> None:
     """From the first record of what is lent: a partition asked back is not released before the next call (O3)."""
     with client.consumer(filled, group_id=f"{filled}-g", **QUICK) as consumer:
         for turn in range(2):
@@ -124,7 +124,7 @@ def test_what_is_in_hand_is_known_at_once(client: sync.Client, filled: str) -> N
                 consumer.resume()  # the next record comes from what is lent anew
 
 
-def test_what_is_asked_back_is_not_handed_out(client: sync.Client, filled: str) -> None:
+def test_records_of_a_partition_being_revoked_are_not_returned(client: sync.Client, filled: str) -> None:
     """Although it is lent already (O3)."""
     with client.consumer(filled, group_id=f"{filled}-g", **QUICK) as consumer:
         assert consumer.getone().offset == 0
@@ -139,7 +139,7 @@ def test_what_is_asked_back_is_not_handed_out(client: sync.Client, filled: str) 
             assert [record.offset for record in itertools.islice(consumer, 3)] == [1, 2, 3]
 
 
-def test_a_partition_changes_hands_without_doubles(client: sync.Client, topic: str) -> None:
+def test_a_partition_changes_owner_without_duplicates(client: sync.Client, topic: str) -> None:
     """A second member joins while the first is in the middle of what it was lent: every record is handled once, and
     what the first holds in hand is not given away meanwhile (O3)."""
     name, total = f"{topic}-many", 2000
@@ -190,7 +190,7 @@ def test_a_partition_changes_hands_without_doubles(client: sync.Client, topic: s
     assert {key for key, count in seen.items() if count > 1} == set()
 
 
-def test_a_conflict_is_told_in_the_middle_of_a_batch(client: sync.Client, filled: str) -> None:
+def test_a_conflict_is_raised_in_the_middle_of_a_batch(client: sync.Client, filled: str) -> None:
     place = TopicPartition(filled, 0)
     settings: dict[str, Any] = {"group_id": f"{filled}-g", **QUICK, "auto_commit_interval_ms": 60_000}
     with client.consumer(partitions=[place], **settings) as one:
@@ -276,7 +276,7 @@ def test_run_calls_handlers_in_threads(client: sync.Client, filled: str) -> None
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_signals_end_a_run_well(client: sync.Client, filled: str, program: Program, number: int) -> None:
+def test_signals_end_a_run_gracefully(client: sync.Client, filled: str, program: Program, number: int) -> None:
     """What is under way is finished and committed, nothing else."""
     running = program(
         """
@@ -307,7 +307,7 @@ print("closed", flush=True)
     assert committed(client, filled, f"{filled}-g") == 10
 
 
-def test_the_end_without_close_commits(client: sync.Client, filled: str, program: Program) -> None:
+def test_exit_without_close_commits(client: sync.Client, filled: str, program: Program) -> None:
     running = program(
         """
 import concurrent.futures
@@ -343,7 +343,7 @@ def test_interrupted_reads_skip_nothing(client: sync.Client, filled: str) -> Non
 
 
 @pytest.mark.parametrize("wrong", [concurrent.futures.CancelledError, StopIteration, SystemExit])
-def test_a_handler_fails_whatever_it_raises(client: sync.Client, filled: str, wrong: type[BaseException]) -> None:
+def test_any_exception_fails_a_handler(client: sync.Client, filled: str, wrong: type[BaseException]) -> None:
     """Also what means something else to an event loop: as a failure it would never arrive there, or end the loop."""
 
     def fail(record: Any) -> None:

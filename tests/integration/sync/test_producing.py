@@ -107,7 +107,7 @@ def test_a_small_buffer_holds_threads_back(client: sync.Client, topic: str) -> N
     assert most <= 20_000 + 4 * 1200  # a record of each thread may wait on top
 
 
-def test_no_room(silent: sync.Client) -> None:
+def test_a_full_buffer(silent: sync.Client) -> None:
     """An interrupted send has not taken its record; closing ends waits for room."""
     with silent.producer(buffer_memory=4096) as producer:
         first = producer.send_nowait("t", bytes(3000))
@@ -155,7 +155,7 @@ def test_closing_the_client_waits_for_a_producer_that_another_thread_closes(sile
     producer.close()
 
 
-def test_what_is_wrong_with_a_record(client: sync.Client, topic: str) -> None:
+def test_invalid_records(client: sync.Client, topic: str) -> None:
     with client.producer(max_request_bytes=10_000) as producer:
         for wrong in ({"value": "text"}, {"key": 1}, {"headers": [("a",)]}, {"timestamp": -1}):
             with pytest.raises(e.InvalidRecord):
@@ -176,7 +176,7 @@ def test_what_is_wrong_with_a_record(client: sync.Client, topic: str) -> None:
         assert producer.send_and_wait(topic, b"v").offset == 1
 
 
-def test_errors_are_each_callers_own(client: sync.Client, topic: str) -> None:
+def test_each_caller_gets_its_own_exception(client: sync.Client, topic: str) -> None:
     """Two who ask one delivery get errors of their own, with tracebacks that lead to their lines."""
     with client.producer() as producer:
         delivery = producer.send("nowhere", b"v")
@@ -216,7 +216,7 @@ def test_callbacks(client: sync.Client, topic: str) -> None:
         assert told[-1] == (deliveries[0], threading.current_thread().name)
 
 
-def test_a_callback_may_neither_harm_nor_block(
+def test_a_callback_can_neither_break_nor_block_the_producer(
     client: sync.Client, topic: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """It runs in the loop, where a waiting call would wait for itself: that is refused."""
@@ -230,7 +230,7 @@ def test_a_callback_may_neither_harm_nor_block(
     assert "UsageError" in caplog.text
 
 
-def test_waiting_has_a_limit(silent: sync.Client) -> None:
+def test_waiting_has_a_timeout(silent: sync.Client) -> None:
     """A broker that does not answer. Giving up waiting takes nothing back from the buffer."""
     with silent.producer(delivery_timeout_ms=LONG_MS) as producer:
         delivery = producer.send("t", b"v")
@@ -255,7 +255,7 @@ def test_waiting_has_a_limit(silent: sync.Client) -> None:
         delivery.result()
 
 
-def test_a_limit_is_a_number() -> None:
+def test_a_timeout_must_be_a_number() -> None:
     for wrong in (-1, float("nan"), "1", True):
         with pytest.raises(e.UsageError), sync.timeout(wrong):  # type: ignore[arg-type]
             pass

@@ -75,7 +75,7 @@ def test_wait_for_a_kafka_group(flyq_broker, protocol):
         flyq_broker.wait_for_group("g")
 
 
-def test_mistakes():
+def test_usage_errors():
     with pytest.raises(ConfigError, match=r"settings: unknown setting.*num_partitions"):
         FlyqBroker({"kafka.num_partition": 3})
     with FlyqBroker() as broker:

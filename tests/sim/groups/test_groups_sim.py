@@ -37,7 +37,7 @@ def test_kafka_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 40, 2000) is not None
 
 
-def test_found() -> None:
+def test_regression_seeds() -> None:
     """A consumer that stood still was stopped again, for less: it was thought awake while it still slept (the
     simulation's mistake)."""
     run_seed(279_000_808, 2000)
@@ -54,11 +54,11 @@ def test_the_same_seed_gives_the_same_trace() -> None:
 
 
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
-def test_a_rule_switched_off_is_noticed(name: str) -> None:
+def test_a_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 40, 2000) is not None, f"{name} is not noticed in 40 seeds"
 
 
-def test_every_rule_says_what_it_is() -> None:
+def test_every_mutant_is_documented() -> None:
     assert len(MUTANTS) >= 25
     assert all(make.__doc__ for make in MUTANTS.values())
     assert set(QUICK) <= set(MUTANTS)

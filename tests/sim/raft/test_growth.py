@@ -42,7 +42,7 @@ def test_new_voters_cannot_elect_an_old_voter_that_is_behind() -> None:
     cluster.heal()
 
 
-def test_without_the_rejoin_they_would() -> None:
+def test_without_the_rejoin_a_stale_voter_is_elected() -> None:
     with pytest.raises(Violation, match="leader completeness"):
         grow_with_a_stale_majority(rejoin=False)
 

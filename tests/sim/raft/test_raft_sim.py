@@ -53,7 +53,7 @@ def test_the_same_seed_gives_the_same_trace(seed: int) -> None:
         (1797976593106, "an old leader's entry is acknowledged where a new one has committed another (the oracle)"),
     ],
 )
-def test_found(seed: int, story: str) -> None:
+def test_regression_seeds(seed: int, story: str) -> None:
     assert run_seed(seed).checker.acknowledged, story
 
 
@@ -66,7 +66,7 @@ def test_every_mutant_applies_to_the_current_source(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", random.Random(FIRST).sample(QUICK, 3))
-def test_a_rule_switched_off_is_caught(name: str) -> None:
+def test_a_mutant_is_detected(name: str) -> None:
     assert name in MUTANTS
     assert hunt(name, FIRST, 400) is not None, f"{name} was not caught: python -m tests.sim.raft.mutants --only {name}"
 

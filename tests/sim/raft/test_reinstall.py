@@ -48,7 +48,7 @@ def test_a_reinstalled_voter_does_not_elect_a_stale_one():
     cluster.heal()
 
 
-def test_without_the_rule_it_would():
+def test_without_the_check_a_stale_voter_is_elected():
     with EDITS["ReinstalledVotes"].applied(), pytest.raises(Violation, match="leader completeness"):
         reinstall_beside_a_stale_voter()
 
@@ -64,13 +64,13 @@ def reinstall_two():
     return cluster
 
 
-def test_two_reinstalled_voters_do_not_found_a_second_cluster_beside_the_third():
+def test_two_reinstalled_voters_do_not_bootstrap_a_second_cluster_beside_the_third():
     cluster = reinstall_two()
     assert [node.full_on_disk for node in cluster.nodes] == [False, False, True]
     assert len(cluster.checker.leaders) == 1
 
 
-def test_without_the_wait_they_would():
+def test_without_the_wait_a_second_cluster_is_bootstrapped():
     with Edit(Founding, "may_campaign", "not self._state.new", "True").applied(), pytest.raises(Violation):
         reinstall_two()
 
@@ -88,7 +88,7 @@ def test_an_operator_can_accept_the_loss_in_a_reinstalled_directory():
 
 
 @pytest.mark.parametrize("voters", [3, 5])
-def test_a_majority_founds_a_cluster_and_the_others_join_later(voters):
+def test_a_majority_bootstraps_a_cluster_and_the_others_join_later(voters):
     cluster = FaultyCluster(1, world=quiet(voters))
     for node in cluster.nodes[voters // 2 + 1 :]:
         isolate(cluster, node, 1000)
@@ -97,7 +97,7 @@ def test_a_majority_founds_a_cluster_and_the_others_join_later(voters):
     cluster.heal()
 
 
-def test_all_voters_found_a_cluster_without_waiting_or_rejoining():
+def test_all_voters_bootstrap_a_cluster_without_waiting_or_rejoining():
     cluster = running()
     assert cluster.checker.acknowledged
     assert "markers" not in cluster.counts

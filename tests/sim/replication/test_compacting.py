@@ -26,7 +26,7 @@ def test_the_same_seed_gives_the_same_trace() -> None:
     assert (one.digest, one.counts) == (two.digest, two.counts)
 
 
-def test_last_batches_of_producers_are_missed_when_they_go(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removing_the_last_batch_of_a_producer_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """S8, P2."""
     monkeypatch.setattr(log_module, "windows", lambda rows: frozenset())
     with pytest.raises(AssertionError, match=r"I1[23]"):

@@ -32,7 +32,7 @@ def lost(story: Story, broker: int, batch: Batch) -> tuple[bool, bool]:
     )
 
 
-def test_a_power_cut_takes_what_no_flush_covered() -> None:
+def test_a_power_loss_drops_unflushed_batches() -> None:
     story = told("topic rf=3 m=2 flush=os", "send a", "run 0.5", "send b", "run 0.5")
     batch = newest(story, 2)
     assert lost(story, 2, batch) == (False, False)
@@ -41,7 +41,7 @@ def test_a_power_cut_takes_what_no_flush_covered() -> None:
     assert lost(story, 3, batch) == (False, False), "its power was never cut, it must have it"
 
 
-def test_a_power_cut_takes_nothing_that_was_flushed() -> None:
+def test_a_power_loss_keeps_flushed_batches() -> None:
     story = told("topic rf=3 m=2 flush=group", "send a", "run 0.5")
     batch = newest(story, 2)
     story.do("power", ["2"])
@@ -49,14 +49,14 @@ def test_a_power_cut_takes_nothing_that_was_flushed() -> None:
     assert story.world.oracle.ledger.holds(story.world.nodes[2], story.partition, batch, durably=True)
 
 
-def test_a_power_cut_excuses_only_what_was_there() -> None:
+def test_a_power_loss_excuses_only_batches_that_the_replica_held() -> None:
     story = told("topic rf=3 m=2 flush=os", "send a", "run 0.5", "cut 1 2", "send b", "run 0.2")
     batch = newest(story, 1)
     story.do("power", ["2"])
     assert lost(story, 2, batch) == (False, False), "2 never had it"
 
 
-def test_damage_takes_one_batch() -> None:
+def test_damage_loses_one_batch() -> None:
     story = told("topic rf=3 m=2 flush=group", "send a", "run 0.5", "send b", "run 0.5")
     first, second = story.world.oracle.shadow(2, story.partition).by_base.values()
     story.do("damage", ["2"])

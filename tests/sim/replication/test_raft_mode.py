@@ -29,5 +29,5 @@ def test_every_third_seed_has_the_real_raft() -> None:
     ],
     ids=str,
 )
-def test_seeds_that_failed_once(seed: int, what: str) -> None:
+def test_regression_seeds(seed: int, what: str) -> None:
     run_seed(seed, 1500, raft=True)

@@ -41,11 +41,11 @@ def test_the_same_seed_gives_the_same_trace() -> None:
 
 
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
-def test_a_rule_switched_off_is_noticed(name: str) -> None:
+def test_a_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 100) is not None, f"{name} is not noticed in 100 seeds"
 
 
-def test_every_rule_says_what_it_is() -> None:
+def test_every_mutant_is_documented() -> None:
     assert len(MUTANTS) >= 25
     assert all(make.__doc__ for make in MUTANTS.values())
     assert set(QUICK) <= set(MUTANTS)

@@ -131,7 +131,7 @@ async def test_a_flush_that_fails_during_the_stop_leaves_no_clean_file() -> None
         assert topic.partitions[0].data_loss_possible
 
 
-async def test_a_partition_that_met_a_full_disk_at_the_start_comes_back() -> None:
+async def test_a_partition_recovers_from_a_full_disk_at_startup() -> None:
     fs = SimFileSystem(1)
     async with broker_on(fs) as broker, flyq.connect(broker.address) as client:
         await client.admin.create_topics(["t"])
@@ -140,7 +140,7 @@ async def test_a_partition_that_met_a_full_disk_at_the_start_comes_back() -> Non
         await send(producer, 1)
 
 
-async def test_a_removal_that_fails_once_is_tried_again_and_serves_nothing_meanwhile() -> None:
+async def test_a_failed_removal_is_retried_and_the_partition_is_not_served_meanwhile() -> None:
     fs = SimFileSystem(1)
     async with broker_on(fs) as broker, flyq.connect(broker.address) as client:
         await client.admin.create_topics({"t": {"num_partitions": 3}})
@@ -158,7 +158,7 @@ async def test_a_removal_that_fails_once_is_tried_again_and_serves_nothing_meanw
             await send(producer, 1)
 
 
-async def test_a_caller_who_gives_up_does_not_free_the_log_for_others() -> None:
+async def test_a_cancelled_caller_does_not_release_the_log_while_its_job_runs() -> None:
     """The thread rule of a log: its job goes on, so appends stay parked."""
     fs = SimFileSystem(1)
     async with broker_on(fs) as broker, flyq.connect(broker.address) as client:
@@ -180,7 +180,7 @@ async def test_a_caller_who_gives_up_does_not_free_the_log_for_others() -> None:
         assert partition.log_start_offset == 2
 
 
-async def test_an_index_that_is_rebuilt_holds_up_no_flush() -> None:
+async def test_an_index_rebuild_does_not_block_flushes() -> None:
     fs = SimFileSystem(1)
     async with broker_on(fs, TopicConfig(segment_bytes=4096)) as broker, flyq.connect(broker.address) as client:
         await client.admin.create_topics(["t"])
@@ -208,7 +208,7 @@ async def test_an_index_that_is_rebuilt_holds_up_no_flush() -> None:
                 await reindexing
 
 
-async def test_whole_batches_behind_a_bad_one_are_never_cut_silently() -> None:
+async def test_valid_batches_after_a_corrupt_one_are_never_truncated_silently() -> None:
     """S4 cuts there, since a power cut may look the same; but what was cut is kept, logged, and told by health."""
     fs = SimFileSystem(1)
     broker = broker_on(fs)
@@ -233,7 +233,7 @@ async def test_whole_batches_behind_a_bad_one_are_never_cut_silently() -> None:
         assert any("were truncated" in reason for reason in health[1])
 
 
-async def test_a_directory_that_somebody_removed_can_be_deleted() -> None:
+async def test_a_topic_whose_directory_was_removed_can_be_deleted() -> None:
     fs = SimFileSystem(1)
     async with broker_on(fs) as broker, flyq.connect(broker.address) as client:
         await client.admin.create_topics(["t", "other"])

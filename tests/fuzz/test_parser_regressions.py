@@ -27,7 +27,7 @@ def brought_out(name: str, change: tuple[bytes, bytes] | None = None, *, documen
         return feed(target, target.seal(data))
 
 
-def test_an_index_whose_strategy_is_no_text_is_none() -> None:
+def test_an_index_with_a_non_text_strategy_is_rejected() -> None:
     assert brought_out("index", (b"sparse-bytes", b"sparse\xffbytes")) is None
 
 
@@ -36,13 +36,13 @@ def test_leader_epochs_are_whole_numbers() -> None:
     assert brought_out("leader-epochs", document=[[1, 0], ["4", 70]]) is None
 
 
-def test_a_secondary_index_whose_table_leads_out_of_the_file_is_damaged() -> None:
+def test_a_secondary_index_whose_table_points_outside_the_file_is_damaged() -> None:
     first_row = ROW.pack(0, 0, 0)
     for wrong in (ROW.pack(2**31, 0, 0), ROW.pack(0, 2**31, 0), ROW.pack(0, 0, 2**31)):
         assert brought_out("secondary-index", (first_row, wrong)) is None
 
 
-def test_a_journal_whose_cluster_id_is_no_text_is_damaged() -> None:
+def test_a_journal_whose_cluster_id_is_not_text_is_damaged() -> None:
     """Its records were looked for behind where the header would have ended with a replacement for each wrong byte."""
     assert brought_out("journal", (b"fuzz", b"fu\xffz")) is None
 
@@ -58,11 +58,11 @@ def _login(body: bytes, charset: str = "utf-8", *, missing: int = 0, coding: str
         return feed(target, head.encode() + body)
 
 
-def test_whoever_goes_in_the_middle_of_a_login_is_no_failure_of_the_broker() -> None:
+def test_a_disconnect_during_login_is_not_a_broker_failure() -> None:
     assert _login(b"user=ann&pass", missing=10) is None
 
 
-def test_a_login_that_is_no_text_is_refused() -> None:
+def test_a_login_that_is_not_text_is_refused() -> None:
     assert _login(b"user=\xff") is None
     assert _login(b"user=ann", "no-such") is None
 
@@ -71,7 +71,7 @@ def test_a_login_that_cannot_be_unpacked_is_refused() -> None:
     assert _login(b"user=ann", coding="deflate") is None
 
 
-def test_a_login_cannot_choose_a_charset_that_takes_long(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_login_cannot_choose_a_slow_charset(monkeypatch: pytest.MonkeyPatch) -> None:
     """Punycode takes quadratic time to decode, and would block the event loop."""
     decoder = Mock(return_value="")
     monkeypatch.setattr("encodings.punycode.punycode_decode", decoder)
@@ -79,7 +79,7 @@ def test_a_login_cannot_choose_a_charset_that_takes_long(monkeypatch: pytest.Mon
     decoder.assert_not_called()
 
 
-def test_a_cookie_that_is_no_text_is_none() -> None:
+def test_a_cookie_that_is_not_text_is_ignored() -> None:
     [target] = [target for target in TARGETS if target.name == "http"]
     for cookie in (b"password:ann:9:\xff", b"password:ann:9\xff:00"):
         request = b"GET /v1/topics HTTP/1.1\r\nHost: localhost\r\nCookie: flyq_login=" + cookie + b"\r\n\r\n"

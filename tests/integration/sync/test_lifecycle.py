@@ -58,7 +58,7 @@ def test_a_failed_attempt_may_be_repeated(address: str) -> None:
         sync.connect("no port:x")
 
 
-def test_one_thread_for_all(address: str) -> None:
+def test_one_background_thread_serves_all_clients(address: str) -> None:
     with sync.connect(address), sync.connect(address):
         assert [t.name for t in threading.enumerate()].count("flyq-sync") == 1
 
@@ -107,17 +107,17 @@ async def test_refused_inside_an_event_loop(address: str) -> None:
     await asyncio.to_thread(client.close)
 
 
-def test_tracebacks_lead_to_both_sides(client: sync.Client) -> None:
+def test_tracebacks_show_the_caller_and_the_origin(client: sync.Client) -> None:
     """To the line that called, and to where it went wrong."""
     with pytest.raises(e.UnknownTopic) as caught:
         client.admin.alter_configs("nowhere", {"retention.ms": "7d"})
     text = "".join(traceback.format_exception(caught.value))
-    assert "test_tracebacks_lead_to_both_sides" in text
+    assert "test_tracebacks_show_the_caller_and_the_origin" in text
     assert "flyq/client/admin/admin.py" in text
     assert text.index("test_tracebacks") < text.index("flyq/client/admin/admin.py")
 
 
-def test_a_client_that_nobody_holds_is_closed(address: str) -> None:
+def test_an_unreferenced_client_is_closed(address: str) -> None:
     client = sync.connect(address)
     client.admin.create_topics(["forgotten"])
     producer = client.producer(linger_ms=60_000)
@@ -293,7 +293,7 @@ def silent_address(client: sync.Client) -> str:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
-def test_the_end_without_close_delivers(client: sync.Client, topic: str, program: Program, host: str) -> None:
+def test_exit_without_close_delivers(client: sync.Client, topic: str, program: Program, host: str) -> None:
     """Nothing is closed or waited for; connections may even have to be opened at the end."""
     running = program(
         """
@@ -310,7 +310,7 @@ consumer = iter(client.consumer(argv[0]))
     assert end_of(client, topic) == 5000
 
 
-def test_names_are_looked_up_until_the_end(client: sync.Client, topic: str, program: Program) -> None:
+def test_host_names_are_resolved_until_exit(client: sync.Client, topic: str, program: Program) -> None:
     """In an exit handler ordinary thread pools take no work any more; a client may still have to connect."""
     running = program(
         """
@@ -328,7 +328,7 @@ atexit.register(at_exit)
     assert end_of(client, topic) == 1
 
 
-def test_the_end_is_bounded(program: Program, silent: sync.Client) -> None:
+def test_exit_time_is_bounded(program: Program, silent: sync.Client) -> None:
     """A broker that never answers: exit takes about close_timeout_ms."""
     running = program(
         f"""
@@ -348,7 +348,7 @@ print(time.monotonic(), flush=True)
     assert time.monotonic() - float(out) < HANG_SECONDS
 
 
-def test_other_threads_may_go_on_after_the_main_one(client: sync.Client, topic: str, program: Program) -> None:
+def test_other_threads_may_continue_after_the_main_one(client: sync.Client, topic: str, program: Program) -> None:
     running = program(
         """
 import threading

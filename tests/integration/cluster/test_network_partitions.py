@@ -15,7 +15,7 @@ pytestmark = pytest.mark.privileged
     [("cut", True), ("cut", False), ("deafen", False), ("mute", False)],
     ids=["alone", "without-its-peers", "hears-no-peer", "heard-by-no-peer"],
 )
-async def test_a_leader_is_cut_off(hosts: NetnsCluster, how: str, clients: bool) -> None:
+async def test_a_leader_is_isolated(hosts: NetnsCluster, how: str, clients: bool) -> None:
     """Another one leads; clients that still reach it are told nothing wrong (L9, F7). It returns and follows."""
     async with Traffic(hosts, partitions=2) as traffic:
         leader = await hosts.leader(traffic.topic)
@@ -28,7 +28,7 @@ async def test_a_leader_is_cut_off(hosts: NetnsCluster, how: str, clients: bool)
         await traffic.verify()
 
 
-async def test_a_link_between_two_brokers(hosts: NetnsCluster) -> None:
+async def test_a_broken_link_between_two_brokers(hosts: NetnsCluster) -> None:
     """Both still reach the third: nobody is fenced for it, and writes go on (L7, L8)."""
     async with Traffic(hosts, partitions=2) as traffic:
         leader = await hosts.leader(traffic.topic)
@@ -44,7 +44,7 @@ EXPECTED = {"lost-write", "unseen", "inconsistent-offsets", "nonmonotonic-send"}
 """One kind or another, as the log of the new leader is longer or shorter than that of the old one."""
 
 
-async def test_acks_1_on_a_leader_that_is_cut_off_is_lost_and_the_checker_sees_it(hosts: NetnsCluster) -> None:
+async def test_acks_1_writes_to_an_isolated_leader_are_lost_and_the_checker_detects_it(hosts: NetnsCluster) -> None:
     """By contract (S6): what the old leader acknowledged while it held its lease (L9) is nowhere else, and goes when it
     follows. It is what the other tests would look like if a promise of acks=all were broken."""
     async with Traffic(hosts, partitions=1, acks=1) as traffic:
@@ -59,7 +59,7 @@ async def test_acks_1_on_a_leader_that_is_cut_off_is_lost_and_the_checker_sees_i
         await traffic.identical()
 
 
-async def test_everybody_is_alone_for_a_while(hosts: NetnsCluster) -> None:
+async def test_every_broker_is_isolated_temporarily(hosts: NetnsCluster) -> None:
     """No majority, no leader, no acknowledgement; then everything goes on as it was."""
     async with Traffic(hosts, partitions=2) as traffic:
         for node in hosts.nodes.values():

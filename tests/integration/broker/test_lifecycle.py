@@ -66,7 +66,7 @@ async def test_a_second_broker_on_the_directory_is_refused(rig: Any) -> None:
     assert (await rig.http("/readyz"))[0] == 200
 
 
-async def test_a_used_port_is_told_and_the_directory_is_free_again(rig: Any, tmp_path: Path) -> None:
+async def test_a_port_in_use_is_reported_and_the_directory_is_unlocked(rig: Any, tmp_path: Path) -> None:
     section = BrokerSection(data_dir=str(tmp_path / "other"))
     other = Broker(BrokerConfig(broker=section, listen=ListenSection(port=rig.port)))
     with pytest.raises(BrokerUnreachable, match=f"127.0.0.1:{rig.port}"):
@@ -142,7 +142,7 @@ async def test_a_failed_fsync_ends_the_broker_with_its_reason(tmp_path: Path, ri
     assert (await rig.values("orders"))[0] == b"good"
 
 
-async def test_a_starting_broker_says_so(tmp_path: Path) -> None:
+async def test_a_starting_broker_reports_its_state(tmp_path: Path) -> None:
     """B1: requests before the logs are recovered are refused as retriable, and the health page says why."""
     release, blocked = threading.Event(), threading.Event()
 
@@ -185,7 +185,7 @@ def others() -> set[threading.Thread]:
     return set(threading.enumerate())
 
 
-async def test_nothing_is_left_behind(others: set[threading.Thread], rig: Any) -> None:
+async def test_a_stop_leaks_no_resources(others: set[threading.Thread], rig: Any) -> None:
     await rig.create("orders")
     await rig.produce("orders", b"x")
     await rig.http("/metrics")
@@ -200,7 +200,7 @@ async def test_nothing_is_left_behind(others: set[threading.Thread], rig: Any) -
     assert left == []
 
 
-def test_what_is_advertised() -> None:
+def test_advertised_address_parsing() -> None:
     assert parse_advertised("", 7171) is None
     assert parse_advertised("broker.example", 7171) == ("broker.example", 7171)
     assert parse_advertised("[::1]:9", 7171) == ("::1", 9)
@@ -208,7 +208,7 @@ def test_what_is_advertised() -> None:
         parse_advertised("a:b:c", 7171)
 
 
-async def test_an_advertised_address_is_what_clients_are_told(rig: Any) -> None:
+async def test_clients_receive_the_advertised_address(rig: Any) -> None:
     await rig.stop()
     rig.config = msgspec.structs.replace(rig.config, listen=ListenSection(port=0, advertise="broker.example:99"))
     await rig.start()
@@ -217,6 +217,6 @@ async def test_an_advertised_address_is_what_clients_are_told(rig: Any) -> None:
     assert rig.broker.address == "broker.example:99"
 
 
-def test_plain_text_for_other_machines_needs_a_word() -> None:
+def test_plaintext_on_an_external_address_requires_the_insecure_setting() -> None:
     with pytest.raises(ConfigError, match="insecure"):
         Broker(BrokerConfig(listen=ListenSection(host="192.0.2.1")))

@@ -22,7 +22,7 @@ async def test_a_rolling_restart_under_load(cluster: ProcessCluster) -> None:
     assert report.unknown == report.refused == 0
 
 
-async def test_a_node_that_was_off_for_long_copies_what_it_missed(cluster: ProcessCluster) -> None:
+async def test_a_node_catches_up_after_a_long_outage(cluster: ProcessCluster) -> None:
     async with Traffic(cluster, partitions=2, configs={"segment.bytes": "64KiB"}) as traffic:
         away = cluster.others(await cluster.leader(traffic.topic))[0]
         await away.kill()
@@ -33,7 +33,7 @@ async def test_a_node_that_was_off_for_long_copies_what_it_missed(cluster: Proce
         await traffic.verify()
 
 
-async def test_a_node_that_was_off_for_long_begins_anew_where_the_log_starts_now(cluster: ProcessCluster) -> None:
+async def test_a_node_resets_to_the_current_log_start_after_a_long_outage(cluster: ProcessCluster) -> None:
     """F6: what it has ends below the new start of the log."""
     async with Traffic(cluster, partitions=1, configs={"segment.bytes": "64KiB"}) as traffic:
         away = cluster.others(await cluster.leader(traffic.topic))[0]
@@ -49,7 +49,7 @@ async def test_a_node_that_was_off_for_long_begins_anew_where_the_log_starts_now
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
-async def test_a_node_with_an_emptied_disk_copies_everything(cluster: ProcessCluster, how: str) -> None:
+async def test_a_node_with_an_emptied_disk_replicates_everything(cluster: ProcessCluster, how: str) -> None:
     """RF18: it rejoins the consensus, and all its replicas begin anew."""
     async with Traffic(cluster) as traffic:
         node = await cluster.leader(traffic.topic)

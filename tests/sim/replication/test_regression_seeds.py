@@ -51,7 +51,7 @@ FOUND = {
 
 
 @pytest.mark.parametrize("seed", FOUND.values(), ids=list(FOUND))
-def test_found(seed: int) -> None:
+def test_regression_seeds(seed: int) -> None:
     without_late_acks(seed, raft=False)
 
 
@@ -76,7 +76,7 @@ COMPACTED = {
 
 
 @pytest.mark.parametrize("seed", COMPACTED.values(), ids=list(COMPACTED))
-def test_found_in_compacted_topics(seed: int) -> None:
+def test_regression_seeds_in_compacted_topics(seed: int) -> None:
     without_late_acks(seed, raft=False, compact=True)
 
 
@@ -88,7 +88,7 @@ UNDER_RAFT = {
 
 
 @pytest.mark.parametrize("seed", UNDER_RAFT.values(), ids=list(UNDER_RAFT))
-def test_found_under_raft(seed: int) -> None:
+def test_regression_seeds_under_raft(seed: int) -> None:
     without_late_acks(seed, raft=True)
 
 
