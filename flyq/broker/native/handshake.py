@@ -52,7 +52,7 @@ def authenticate(logins: Logins, request: Request[AuthenticateRequest]) -> Reply
     login: _Login | None = peer.login
     peer.login = None
     if login is None:
-        return _begin(logins, peer, message)
+        return _begin_login(logins, peer, message)
     logins.check_pause(peer.remote, login.server.user)  # or concurrent logins would evade the rate limit
     try:
         if message.mechanism != login.mechanism:
@@ -68,10 +68,10 @@ def authenticate(logins: Logins, request: Request[AuthenticateRequest]) -> Reply
     return Reply(AuthenticateResponse(response, session.principal, logins.session_ms))
 
 
-def _begin(logins: Logins, peer: Peer, message: AuthenticateRequest) -> Reply[AuthenticateResponse]:
+def _begin_login(logins: Logins, peer: Peer, message: AuthenticateRequest) -> Reply[AuthenticateResponse]:
     binding = None if peer.binding is None else ChannelBinding(*peer.binding)
-    bound = message.data.startswith(b"p=")
-    if message.mechanism not in (SCRAM, SCRAM_PLUS) or bound is not (message.mechanism == SCRAM_PLUS):
+    uses_binding = message.data.startswith(b"p=")
+    if message.mechanism not in (SCRAM, SCRAM_PLUS) or uses_binding is not (message.mechanism == SCRAM_PLUS):
         offered = SCRAM if binding is None else f"{SCRAM_PLUS}, {SCRAM}"
         raise AuthenticationFailed(
             f"mechanism {message.mechanism[:50]!r} is unsupported or does not match the channel binding flag; "

@@ -23,16 +23,16 @@ from flyq.security.authn.logins import Logins
 
 
 class Pipeline:
-    """A broker's `flyq.protocol.request.Handler`. `allowance` returns the current size limit for a response."""
+    """A broker's `flyq.protocol.request.Handler`. `response_size_limit` returns the current limit in bytes."""
 
     def __init__(
         self,
         services: BrokerServices,
         cluster: ClusterContext,
-        allowance: Callable[[], int],
+        response_size_limit: Callable[[], int],
         logins: Logins | None = None,
     ) -> None:
-        self._me = cluster.broker_id
+        self._broker_id = cluster.broker_id
         self._services = services
         self._handshake: dict[int, Handler] = {apis.API_VERSIONS.key: api_versions(cluster)}
         if logins is not None:
@@ -40,12 +40,12 @@ class Pipeline:
         self.forwarding: Forwarding | None = None
         """None on a standalone broker."""
         if cluster.peer_calls is not None:
-            self.forwarding = Forwarding(cluster, cluster.peer_calls, self._execute, allowance)
+            self.forwarding = Forwarding(cluster, cluster.peer_calls, self._execute, response_size_limit)
 
     def __call__(self, request: Request) -> ServiceResult:
         """Handle a request. Both the call and the returned awaitable may raise `FlyqError`."""
-        if request.broker is not None and request.broker != self._me:
-            return self._forward(request, self._ask_broker, remote=True)
+        if request.broker is not None and request.broker != self._broker_id:
+            return self._forward(request, self._forward_to_named_broker, remote=True)
         key, peer, forwarding = request.api.key, request.peer, self.forwarding
         if key in self._handshake and peer.principal:  # the services refuse a request without a principal
             return self._handshake[key](request)
@@ -55,21 +55,21 @@ class Pipeline:
         return self._services.execute(ServiceRequest(peer, request.message, request.payload, request.stages, True))
 
     def _execute(self, request: Request, forward: ServiceHandler | None = None, remote: bool = False) -> ServiceResult:
-        neutral = ServiceRequest(request.peer, request.message, request.payload, request.stages, metered=True)
-        return self._services.execute(neutral, forward, remote)
+        service_request = ServiceRequest(request.peer, request.message, request.payload, request.stages, metered=True)
+        return self._services.execute(service_request, forward, remote)
 
     def _forward(self, request: Request, send: Handler, *, remote: bool) -> ServiceResult:
         return self._execute(
             request, lambda part: send(replace(request, message=part.message, payload=part.payload)), remote
         )
 
-    def _ask_broker(self, request: Request) -> ServiceResult:
+    def _forward_to_named_broker(self, request: Request) -> ServiceResult:
         assert request.broker is not None
         if request.api.key not in OF_BROKERS:
             raise InvalidRequest(f"{request.api.name} cannot be addressed to a specific broker")
         if self.forwarding is None:
-            raise UnknownBroker(f"there is no broker {request.broker}; broker {self._me} is standalone")
-        return self.forwarding.ask_broker(request, request.broker)
+            raise UnknownBroker(f"there is no broker {request.broker}; broker {self._broker_id} is standalone")
+        return self.forwarding.forward_to_broker(request, request.broker)
 
     def stop(self) -> None:
         """Complete all waiting fetches, local and forwarded."""

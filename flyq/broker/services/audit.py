@@ -17,7 +17,7 @@ from flyq.model.request import Peer, Reply, ServiceHandler, ServiceRequest, Serv
 from flyq.model.security import ANONYMOUS, Acl
 from flyq.security.audit.log import CHANGE, DENIED, Event
 
-_NAMED = 5
+_MAX_LISTED_NAMES = 5
 
 
 class AuditPolicy(NamedTuple):
@@ -44,7 +44,7 @@ USERS = AuditPolicy(lambda message, image: [f"{item.change} {item.name}" for ite
 TOKENS = AuditPolicy(
     lambda message, image: [f"{item.change} {item.token_id} of {item.user}" for item in message.tokens]
 )
-ACLS = AuditPolicy(lambda message, image: _rules(message))
+ACLS = AuditPolicy(lambda message, image: _acl_changes(message))
 QUOTA = AuditPolicy(lambda message, image: [message.subject, *_settings(message.set_limits, message.remove_limits)])
 BROKER = AuditPolicy(lambda message, image: [f"{message.action} broker {message.broker_id}"])
 REASSIGNMENTS = AuditPolicy(
@@ -91,29 +91,29 @@ class Auditor:
             message = request.message
             if getattr(message, "validate_only", False) or getattr(message, "dry_run", False):
                 return handler(request)
-            record = partial(self._changed, request.peer, operation, [*subjects(message, self._image())])
+            record = partial(self._record_change, request.peer, operation, [*subjects(message, self._image())])
             try:
                 result = handler(request)
             except FlyqError as error:
                 record(error.message)
                 raise
             if result is not None and not isinstance(result, Reply):
-                return _record_later(result, record)
+                return _record_when_done(result, record)
             record(_outcome(result))
             return result
 
         return handle
 
-    def _changed(self, peer: Peer, operation: str, subjects: Sequence[str], outcome: str) -> None:
-        what = operation.replace("_", " ")
-        self._write(Event(CHANGE, peer.principal, peer.remote, f"{what} {', '.join(subjects)}".rstrip(), outcome))
+    def _record_change(self, peer: Peer, operation: str, subjects: Sequence[str], outcome: str) -> None:
+        action = operation.replace("_", " ")
+        self._write(Event(CHANGE, peer.principal, peer.remote, f"{action} {', '.join(subjects)}".rstrip(), outcome))
         # The client id is chosen by the client, so it is shown only for anonymous connections.
         name = peer.principal if peer.principal != ANONYMOUS else peer.client_id or peer.principal
-        who = f"{name} at {peer.remote}" if peer.remote else name
-        self._publish(f"{what} {_some(subjects)}".rstrip() + (f": {outcome}" if outcome else ""), who)
+        client = f"{name} at {peer.remote}" if peer.remote else name
+        self._publish(f"{action} {_abbreviate(subjects)}".rstrip() + (f": {outcome}" if outcome else ""), client)
 
 
-async def _record_later(result: Awaitable[Reply | None], record: Callable[[str], None]) -> Reply | None:
+async def _record_when_done(result: Awaitable[Reply | None], record: Callable[[str], None]) -> Reply | None:
     try:
         reply = await result
     except FlyqError as error:
@@ -135,7 +135,7 @@ def _settings(changed: Mapping[str, object], removed: Sequence[str]) -> list[str
     return [f"{key}={value}" for key, value in changed.items()] + [f"{key} removed" for key in removed]
 
 
-def _rules(message: AlterAclsRequest) -> list[str]:
+def _acl_changes(message: AlterAclsRequest) -> list[str]:
     changes = [] if message.enabled is None else ["enforced" if message.enabled else "not enforced"]
     for sign, acls in (("+", message.add), ("-", message.remove)):
         changes += [f"{sign} {Acl(*msgspec.structs.astuple(acl))}" for acl in acls]
@@ -147,16 +147,18 @@ def _partition(ref: Any, image: MetadataImage) -> str:
     return f"{topic.name if topic is not None else ref.topic_id}-{ref.partition}"
 
 
-def _some(names: Sequence[str]) -> str:
-    return ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if len(names) > _NAMED else "")
+def _abbreviate(names: Sequence[str]) -> str:
+    return ", ".join(names[:_MAX_LISTED_NAMES]) + (
+        f" and {len(names) - _MAX_LISTED_NAMES} more" if len(names) > _MAX_LISTED_NAMES else ""
+    )
 
 
 def _outcome(reply: Reply | None) -> str:
     """Return the first error message of a reply or its items, or an empty string on success."""
     message: Any = reply.message if reply is not None else None
     results = [message, *(getattr(message, "topics", None) or getattr(message, "partitions", None) or [])]
-    for more in ("groups", "users", "tokens"):
-        results += getattr(message, more, None) or []
+    for field in ("groups", "users", "tokens"):
+        results += getattr(message, field, None) or []
     for result in results:
         if getattr(result, "error", 0):
             return error_from_code(result.error, result.message).message

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from flyq.broker.groups.offsets_topic import name_of_id, topic_names
-from flyq.broker.services.produce import check_sizes, cut_payload, joined
+from flyq.broker.services.produce import check_sizes, cut_payload, join_buffers
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopicId
@@ -54,7 +54,7 @@ class RequestAuthorizer:
         self._metrics = metrics
         self._authorizer = Authorizer(lambda: image().security)
         self._granted: dict[tuple[str, tuple[Operation, ...], str], set[int]] = {}
-        self._granted_by: SecurityView | None = None
+        self._granted_view: SecurityView | None = None
         self._granted_count = 0
 
     def authorize(
@@ -67,8 +67,8 @@ class RequestAuthorizer:
         view = self._image().security
         if not view.enabled:
             return handle(request)
-        if view is not self._granted_by or self._granted_count > MAX_GRANTED:
-            self._granted, self._granted_by, self._granted_count = {}, view, 0
+        if view is not self._granted_view or self._granted_count > MAX_GRANTED:
+            self._granted, self._granted_view, self._granted_count = {}, view, 0
         peer = request.peer
         granted = self._granted.get((peer.principal, peer.scopes, operation.name))
         if granted is not None:
@@ -84,7 +84,7 @@ class RequestAuthorizer:
     ) -> ServiceResult:
         permission = operation.permission
         try:
-            self._check_whole(request, permission)
+            self._check_request_level(request, permission)
             # Token scopes are not forwarded, so check here the one scope that every remote operation needs.
             if remote and not _in_scope(request.peer, Operation.DESCRIBE):
                 raise NotAuthorized("the token's scopes do not include describe")
@@ -94,23 +94,23 @@ class RequestAuthorizer:
         if remote:
             return handle(request)
         if permission.listing is not None:
-            return self._listed(request, operation, permission.listing, handle)
+            return self._handle_listing(request, operation, permission.listing, handle)
         if permission.each is None:
             return handle(request)
-        refused = self._refused_items(operation, request, permission.each)
+        refused = self._denied_items(operation, request, permission.each)
         if refused:
-            return self._without(operation, request, permission.each, refused, handle)
+            return self._handle_allowed_items(operation, request, permission.each, refused, handle)
         if permission.each.by_topic and permission.whole is None:
-            self._remember(operation, request)
+            self._cache_grants(operation, request)
         return handle(request)
 
-    def _remember(self, operation: Protected, request: ServiceRequest[Any]) -> None:
+    def _cache_grants(self, operation: Protected, request: ServiceRequest[Any]) -> None:
         """Cache the authorized topics until the security metadata changes: produce and fetch requests repeat them."""
         peer = request.peer
         granted = self._granted.setdefault((peer.principal, peer.scopes, operation.name), set())
-        before = len(granted)
+        size_before = len(granted)
         granted.update(item.topic_id for item in request.message.partitions)
-        self._granted_count += 1 + len(granted) - before
+        self._granted_count += 1 + len(granted) - size_before
 
     def can_describe(self, peer: Peer, kind: ResourceKind, name: str) -> bool:
         """Return whether the client may describe a resource, for handlers that filter their own listings."""
@@ -118,7 +118,7 @@ class RequestAuthorizer:
 
     def require(self, operation: str, request: ServiceRequest, needs: Iterable[Need]) -> None:
         """Raise `NotAuthorized` unless the client has the permissions `needs`, on resources outside the request."""
-        error = self._refusal(request.peer, needs) if self._image().security.enabled else None
+        error = self._first_denial(request.peer, needs) if self._image().security.enabled else None
         if error is not None:
             self._denied(request.peer, operation, error)
             raise error
@@ -129,22 +129,23 @@ class RequestAuthorizer:
         """Check both the principal's ACLs and the token's scopes, which may be narrower."""
         return _in_scope(peer, operation) and self._authorizer.allows(peer.principal, operation, kind, name)
 
-    def _refusal(self, peer: Peer, needs: Iterable[Need]) -> FlyqError | None:
+    def _first_denial(self, peer: Peer, needs: Iterable[Need]) -> FlyqError | None:
         """Return the error for the first permission in `needs` that the client lacks, or None if it has them all."""
-        for operation, kind, named in needs:
-            name: str | None = name_of_id(self._image(), named) if isinstance(named, int) else named
+        for operation, kind, resource in needs:
+            name: str | None = name_of_id(self._image(), resource) if isinstance(resource, int) else resource
             if name is None:
-                return UnknownTopicId(f"there is no topic with id {named}")
+                return UnknownTopicId(f"there is no topic with id {resource}")
             if not self._allows(peer, operation, kind, name):
                 # Topic ids are easy to enumerate, so the error must not reveal a name that the client may not see.
-                hidden = isinstance(named, int) and not self._allows(peer, Operation.DESCRIBE, kind, name)
+                hidden = isinstance(resource, int) and not self._allows(peer, Operation.DESCRIBE, kind, name)
+                label = f"of id {resource}" if hidden else name[:300]
                 return NotAuthorized(
-                    f"{_who(peer, operation)} may not {operation} {kind} {f'of id {named}' if hidden else name[:300]}",
+                    f"{_describe_principal(peer, operation)} may not {operation} {kind} {label}",
                     {"operation": str(operation), "kind": str(kind)},
                 )
         return None
 
-    def _check_whole(self, request: ServiceRequest, permission: Permission) -> None:
+    def _check_request_level(self, request: ServiceRequest, permission: Permission) -> None:
         peer = request.peer
         if peer.principal == ANONYMOUS and not self._authorizer.knows_anonymous():
             raise NotAuthorized(
@@ -154,65 +155,71 @@ class RequestAuthorizer:
         if permission.somewhere is not None:
             operation, kind = permission.somewhere
             if not (_in_scope(peer, operation) and self._authorizer.somewhere(peer.principal, operation, kind)):
-                raise NotAuthorized(f"{_who(peer, operation)} may not {operation} any {kind}")
-        error = None if permission.whole is None else self._refusal(peer, permission.whole(request.message))
+                raise NotAuthorized(f"{_describe_principal(peer, operation)} may not {operation} any {kind}")
+        error = None if permission.whole is None else self._first_denial(peer, permission.whole(request.message))
         if error is not None:
             raise error
 
-    def _refused_items(self, operation: Protected, request: ServiceRequest, each: PerItem) -> dict[int, FlyqError]:
+    def _denied_items(self, operation: Protected, request: ServiceRequest, per_item: PerItem) -> dict[int, FlyqError]:
         """Return the refused items' errors by index. Adjacent items that need the same permissions share one check."""
         refused: dict[int, FlyqError] = {}
-        before: Any = None
+        previous_needs: Any = None
         error: FlyqError | None = None
-        for at, item in enumerate(getattr(request.message, each.items) or ()):
-            needs = each.needs(item)
-            if needs != before:
-                before, error = needs, self._refusal(request.peer, needs)
+        for position, item in enumerate(getattr(request.message, per_item.items) or ()):
+            needs = per_item.needs(item)
+            if needs != previous_needs:
+                previous_needs, error = needs, self._first_denial(request.peer, needs)
                 if error is not None:
                     self._denied(request.peer, operation.name, error)
             if error is not None:
-                refused[at] = error
+                refused[position] = error
                 self._metrics.item_error(operation.name, error.code)
         return refused
 
     # -- partly authorized requests -----------------------------------------------------------------------
 
-    def _without(
+    def _handle_allowed_items(
         self,
         operation: Protected,
         request: ServiceRequest,
-        each: PerItem,
+        per_item: PerItem,
         refused: Mapping[int, FlyqError],
         handle: ServiceHandler,
     ) -> ServiceResult:
         """Handle the request without the refused items, and insert their errors into the reply in request order."""
         message: Any = request.message
-        items = getattr(message, each.items)
-        places = [at for at in range(len(items)) if at not in refused]
-        results = {at: each.refused(items[at], error_fields(error)) for at, error in refused.items()}
+        items = getattr(message, per_item.items)
+        positions = [position for position in range(len(items)) if position not in refused]
+        results = {
+            position: per_item.refused(items[position], error_fields(error)) for position, error in refused.items()
+        }
         if getattr(message, "acks", None) == 0:
             raise next(iter(refused.values()))  # no response can carry the error, so refuse the whole request
 
-        def whole(reply: Reply) -> Reply:
-            given = iter(getattr(reply.message, each.answers))
-            merged = [results[at] if at in results else next(given) for at in range(len(items))]
-            return replace(reply, message=replace(reply.message, **{each.answers: merged}))
+        def merge_errors(reply: Reply) -> Reply:
+            allowed_results = iter(getattr(reply.message, per_item.answers))
+            merged = [
+                results[position] if position in results else next(allowed_results) for position in range(len(items))
+            ]
+            return replace(reply, message=replace(reply.message, **{per_item.answers: merged}))
 
-        if not places:
-            return Reply(operation.response(**{each.answers: [results[at] for at in range(len(items))]}))
-        changes: dict[str, Any] = {each.items: [items[at] for at in places]}
+        if not positions:
+            return Reply(
+                operation.response(**{per_item.answers: [results[position] for position in range(len(items))]})
+            )
+        changes: dict[str, Any] = {per_item.items: [items[position] for position in positions]}
         payload = request.payload
         if isinstance(message, ProduceRequest):
             check_sizes(message, payload)
-            payload = joined(cut_payload(message, payload, places) or [memoryview(bytearray())])
+            payload = join_buffers(cut_payload(message, payload, positions) or [memoryview(bytearray())])
         elif isinstance(message, FetchRequest):
             changes["max_wait_ms"] = 0  # report the errors immediately
-        rest = replace(request, message=replace(message, **changes), payload=payload)
-        return map_reply(handle(rest), whole)
+        allowed_request = replace(request, message=replace(message, **changes), payload=payload)
+        return map_reply(handle(allowed_request), merge_errors)
 
     # -- listings -----------------------------------------------------------------------------------------
 
-    def _listed(
+    def _handle_listing(
         self, request: ServiceRequest, operation: Protected, listing: Listing, handle: ServiceHandler
     ) -> ServiceResult:
         message: Any = request.message
@@ -220,22 +227,22 @@ class RequestAuthorizer:
         if message.topics is None and getattr(message, "partitions", None) is None:
             image = self._image()
             names = list(image.topics) if listing.refused is None else topic_names(image)
-            seen = [name for name in names if self._allows(peer, Operation.DESCRIBE, ResourceKind.TOPIC, name)]
-            if len(seen) < len(names):
-                request = replace(request, message=replace(message, topics=seen))
+            visible = [name for name in names if self._allows(peer, Operation.DESCRIBE, ResourceKind.TOPIC, name)]
+            if len(visible) < len(names):
+                request = replace(request, message=replace(message, topics=visible))
         result = handle(request)
         if message.topics is not None and listing.refused is not None:
-            result = map_reply(result, lambda reply: self._named(operation, peer, reply, listing))
+            result = map_reply(result, lambda reply: self._hide_denied_topics(operation, peer, reply, listing))
         if permission.operators and not self._allows(peer, Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER):
-            result = map_reply(result, lambda reply: _emptied(reply, permission.operators))
+            result = map_reply(result, lambda reply: _with_field_cleared(reply, permission.operators))
         return result
 
-    def _named(self, operation: Protected, peer: Peer, reply: Reply[Any], listing: Listing) -> Reply:
+    def _hide_denied_topics(self, operation: Protected, peer: Peer, reply: Reply[Any], listing: Listing) -> Reply:
         """Replace topics that the client may not describe with an error that does not reveal whether they exist."""
         assert listing.refused is not None
         topics = []
         for topic in reply.message.topics:
-            error = self._refusal(peer, ((Operation.DESCRIBE, ResourceKind.TOPIC, topic.name),))
+            error = self._first_denial(peer, ((Operation.DESCRIBE, ResourceKind.TOPIC, topic.name),))
             if error is not None:
                 self._denied(peer, operation.name, error)
             topics.append(topic if error is None else listing.refused(topic.name, error_fields(error)))
@@ -246,10 +253,10 @@ def _in_scope(peer: Peer, operation: Operation) -> bool:
     return not peer.scopes or any(covers(scope, operation) for scope in peer.scopes)
 
 
-def _who(peer: Peer, operation: Operation) -> str:
+def _describe_principal(peer: Peer, operation: Operation) -> str:
     """Name the principal for an error message, or its token if the token's scopes, not the ACLs, caused the denial."""
     return peer.principal if _in_scope(peer, operation) else f"this token of {peer.principal}"
 
 
-def _emptied(reply: Reply, field: str) -> Reply:
+def _with_field_cleared(reply: Reply, field: str) -> Reply:
     return replace(reply, message=replace(reply.message, **{field: []}))

@@ -16,10 +16,10 @@ from flyq.records import budget
 from flyq.records.header import HEADER_SIZE, TIMESTAMP_LOG_APPEND, parse_header
 from flyq.records.stored_form import needs_rewrite, rewrite
 
-_JOBS = 2
+_MAX_CONCURRENT_REWRITES = 2
 
 
-class Stamped(NamedTuple):
+class AppendedWithTimes(NamedTuple):
     """`Appended`, with the log append time of each batch, or -1 where it is unknown."""
 
     base_offset: int
@@ -38,8 +38,8 @@ class BatchRewriter:
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
-        self._jobs = asyncio.Semaphore(_JOBS)
-        self._held = 0
+        self._jobs = asyncio.Semaphore(_MAX_CONCURRENT_REWRITES)
+        self._held_bytes = 0
         self._released = asyncio.Event()
 
     @asynccontextmanager
@@ -52,22 +52,22 @@ class BatchRewriter:
         and no request holds memory while it waits for another. Raises `RecordTooLarge` and `BrokerBusy`.
         """
         async with self._jobs:
-            while self._held >= MAX_REWRITTEN_BYTES:
+            while self._held_bytes >= MAX_REWRITTEN_BYTES:
                 self._released.clear()
                 await self._released.wait()
             data, batches = await self._rewrite(config, data, batches)
-        self._held += len(data)
+        self._held_bytes += len(data)
         try:
             yield data, batches
         finally:
-            self._held -= len(data)
+            self._held_bytes -= len(data)
             self._released.set()
 
     async def _rewrite(self, config: TopicConfig, data: memoryview, batches: Batches) -> tuple[memoryview, Batches]:
         now_ms, result = self._context.wall_ms(), bytearray()
         headers: Batches = []
-        for at, header in batches:
-            batch: memoryview | bytearray = data[at : at + header.size]
+        for position, header in batches:
+            batch: memoryview | bytearray = data[position : position + header.size]
             if needs_rewrite(config, header):
                 batch = await budget.run(self._context.workers, partial(rewrite, batch, header, config, now_ms))
             if len(result) + len(batch) > max(MAX_BATCH_BYTES, len(data)):
@@ -80,14 +80,14 @@ class BatchRewriter:
         return memoryview(result), headers
 
 
-async def with_append_times(partition: ServedPartition, batches: Batches, outcome: Appended) -> Stamped:
+async def with_append_times(partition: ServedPartition, batches: Batches, outcome: Appended) -> AppendedWithTimes:
     """Add the append times to the outcome of rewritten `batches`. A duplicate gets the time of the original batch."""
     times, offset = [], outcome.base_offset
-    for number, (_, header) in enumerate(batches):
-        offset = outcome.offsets[number] if outcome.offsets else offset
+    for index, (_, header) in enumerate(batches):
+        offset = outcome.offsets[index] if outcome.offsets else offset
         times.append(await _stored_time(partition, offset) if outcome.has_duplicates else header.max_timestamp)
         offset += header.record_count
-    return Stamped(outcome.base_offset, outcome.next_offset, outcome.offsets, outcome.has_duplicates, times)
+    return AppendedWithTimes(outcome.base_offset, outcome.next_offset, outcome.offsets, outcome.has_duplicates, times)
 
 
 async def _stored_time(partition: ServedPartition, offset: int) -> int:

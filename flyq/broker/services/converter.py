@@ -33,9 +33,9 @@ RESPONSE_BYTES = 4 * MIB if accelerator.ENABLED else MIB
 CACHE_BYTES = 16 * MIB
 _CACHED_PART_OVERHEAD = 600
 _THREADS = 2
-_JOBS = 4
+_MAX_JOBS = 4
 """The limit on jobs that are running, or queued with their data."""
-_WAITING_BYTES = 32 * MIB
+_MAX_WAITING_BYTES = 32 * MIB
 """The limit on bytes held by backward reads and lookups, which keep their data while they wait."""
 
 # Estimated costs in nanoseconds.
@@ -102,11 +102,11 @@ class Converter:
     A result stops before the first records that cannot be converted. If it would be empty, `CorruptLog` is raised.
     """
 
-    def __init__(self, allowance: Callable[[], int]) -> None:
-        self._allowance = allowance
+    def __init__(self, response_size_limit: Callable[[], int]) -> None:
+        self._response_size_limit = response_size_limit
         self._cache = ConversionCache()
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="flyq-convert")
-        self._jobs = asyncio.Semaphore(_JOBS)
+        self._jobs = asyncio.Semaphore(_MAX_JOBS)
         self._large_job = asyncio.Lock()
         self._waiting_bytes = 0
         self._inline_cost = 0
@@ -135,46 +135,48 @@ class Converter:
             if not needs_conversion(result.data, formats):
                 return result
             if self._fits_inline(result.data):
-                done = budget.attempt(partial(self._forwards, partition.id, formats, offset, result.data, max_bytes))
-                if not isinstance(done, budget.Share):
-                    return done
-        again = partial(partition.read, offset, min(max_bytes, RESPONSE_BYTES), leader_epoch, last_epoch)
-        work = partial(self._forwards, partition.id, formats, offset)
-        return asyncio.create_task(self._read_later(result, again, work, formats, max_bytes))
+                converted = budget.attempt(
+                    partial(self._convert_forwards, partition.id, formats, offset, result.data, max_bytes)
+                )
+                if not isinstance(converted, budget.Share):
+                    return converted
+        reread = partial(partition.read, offset, min(max_bytes, RESPONSE_BYTES), leader_epoch, last_epoch)
+        work = partial(self._convert_forwards, partition.id, formats, offset)
+        return asyncio.create_task(self._read_and_convert(result, reread, work, formats, max_bytes))
 
     async def backwards(
-        self, partition: PartitionId, found: list[Buffer], before: int, max_bytes: int, formats: tuple[int, ...]
+        self, partition: PartitionId, buffers: list[Buffer], before: int, max_bytes: int, formats: tuple[int, ...]
     ) -> list[Buffer]:
         """Convert the result of `ServedPartition.read_backwards`, keeping its newest batches."""
-        if not any(needs_conversion(data, formats) for data in found):
-            return found
+        if not any(needs_conversion(data, formats) for data in buffers):
+            return buffers
 
         def work() -> list[Buffer]:
-            parts = self._parts(partition, reversed(list(_batches(found))), formats, before - 1, descending=True)
-            taken = _take((part for part in parts if part.base_offset < before), max_bytes)
-            return [part.data for part in reversed(taken)]
+            parts = self._parts(partition, reversed(list(_batches(buffers))), formats, before - 1, descending=True)
+            selected = _leading_parts((part for part in parts if part.base_offset < before), max_bytes)
+            return [part.data for part in reversed(selected)]
 
-        return await self._run_holding(found, work)
+        return await self._run_holding(buffers, work)
 
-    async def lookup(self, partition: PartitionId, found: Found, query: Query, formats: tuple[int, ...]) -> Found:
+    async def lookup(self, partition: PartitionId, result: Found, query: Query, formats: tuple[int, ...]) -> Found:
         """Convert the batches of a lookup. Matches that no longer fit are left for the next page."""
-        if not any(needs_conversion(data, formats) for data in found.batches):
-            return found
+        if not any(needs_conversion(data, formats) for data in result.batches):
+            return result
 
         def has_match(part: Part) -> bool:
-            return any(part.base_offset <= offset < part.next_offset for offset in found.offsets)
+            return any(part.base_offset <= offset < part.next_offset for offset in result.offsets)
 
         def work() -> Found:
-            batches = _batches(found.batches)
-            parts = self._parts(partition, batches, formats, found.offsets[0], descending=query.newest_first)
-            taken = _take(filter(has_match, parts), query.max_bytes)
-            covered = range(min(part.base_offset for part in taken), max(part.next_offset for part in taken))
-            offsets = [offset for offset in found.offsets if offset in covered]
-            rest = found.offsets[len(offsets) :]
-            following = rest[0] + int(query.newest_first) if rest else found.next
-            return replace(found, offsets=offsets, batches=[part.data for part in taken], next=following)
+            batches = _batches(result.batches)
+            parts = self._parts(partition, batches, formats, result.offsets[0], descending=query.newest_first)
+            selected = _leading_parts(filter(has_match, parts), query.max_bytes)
+            covered = range(min(part.base_offset for part in selected), max(part.next_offset for part in selected))
+            offsets = [offset for offset in result.offsets if offset in covered]
+            rest = result.offsets[len(offsets) :]
+            next_start = rest[0] + int(query.newest_first) if rest else result.next
+            return replace(result, offsets=offsets, batches=[part.data for part in selected], next=next_start)
 
-        return await self._run_holding(found.batches, work)
+        return await self._run_holding(result.batches, work)
 
     def _fits_inline(self, data: Buffer) -> bool:
         cost = self._inline_cost + len(data) * _BYTE_COST
@@ -190,10 +192,10 @@ class Converter:
     def _reset_inline_cost(self) -> None:
         self._inline_cost = 0
 
-    async def _read_later(
+    async def _read_and_convert(
         self,
         result: Read | asyncio.Future[Any] | None,
-        again: Callable[[], Read | asyncio.Future[Any]],
+        reread: Callable[[], Read | asyncio.Future[Any]],
         work: Callable[[Buffer, int], Read],
         formats: tuple[int, ...],
         max_bytes: int,
@@ -205,47 +207,47 @@ class Converter:
             read = result = None
         async with self._jobs:
             if read is None:
-                read = await completed(again())
+                read = await await_read(reread())
             if not len(read.data):
                 return read
-            done = await self._run(partial(work, read.data, min(max_bytes, self._allowance())))
-        if not isinstance(done, budget.Share):
-            return done
+            converted = await self._run(partial(work, read.data, min(max_bytes, self._response_size_limit())))
+        if not isinstance(converted, budget.Share):
+            return converted
         read = result = None
         async with self._large_job:  # not one of `_jobs`, so that other conversions continue
-            read = await completed(again())
+            read = await await_read(reread())
             if not len(read.data):
                 return read
-            return await _run_large(partial(work, read.data, min(max_bytes, self._allowance())))
+            return await _run_large(partial(work, read.data, min(max_bytes, self._response_size_limit())))
 
     async def _run_holding(self, held: Sequence[Buffer], work: Callable[[], _T]) -> _T:
-        if self._waiting_bytes >= _WAITING_BYTES:
+        if self._waiting_bytes >= _MAX_WAITING_BYTES:
             raise BrokerBusy("too many responses are waiting for format conversion; retry with backoff")
         size = sum(map(len, held))
         self._waiting_bytes += size
         try:
             async with self._jobs:
-                done = await self._run(work)
-            return await _run_large(work) if isinstance(done, budget.Share) else done
+                converted = await self._run(work)
+            return await _run_large(work) if isinstance(converted, budget.Share) else converted
         finally:
             self._waiting_bytes -= size
 
     async def _run(self, work: Callable[[], _T]) -> _T | budget.Share:
         """Run `work` in a thread. If it needs `budget.LARGE` of memory, return that instead; the caller reruns it."""
         try:
-            started = asyncio.get_running_loop().run_in_executor(self._threads, budget.attempt, work)
+            future = asyncio.get_running_loop().run_in_executor(self._threads, budget.attempt, work)
         except RuntimeError as error:  # after `join`, or if no thread can be started
             raise BrokerBusy(f"records cannot be converted now: {error}") from None
-        done = await started
-        return await budget.run_holding(budget.MEDIUM, work) if done is budget.MEDIUM else done
+        converted = await future
+        return await budget.run_holding(budget.MEDIUM, work) if converted is budget.MEDIUM else converted
 
-    def _forwards(
+    def _convert_forwards(
         self, partition: PartitionId, formats: tuple[int, ...], offset: int, data: Buffer, max_bytes: int
     ) -> ConvertedRead:
         parts = self._parts(partition, _batches([data]), formats, offset)
-        taken = _take((part for part in parts if part.next_offset > offset), max_bytes)
-        joined = taken[0].data if len(taken) == 1 else b"".join([part.data for part in taken])
-        return ConvertedRead(joined, taken[-1].next_offset, sum([part.plain_size for part in taken]))
+        selected = _leading_parts((part for part in parts if part.next_offset > offset), max_bytes)
+        combined = selected[0].data if len(selected) == 1 else b"".join([part.data for part in selected])
+        return ConvertedRead(combined, selected[-1].next_offset, sum([part.plain_size for part in selected]))
 
     def _parts(
         self,
@@ -264,17 +266,17 @@ class Converter:
             if header.magic in formats:
                 yield Part(header.base_offset, header.next_offset, batch)
                 continue
-            at = min(start, header.last_offset) if descending else max(start, header.base_offset)
-            while header.base_offset <= at < header.next_offset:
-                parts = self._cache.convert(partition, batch, header, magic, at, descending)
+            cursor = min(start, header.last_offset) if descending else max(start, header.base_offset)
+            while header.base_offset <= cursor < header.next_offset:
+                parts = self._cache.convert(partition, batch, header, magic, cursor, descending)
                 if descending:
-                    yield from [part for part in reversed(parts) if part.base_offset <= at]
+                    yield from [part for part in reversed(parts) if part.base_offset <= cursor]
                 else:
-                    yield from [part for part in parts if part.next_offset > at]
-                at = parts[0].base_offset - 1 if descending else parts[-1].next_offset
+                    yield from [part for part in parts if part.next_offset > cursor]
+                cursor = parts[0].base_offset - 1 if descending else parts[-1].next_offset
 
 
-async def completed(result: Read | asyncio.Future[Any]) -> Read:
+async def await_read(result: Read | asyncio.Future[Any]) -> Read:
     """Wait for a read if it is a future."""
     return cast(Read, await result) if isinstance(result, asyncio.Future) else result
 
@@ -286,17 +288,17 @@ async def _run_large(work: Callable[[], _T]) -> _T:
 def _batches(buffers: Iterable[Buffer]) -> Iterator[_Batch]:
     for data in buffers:
         view = memoryview(data)
-        for at, header in iter_headers(view):
-            yield header, view[at : at + header.size]
+        for position, header in iter_headers(view):
+            yield header, view[position : position + header.size]
 
 
-def _take(parts: Iterable[Part], max_bytes: int) -> list[Part]:
+def _leading_parts(parts: Iterable[Part], max_bytes: int) -> list[Part]:
     """Return the leading parts that fit, at least one."""
-    taken: list[Part] = []
+    selected: list[Part] = []
     plain_size = 0
     for part in parts:
         max_bytes -= len(part.data)
-        if taken and (part.error or max_bytes < 0):
+        if selected and (part.error or max_bytes < 0):
             break
         if part.error:
             # It must be `CorruptLog`: released clients can skip to `next` only after that error.
@@ -305,8 +307,8 @@ def _take(parts: Iterable[Part], max_bytes: int) -> list[Part]:
                 f"format: {part.error}",
                 {"offset": part.base_offset, "next": part.next_offset, "conversion": True},
             )
-        taken.append(part)
+        selected.append(part)
         plain_size += part.plain_size
         if plain_size >= RESPONSE_BYTES:
             break
-    return taken
+    return selected

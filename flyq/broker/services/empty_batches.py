@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from flyq.broker.services.context import Read
-from flyq.broker.services.converter import ConvertedRead, completed
+from flyq.broker.services.converter import ConvertedRead, await_read
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError
 from flyq.model.limits import KIB
@@ -31,24 +31,24 @@ def has_no_records(data: Buffer) -> bool:
     return not any(header.record_count for _, header in iter_headers(data))
 
 
-async def read_to_records(first: Read, read: Callable[[int, int], Read | asyncio.Future[Any]], room: int) -> Read:
-    """Return the empty batches from `first` on, and the batches after them that fit into `room`, at least one.
+async def read_to_records(first: Read, read: Callable[[int, int], Read | asyncio.Future[Any]], max_bytes: int) -> Read:
+    """Return the empty batches from `first` on, and the batches after them that fit into `max_bytes`, at least one.
 
     `read` takes an offset and a size. If it fails, only empty batches are returned, and the next fetch gets the error.
     """
     empty: list[BatchHeader] = []
-    found = first
+    result = first
     try:
-        while len(found.data):
-            for _, header in iter_headers(found.data):
+        while len(result.data):
+            for _, header in iter_headers(result.data):
                 if header.record_count:
-                    front = _encoded(empty)
-                    found = await completed(read(header.base_offset, max(room - len(front), 0)))
-                    plain_size = found.plain_size if isinstance(found, ConvertedRead) else 0
-                    return ConvertedRead(b"".join((front, found.data)), found.next_offset, plain_size)
+                    empty_bytes = _encoded(empty)
+                    result = await await_read(read(header.base_offset, max(max_bytes - len(empty_bytes), 0)))
+                    plain_size = result.plain_size if isinstance(result, ConvertedRead) else 0
+                    return ConvertedRead(b"".join((empty_bytes, result.data)), result.next_offset, plain_size)
                 _append(empty, header)
             await asyncio.sleep(0)
-            found = await completed(read(found.next_offset, _SCAN_BYTES))
+            result = await await_read(read(result.next_offset, _SCAN_BYTES))
     except FlyqError:
         pass
     return ConvertedRead(_encoded(empty), empty[-1].next_offset, 0)

@@ -23,7 +23,7 @@ from flyq.broker.services.converter import RESPONSE_BYTES, ConvertedRead, Conver
 from flyq.broker.services.divergence import check_position
 from flyq.broker.services.empty_batches import has_no_records, read_to_records
 from flyq.broker.services.fetch_limits import OversizedBatches, partition_limit
-from flyq.broker.services.partition_errors import refusal
+from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, CorruptBatch, CorruptLog, FlyqError
 from flyq.model.ids import PartitionId
@@ -40,10 +40,10 @@ from flyq.model.request import Reply, ServiceRequest
 from flyq.net.eager_future import EagerFuture
 
 _API = "fetch"
-_PRESSED = 64 * KIB
+_EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
 """Response memory counts as exhausted when the size limit for a response is at or below this."""
-_BYTES_PER_TURN = MIB
-_COST_OF_A_LOOK = 8 * KIB
+_BYTES_PER_ITERATION = MIB
+_WAKEUP_COST_BYTES = 8 * KIB
 """The bytes charged for each woken fetch, so that one event loop iteration serves about 1 MiB or 128 fetches."""
 
 _MAX_DISCARDED = 4 * MIB
@@ -53,7 +53,7 @@ MAX_WAIT_MS = 60_000
 """The cap on `max_wait_ms`, so an idle consumer fetches at least once a minute."""
 MAX_MIN_BYTES = MIB
 """The cap on `min_bytes`. A sleeping fetch drops its data, so up to this much is read twice."""
-_PRESSED_SECONDS = 0.2
+_MEMORY_WAIT_SECONDS = 0.2
 """How long a fetch waits for response memory before it responds without records."""
 
 
@@ -67,32 +67,32 @@ class FetchHandler:
         self.converter = Converter(lambda: context.answer_allowance())
         self.oversized = OversizedBatches()
         self.sleeping: set[WaitingFetch] = set()
-        self._awake: deque[WaitingFetch] = deque()
-        self._pump: asyncio.Handle | None = None
+        self._woken_fetches: deque[WaitingFetch] = deque()
+        self._resume_handle: asyncio.Handle | None = None
 
     def stop(self) -> None:
         """Complete all sleeping fetches without records, at shutdown."""
         for fetch in list(self.sleeping):
-            fetch.answer_empty()
+            fetch.respond_empty()
 
-    def is_pressed(self) -> bool:
+    def response_memory_exhausted(self) -> bool:
         """Return whether slow clients have exhausted response memory, so that responses must carry no records."""
-        return self._context.answer_allowance() <= _PRESSED
+        return self._context.answer_allowance() <= _EXHAUSTED_THRESHOLD_BYTES
 
     def wake(self, fetch: WaitingFetch) -> None:
         """Schedule a sleeping fetch to read again."""
-        self._awake.append(fetch)
-        if self._pump is None:
-            self._pump = asyncio.get_running_loop().call_soon(self._let_read)
+        self._woken_fetches.append(fetch)
+        if self._resume_handle is None:
+            self._resume_handle = asyncio.get_running_loop().call_soon(self._resume_woken_fetches)
 
-    def _let_read(self) -> None:
-        self._pump = None
-        done = 0
-        while self._awake and done < _BYTES_PER_TURN:
-            done += self._awake.popleft().read_again() + _COST_OF_A_LOOK
-        if self._awake:
+    def _resume_woken_fetches(self) -> None:
+        self._resume_handle = None
+        read_bytes = 0
+        while self._woken_fetches and read_bytes < _BYTES_PER_ITERATION:
+            read_bytes += self._woken_fetches.popleft().read_again() + _WAKEUP_COST_BYTES
+        if self._woken_fetches:
             # Yield, so that these responses reach their connections before more data is read.
-            self._pump = asyncio.get_running_loop().call_soon(self._let_read)
+            self._resume_handle = asyncio.get_running_loop().call_soon(self._resume_woken_fetches)
 
     def fetch(
         self, request: ServiceRequest[FetchRequest]
@@ -102,63 +102,72 @@ class FetchHandler:
         max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, self._context.answer_allowance())
         if message.backwards:
             return asyncio.ensure_future(fetch_backwards(self, message, max_bytes))
-        if max_bytes <= _PRESSED and self.is_pressed():
-            return WaitingFetch(self, message, max_bytes).start_pressed()
+        if max_bytes <= _EXHAUSTED_THRESHOLD_BYTES and self.response_memory_exhausted():
+            return WaitingFetch(self, message, max_bytes).start_waiting_for_memory()
         if len(message.partitions) == 1:
-            return self._one(message, message.partitions[0], max_bytes)
+            return self._fetch_single_partition(message, message.partitions[0], max_bytes)
         return WaitingFetch(self, message, max_bytes).start()
 
-    def _one(
-        self, message: FetchRequest, wanted: FetchPartition, max_bytes: int
+    def _fetch_single_partition(
+        self, message: FetchRequest, fetch_partition: FetchPartition, max_bytes: int
     ) -> Reply[FetchResponse] | asyncio.Future[Reply[FetchResponse]]:
         """Fetch one partition (the hot path), falling back to `WaitingFetch` unless enough data is in memory."""
         try:
-            partition = self.partition(wanted)
-            room = min(max_bytes, wanted.max_bytes)
+            partition = self.partition(fetch_partition)
+            size_limit = min(max_bytes, fetch_partition.max_bytes)
             result = self.converter.read(
-                partition, wanted.offset, room, wanted.leader_epoch, wanted.last_epoch, message.formats
+                partition,
+                fetch_partition.offset,
+                size_limit,
+                fetch_partition.leader_epoch,
+                fetch_partition.last_epoch,
+                message.formats,
             )
         except FlyqError as error:
-            return Reply(FetchResponse([self.failed(wanted, error)]))
+            return Reply(FetchResponse([self.error_result(fetch_partition, error)]))
         if isinstance(result, asyncio.Future):
             return WaitingFetch(self, message, max_bytes).start((partition, result))
         data = result.data
         size = len(data)
         if (message.max_wait_ms and (not size or size < message.min_bytes)) or has_no_records(data):
             return WaitingFetch(self, message, max_bytes).start((partition, result))
-        return Reply(FetchResponse([self.found(wanted, partition, size)]), (data,) if size else ())
+        return Reply(FetchResponse([self.success_result(fetch_partition, partition, size)]), (data,) if size else ())
 
-    def found(self, wanted: FetchPartition, partition: ServedPartition, size: int) -> FetchResult:
+    def success_result(self, fetch_partition: FetchPartition, partition: ServedPartition, size: int) -> FetchResult:
         """Build the result of a successful partition read, and update the metrics."""
         if size:
-            self.oversized.remove(wanted)
+            self.oversized.remove(fetch_partition)
             self._metrics.topic(partition.topic).sent_bytes.value += size
         return FetchResult(
-            topic_id=wanted.topic_id,
-            partition=wanted.partition,
+            topic_id=fetch_partition.topic_id,
+            partition=fetch_partition.partition,
             size=size,
             high_watermark=partition.high_watermark,
             log_start_offset=partition.log_start_offset,
             lease=partition.lease_held,
         )
 
-    def failed(self, wanted: FetchPartition, error: FlyqError) -> FetchResult:
+    def error_result(self, fetch_partition: FetchPartition, error: FlyqError) -> FetchResult:
         """Build the result of a failed partition read, and update the metrics."""
         self._metrics.item_error(_API, error.code)
         if isinstance(error, CorruptLog | CorruptBatch):
             self._metrics.corrupt_batches.value += 1
-        fields = refusal(self._context, PartitionId(wanted.topic_id, wanted.partition), error)
-        return FetchResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)
+        fields = partition_error_fields(
+            self._context, PartitionId(fetch_partition.topic_id, fetch_partition.partition), error
+        )
+        return FetchResult(topic_id=fetch_partition.topic_id, partition=fetch_partition.partition, **fields)
 
-    def partition(self, wanted: FetchPartition) -> ServedPartition:
+    def partition(self, fetch_partition: FetchPartition) -> ServedPartition:
         """Return the partition to read. Raises the errors of `PartitionManager.get` and `check_position`."""
-        partition = self._partitions.get(tuple.__new__(PartitionId, (wanted.topic_id, wanted.partition)))
-        epoch = wanted.last_epoch if wanted.last_epoch >= 0 else wanted.position_epoch
-        if epoch >= 0 and (epoch < partition.leader_epoch or wanted.offset > partition.log_end_offset):
+        partition = self._partitions.get(
+            tuple.__new__(PartitionId, (fetch_partition.topic_id, fetch_partition.partition))
+        )
+        epoch = fetch_partition.last_epoch if fetch_partition.last_epoch >= 0 else fetch_partition.position_epoch
+        if epoch >= 0 and (epoch < partition.leader_epoch or fetch_partition.offset > partition.log_end_offset):
             state = self._context.image().partition(partition.id)
             if state is not None:
-                check_position(state, partition, wanted.offset, epoch)
-        if isinstance(partition, OffsetsPartition) and isinstance(wanted, KafkaFetchPartition):
+                check_position(state, partition, fetch_partition.offset, epoch)
+        if isinstance(partition, OffsetsPartition) and isinstance(fetch_partition, KafkaFetchPartition):
             return KafkaOffsetsPartition(partition)
         return partition
 
@@ -171,38 +180,52 @@ async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_byte
     """
     results: list[FetchResult] = []
     payload: list[Buffer] = []
-    left = max_bytes
-    for wanted in message.partitions:
+    remaining_bytes = max_bytes
+    for fetch_partition in message.partitions:
         try:
-            partition = handler.partition(wanted)
-            if handler.is_pressed():
+            partition = handler.partition(fetch_partition)
+            if handler.response_memory_exhausted():
                 raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
-            found: list[Buffer] = []
-            if left > 0:
-                room = min(left, wanted.max_bytes)
-                found = await partition.read_backwards(wanted.offset, room, wanted.leader_epoch)
-                found = await handler.converter.backwards(partition.id, found, wanted.offset, room, message.formats)
-            size = sum(map(len, found))
-            if payload and size > min(left, partition_limit(wanted, size)):
-                found, size, left = [], 0, 0
-            results.append(handler.found(wanted, partition, size))
+            batches: list[Buffer] = []
+            if remaining_bytes > 0:
+                size_limit = min(remaining_bytes, fetch_partition.max_bytes)
+                batches = await partition.read_backwards(
+                    fetch_partition.offset, size_limit, fetch_partition.leader_epoch
+                )
+                batches = await handler.converter.backwards(
+                    partition.id, batches, fetch_partition.offset, size_limit, message.formats
+                )
+            size = sum(map(len, batches))
+            if payload and size > min(remaining_bytes, partition_limit(fetch_partition, size)):
+                batches, size, remaining_bytes = [], 0, 0
+            results.append(handler.success_result(fetch_partition, partition, size))
         except FlyqError as error:
-            results.append(handler.failed(wanted, error))
+            results.append(handler.error_result(fetch_partition, error))
             continue
-        payload += found
-        left -= size
+        payload += batches
+        remaining_bytes -= size
     return Reply(FetchResponse(results), payload)
 
 
 class _Slot:
     """One partition of a fetch: its next offset and the data read so far."""
 
-    __slots__ = ("error", "has_records", "idle", "next_offset", "partition", "pieces", "scanned", "size", "wanted")
+    __slots__ = (
+        "error",
+        "fetch_partition",
+        "has_records",
+        "idle",
+        "next_offset",
+        "partition",
+        "pieces",
+        "scanned",
+        "size",
+    )
 
-    def __init__(self, wanted: FetchPartition) -> None:
-        self.wanted = wanted
+    def __init__(self, fetch_partition: FetchPartition) -> None:
+        self.fetch_partition = fetch_partition
         self.partition: ServedPartition | None = None
-        self.next_offset = wanted.offset
+        self.next_offset = fetch_partition.offset
         self.pieces: list[Buffer] = []
         self.size = 0
         self.has_records = False
@@ -218,30 +241,30 @@ class WaitingFetch:
 
     def __init__(self, handler: FetchHandler, message: FetchRequest, max_bytes: int) -> None:
         self._handler = handler
-        self._slots = [_Slot(wanted) for wanted in message.partitions]
+        self._slots = [_Slot(fetch_partition) for fetch_partition in message.partitions]
         self._formats = message.formats
-        self._converted = 0
+        self._converted_bytes = 0
         self._max_bytes = max_bytes
         self._min_bytes = min(message.min_bytes, max_bytes, MAX_MIN_BYTES)
         self._loop = asyncio.get_running_loop()
         self._reply: EagerFuture[Reply[FetchResponse]] = EagerFuture(loop=self._loop)
-        self._total = self._discarded = 0
-        self._first = 0  # earlier slots are skipped, so that this slot's oversized batch is first in the response
+        self._total_bytes = self._discarded_bytes = 0
+        self._first_slot = 0  # earlier slots are skipped, so that this slot's oversized batch is first in the response
         self._limit = max_bytes
         self._dropped = False  # data was released before sleeping and must be read again
         self._final = False  # the next response is sent without sleeping or reading again
         self._failed = False
-        self._over = False  # `max_wait_ms` has elapsed
+        self._wait_expired = False  # `max_wait_ms` has elapsed
         self._reading = False
         self._watches: list[Callable[[], None]] = []
         self._woken = False
-        self._pressed = False
+        self._waiting_for_memory = False
         self._timer: asyncio.TimerHandle | None = None
         wait = min(message.max_wait_ms, MAX_WAIT_MS)
         if wait:
-            self._timer = self._loop.call_later(wait / 1000, self._time_over)
+            self._timer = self._loop.call_later(wait / 1000, self._on_timeout)
         else:
-            self._over = True
+            self._wait_expired = True
 
     def start(
         self, first: tuple[ServedPartition, Read | asyncio.Future[Any]] | None = None
@@ -253,12 +276,12 @@ class WaitingFetch:
         if first is not None:
             self._slots[0].partition, result = first
             self._reading = True
-            if not self._goes_on_later(0, result):
+            if not self._add_or_defer(0, result):
                 self._read_from(1)
         else:
             self._find_partitions()
-            self._first = self._handler.oversized.take_turn(slot.wanted for slot in self._slots)
-            self._read_from(self._first)
+            self._first_slot = self._handler.oversized.pop_oldest(slot.fetch_partition for slot in self._slots)
+            self._read_from(self._first_slot)
         if not self._reply.done():
             self._handler.sleeping.add(self)
             self._reply.add_done_callback(self._clean_up)  # also runs if the caller cancels
@@ -266,16 +289,16 @@ class WaitingFetch:
         self._clean_up(self._reply)
         return self._reply.result()
 
-    def start_pressed(self) -> Reply[FetchResponse] | asyncio.Future[Reply[FetchResponse]]:
+    def start_waiting_for_memory(self) -> Reply[FetchResponse] | asyncio.Future[Reply[FetchResponse]]:
         """Wait briefly for response memory, and respond without records if it is still exhausted."""
         self._find_partitions()
-        if self._failed or self._over:
-            self.answer_empty()
+        if self._failed or self._wait_expired:
+            self.respond_empty()
             return self._reply.result()
         assert self._timer is not None
-        self._pressed = True
+        self._waiting_for_memory = True
         self._timer.cancel()
-        self._timer = self._loop.call_later(_PRESSED_SECONDS, self._time_over)
+        self._timer = self._loop.call_later(_MEMORY_WAIT_SECONDS, self._on_timeout)
         self._handler.sleeping.add(self)
         self._reply.add_done_callback(self._clean_up)
         return self._reply
@@ -283,88 +306,92 @@ class WaitingFetch:
     def _find_partitions(self) -> None:
         for slot in self._slots:
             try:
-                slot.partition = self._handler.partition(slot.wanted)
+                slot.partition = self._handler.partition(slot.fetch_partition)
             except FlyqError as error:
                 self._fail(slot, error)
 
     # -- reading ------------------------------------------------------------------------------------------
 
     def _read_from(self, start: int) -> None:
-        """Read slots in order until the response is full. After an asynchronous read, `_cold_done` resumes the loop."""
+        """Read slots in order until the response is full. `_on_read_done` continues after an asynchronous read."""
         self._reading = True
-        for at in range(start, len(self._slots)):
-            if self._total and (self._total >= self._max_bytes or self._discarded >= _MAX_DISCARDED):
+        for index in range(start, len(self._slots)):
+            if self._total_bytes and (self._total_bytes >= self._max_bytes or self._discarded_bytes >= _MAX_DISCARDED):
                 break
-            slot = self._slots[at]
+            slot = self._slots[index]
             if slot.idle:
                 continue
-            if self._total and not slot.size and self._handler.oversized.size(slot.wanted) > slot.wanted.max_bytes:
-                self._discarded += 1
+            if (
+                self._total_bytes
+                and not slot.size
+                and self._handler.oversized.size(slot.fetch_partition) > slot.fetch_partition.max_bytes
+            ):
+                self._discarded_bytes += 1
                 continue
             try:
                 result = self._read(slot)
             except FlyqError as error:
                 self._fail(slot, error)
                 continue
-            if result is not None and self._goes_on_later(at, result):
+            if result is not None and self._add_or_defer(index, result):
                 return
-        if self._first and not self._total:  # the oversized batch no longer exists
-            self._first = 0
+        if self._first_slot and not self._total_bytes:  # the oversized batch no longer exists
+            self._first_slot = 0
             self._read_from(0)
             return
         self._reading = False
-        self._answer_or_sleep()
+        self._respond_or_sleep()
 
-    def _goes_on_later(self, at: int, result: Read | asyncio.Future[Any]) -> bool:
-        """Add a read's result to slot `at`. Return True if the read is pending; `_cold_done` then continues."""
-        slot = self._slots[at]
+    def _add_or_defer(self, index: int, result: Read | asyncio.Future[Any]) -> bool:
+        """Add a read's result to slot `index`. Return True if the read is pending; `_on_read_done` then continues."""
+        slot = self._slots[index]
         if isinstance(result, asyncio.Future):
-            result.add_done_callback(partial(self._cold_done, at))
+            result.add_done_callback(partial(self._on_read_done, index))
             return True
         assert slot.partition is not None
         if not slot.has_records and has_no_records(result.data):
             if result.next_offset < slot.partition.high_watermark and not slot.scanned:
                 slot.scanned = True
-                extended = read_to_records(result, partial(self._read_at, slot), self._room(slot))
-                return self._goes_on_later(at, self._loop.create_task(extended))
+                extended = read_to_records(result, partial(self._read_at, slot), self._remaining_bytes(slot))
+                return self._add_or_defer(index, self._loop.create_task(extended))
         elif len(result.data):
             slot.has_records = True
         slot.scanned = False
-        self._take(slot, result)
+        self._add_result(slot, result)
         return False
 
     def _read(self, slot: _Slot) -> Read | asyncio.Future[Any] | None:
         partition = slot.partition
-        room = self._room(slot)
-        if partition is None or slot.error is not None or (room <= 0 and slot.size):
+        size_limit = self._remaining_bytes(slot)
+        if partition is None or slot.error is not None or (size_limit <= 0 and slot.size):
             return None
-        epoch = slot.wanted.last_epoch if not slot.size else NO_EPOCH
-        return self._read_at(slot, slot.next_offset, max(room, 0), epoch)
+        epoch = slot.fetch_partition.last_epoch if not slot.size else NO_EPOCH
+        return self._read_at(slot, slot.next_offset, max(size_limit, 0), epoch)
 
     def _read_at(self, slot: _Slot, offset: int, size: int, epoch: int = NO_EPOCH) -> Read | asyncio.Future[Any]:
         assert slot.partition is not None
         return self._handler.converter.read(
-            slot.partition, offset, size, slot.wanted.leader_epoch, epoch, self._formats
+            slot.partition, offset, size, slot.fetch_partition.leader_epoch, epoch, self._formats
         )
 
-    def _room(self, slot: _Slot) -> int:
-        return min(slot.wanted.max_bytes - slot.size, self._max_bytes - self._total)
+    def _remaining_bytes(self, slot: _Slot) -> int:
+        return min(slot.fetch_partition.max_bytes - slot.size, self._max_bytes - self._total_bytes)
 
-    def _cold_done(self, at: int, done: asyncio.Future[Any]) -> None:
+    def _on_read_done(self, index: int, future: asyncio.Future[Any]) -> None:
         if self._reply.done():
-            _forget(done)
+            _retrieve_exception(future)
             return
-        error = None if done.cancelled() else done.exception()
+        error = None if future.cancelled() else future.exception()
         if error is not None and not isinstance(error, FlyqError):
             self._reply.fail(error)
             return
         if error is not None:
-            self._fail(self._slots[at], error)
-        elif not done.cancelled() and self._goes_on_later(at, done.result()):
+            self._fail(self._slots[index], error)
+        elif not future.cancelled() and self._add_or_defer(index, future.result()):
             return
-        self._go_on(at + 1)
+        self._resume_reading(index + 1)
 
-    def _go_on(self, start: int) -> None:
+    def _resume_reading(self, start: int) -> None:
         """Continue reading from a callback. Unexpected exceptions fail the reply, so that the client gets one."""
         try:
             self._read_from(start)
@@ -373,28 +400,31 @@ class WaitingFetch:
                 raise
             self._reply.fail(error)
 
-    def _take(self, slot: _Slot, result: Read) -> None:
+    def _add_result(self, slot: _Slot, result: Read) -> None:
         size = len(result.data)
-        if size and self._total and not self._fits(slot, size):
+        if size and self._total_bytes and not self._fits(slot, size):
             self._discard(slot, size)
         elif size:
             slot.pieces.append(result.data)
             slot.size += size
             slot.next_offset = result.next_offset
-            self._total += size
+            self._total_bytes += size
             if isinstance(result, ConvertedRead):
-                self._converted += result.plain_size
+                self._converted_bytes += result.plain_size
                 # Respond early instead of holding this data during further conversions.
-                if self._converted >= RESPONSE_BYTES or self._handler.converter.is_busy:
-                    self._max_bytes = max(self._min_bytes, min(self._max_bytes, self._total))
+                if self._converted_bytes >= RESPONSE_BYTES or self._handler.converter.is_busy:
+                    self._max_bytes = max(self._min_bytes, min(self._max_bytes, self._total_bytes))
 
     def _fits(self, slot: _Slot, size: int) -> bool:
-        return slot.size + size <= partition_limit(slot.wanted, size) and self._total + size <= self._max_bytes
+        return (
+            slot.size + size <= partition_limit(slot.fetch_partition, size)
+            and self._total_bytes + size <= self._max_bytes
+        )
 
     def _discard(self, slot: _Slot, size: int) -> None:
-        self._discarded += size if self._total + size <= self._max_bytes else _MAX_DISCARDED
-        if not slot.size and size > min(partition_limit(slot.wanted, size), self._limit):
-            self._handler.oversized.add(slot.wanted, size)
+        self._discarded_bytes += size if self._total_bytes + size <= self._max_bytes else _MAX_DISCARDED
+        if not slot.size and size > min(partition_limit(slot.fetch_partition, size), self._limit):
+            self._handler.oversized.add(slot.fetch_partition, size)
 
     def _fail(self, slot: _Slot, error: FlyqError) -> None:
         slot.error = error
@@ -402,24 +432,31 @@ class WaitingFetch:
 
     # -- sleeping -----------------------------------------------------------------------------------------
 
-    def _answer_or_sleep(self) -> None:
-        ready = self._final or self._failed or self._over or (self._total and self._total >= self._min_bytes)
-        ready = ready or self._discarded > 0 or self._first > 0  # data was left out, so do not wait for more
+    def _respond_or_sleep(self) -> None:
+        ready = (
+            self._final
+            or self._failed
+            or self._wait_expired
+            or (self._total_bytes and self._total_bytes >= self._min_bytes)
+        )
+        ready = ready or self._discarded_bytes > 0 or self._first_slot > 0  # data was left out, so do not wait for more
         # Full slots are not watched: they would wake the fetch immediately, with no room for more data.
-        if ready or not (watched := [slot for slot in self._slots if not slot.size or self._room(slot) > 0]):
-            self._answer()
+        if ready or not (watched := [slot for slot in self._slots if not slot.size or self._remaining_bytes(slot) > 0]):
+            self._respond()
             return
         self._cancel_watches()  # old watches are cancelled only now or in `_clean_up`, to keep responses fast
         for slot in watched:
             assert slot.partition is not None  # otherwise `_failed` would be set
             slot.idle = True
-            self._watches.append(slot.partition.when_readable(slot.next_offset, partial(self._changed, slot)))
+            self._watches.append(
+                slot.partition.when_readable(slot.next_offset, partial(self._on_partition_changed, slot))
+            )
         for slot in self._slots:
             if slot.pieces:
                 slot.pieces = []
                 self._dropped = True
 
-    def _changed(self, slot: _Slot) -> None:
+    def _on_partition_changed(self, slot: _Slot) -> None:
         slot.idle = False
         self._wake()
 
@@ -434,63 +471,63 @@ class WaitingFetch:
         self._woken = False
         if self._reading or self._reply.done():
             return 0
-        if self._handler.is_pressed():
-            self.answer_empty()
+        if self._handler.response_memory_exhausted():
+            self.respond_empty()
             return 0
-        before = self._total
-        self._go_on(0)
-        return self._total - before if self._total >= before else self._total
+        before = self._total_bytes
+        self._resume_reading(0)
+        return self._total_bytes - before if self._total_bytes >= before else self._total_bytes
 
-    def _time_over(self) -> None:
-        self._over = True
-        if self._total or self._pressed:
+    def _on_timeout(self) -> None:
+        self._wait_expired = True
+        if self._total_bytes or self._waiting_for_memory:
             self._wake()
         elif not self._reading and not self._reply.done():
-            self._answer()
+            self._respond()
 
-    def answer_empty(self) -> None:
+    def respond_empty(self) -> None:
         """Respond now without records, discarding any data read so far."""
         self._final = True
-        self._forget_read()
+        self._reset_reads()
         if not self._reply.done():
-            self._answer()
+            self._respond()
 
     # -- the response -------------------------------------------------------------------------------------
 
-    def _answer(self) -> None:
+    def _respond(self) -> None:
         if self._dropped and not self._final:
-            self._read_again_from_the_start()
+            self._reread_all()
             return
-        for slot in self._slots[: self._first]:
-            if slot.partition is not None and slot.partition.high_watermark > slot.wanted.offset:
-                self._handler.oversized.add(slot.wanted)
+        for slot in self._slots[: self._first_slot]:
+            if slot.partition is not None and slot.partition.high_watermark > slot.fetch_partition.offset:
+                self._handler.oversized.add(slot.fetch_partition)
         results, payload = [], []
         for slot in self._slots:
             if slot.error is not None and not slot.size:
-                results.append(self._handler.failed(slot.wanted, slot.error))
+                results.append(self._handler.error_result(slot.fetch_partition, slot.error))
                 continue
             assert slot.partition is not None
             # Data read before an error is valid. The next fetch reports the error.
-            results.append(self._handler.found(slot.wanted, slot.partition, slot.size))
+            results.append(self._handler.success_result(slot.fetch_partition, slot.partition, slot.size))
             payload.extend(slot.pieces)
         self._reply.settle(Reply(FetchResponse(results), payload))
 
-    def _read_again_from_the_start(self) -> None:
+    def _reread_all(self) -> None:
         """Read all the data again for the response, because a sleeping fetch keeps only its size."""
         self._final = True
         self._cancel_watches()
-        self._forget_read()
+        self._reset_reads()
         self._read_from(0)
 
-    def _forget_read(self) -> None:
-        self._total = self._converted = self._discarded = 0
+    def _reset_reads(self) -> None:
+        self._total_bytes = self._converted_bytes = self._discarded_bytes = 0
         for slot in self._slots:
-            slot.size, slot.next_offset, slot.pieces, slot.idle = 0, slot.wanted.offset, [], False
+            slot.size, slot.next_offset, slot.pieces, slot.idle = 0, slot.fetch_partition.offset, [], False
             slot.has_records = slot.scanned = False
 
     def _cancel_watches(self) -> None:
-        for watch in self._watches:
-            watch()
+        for cancel_watch in self._watches:
+            cancel_watch()
         self._watches.clear()
 
     def _clean_up(self, _: asyncio.Future[Reply[FetchResponse]]) -> None:
@@ -500,6 +537,6 @@ class WaitingFetch:
             self._timer.cancel()
 
 
-def _forget(future: asyncio.Future[Any]) -> None:
+def _retrieve_exception(future: asyncio.Future[Any]) -> None:
     """Retrieve the exception of an abandoned read, so that asyncio does not log it."""
     future.add_done_callback(lambda done: done.cancelled() or done.exception())

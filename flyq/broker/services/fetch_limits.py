@@ -11,9 +11,9 @@ MAX_WAITING = 20_000
 """The limit on entries in `OversizedBatches`. The oldest are dropped."""
 
 
-def partition_limit(wanted: FetchPartition, size: int) -> int:
+def partition_limit(fetch_partition: FetchPartition, size: int) -> int:
     """Return the limit that applies to a partition's read of `size` bytes."""
-    return size if wanted.max_bytes == ONE_BATCH else wanted.max_bytes
+    return size if fetch_partition.max_bytes == ONE_BATCH else fetch_partition.max_bytes
 
 
 class OversizedBatches:
@@ -25,26 +25,26 @@ class OversizedBatches:
 
     def __init__(self) -> None:
         self._waiting: dict[tuple[int, int, int], tuple[int, int]] = {}
-        self._tickets = count()
+        self._sequence = count()
 
-    def add(self, wanted: FetchPartition, size: int = 0) -> None:
+    def add(self, fetch_partition: FetchPartition, size: int = 0) -> None:
         """Queue a partition's fetch offset, with its batch size if known. If already queued, it keeps its position."""
-        key = _key(wanted)
-        ticket, known = self._waiting.get(key) or (next(self._tickets), 0)
-        self._waiting[key] = ticket, size or known
+        key = _key(fetch_partition)
+        sequence, known_size = self._waiting.get(key) or (next(self._sequence), 0)
+        self._waiting[key] = sequence, size or known_size
         if len(self._waiting) > MAX_WAITING:
             del self._waiting[next(iter(self._waiting))]
 
-    def remove(self, wanted: FetchPartition) -> None:
+    def remove(self, fetch_partition: FetchPartition) -> None:
         """Forget an offset that was served."""
         if self._waiting:
-            self._waiting.pop(_key(wanted), None)
+            self._waiting.pop(_key(fetch_partition), None)
 
-    def size(self, wanted: FetchPartition) -> int:
+    def size(self, fetch_partition: FetchPartition) -> int:
         """Return the size of a queued batch, or 0."""
-        return self._waiting.get(_key(wanted), (0, 0))[1] if self._waiting else 0
+        return self._waiting.get(_key(fetch_partition), (0, 0))[1] if self._waiting else 0
 
-    def take_turn(self, partitions: Iterable[FetchPartition]) -> int:
+    def pop_oldest(self, partitions: Iterable[FetchPartition]) -> int:
         """Dequeue the one of `partitions` that was queued first and return its index, or 0 if none is queued."""
         if not self._waiting:
             return 0
@@ -57,5 +57,5 @@ class OversizedBatches:
         return index
 
 
-def _key(wanted: FetchPartition) -> tuple[int, int, int]:
-    return wanted.topic_id, wanted.partition, wanted.offset
+def _key(fetch_partition: FetchPartition) -> tuple[int, int, int]:
+    return fetch_partition.topic_id, fetch_partition.partition, fetch_partition.offset

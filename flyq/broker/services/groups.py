@@ -62,9 +62,9 @@ class GroupDirectory:
 
     async def groups(self) -> GroupsImage:
         """Return the groups' metadata, creating `__consumer_offsets` on first use. Raises `NotAvailable`."""
-        found = self._context.image().groups
-        if found is not None:
-            return found
+        groups_image = self._context.image().groups
+        if groups_image is not None:
+            return groups_image
         if self._creating is None:
             self._creating = asyncio.Lock()
         async with self._creating:
@@ -74,10 +74,10 @@ class GroupDirectory:
                 outcome = (await self._context.within(deadline).propose(command)).result
                 if isinstance(outcome, Outcome):
                     outcome.reply.unwrap()
-        found = self._context.image().groups
-        if found is None:
+        groups_image = self._context.image().groups
+        if groups_image is None:
             raise NotAvailable("consumer groups are being set up; retry shortly")
-        return found
+        return groups_image
 
     async def kafka_groups(self, feature: str = "groups of Kafka clients") -> GroupsImage:
         """Like `groups`, but first raise the feature level to `KAFKA_LEVEL`.
@@ -93,7 +93,7 @@ class GroupDirectory:
             return await self.kafka_groups(f"offsets with more than {SHORT_METADATA} bytes of metadata")
         return await self.groups()
 
-    def check_here(self, partition: OffsetsPartition, request: ServiceRequest) -> None:
+    def check_coordinator(self, partition: OffsetsPartition, request: ServiceRequest) -> None:
         """Raise `NotCoordinator`, with the coordinator's id, epoch and address, unless this broker is coordinator."""
         context = self._context
         if partition.coordinator != context.broker_id:
@@ -134,14 +134,14 @@ class GroupHandlers:
         """
         message = request.message
         partition = (await self._directory.groups()).partition_of(message.group)
-        found = FindCoordinatorResponse(leader_epoch=partition.leader_epoch, partition=partition.number)
+        response = FindCoordinatorResponse(leader_epoch=partition.leader_epoch, partition=partition.number)
         if partition.coordinator is None:
             error = NotAvailable("no broker can coordinate the group now: all are fenced")
             return Reply(FindCoordinatorResponse(**error_fields(error)))
-        found.coordinator = partition.coordinator
+        response.coordinator = partition.coordinator
         address = _address(self._context, partition.coordinator, request)
-        found.host, found.port = str(address.get("host", "")), int(address.get("port", 0))
-        return Reply(found)
+        response.host, response.port = str(address.get("host", "")), int(address.get("port", 0))
+        return Reply(response)
 
     async def heartbeat(self, request: ServiceRequest[GroupHeartbeatRequest]) -> Reply[GroupHeartbeatResponse]:
         """Pass a heartbeat to the coordinator. Its errors are in the response, but `NotAuthorized` is raised.
@@ -166,7 +166,7 @@ class GroupHandlers:
         """
         message = request.message
         partition = (await self._directory.groups()).partition_of(message.group)
-        self._directory.check_here(partition, request)
+        self._directory.check_coordinator(partition, request)
         group = partition.groups.get(message.group)
         members = message.members or list(group.members if group is not None else ())
         return Reply(RemoveMembersResponse(removed=self._directory.driver.fence(message.group, members)))
@@ -183,10 +183,10 @@ class GroupHandlers:
             or message.member == START_MEMBER
             or _has_long_metadata(message.partitions)
         ):
-            return self._first(message)
+            return self._prepare_and_commit(message)
         return self._commit(message)
 
-    async def _first(self, message: OffsetCommitRequest) -> Reply[OffsetCommitResponse]:
+    async def _prepare_and_commit(self, message: OffsetCommitRequest) -> Reply[OffsetCommitResponse]:
         group = (await self._directory.groups_for(message.partitions)).group(message.group)
         if message.member == START_MEMBER and group is not None and len(group.members):
             deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
@@ -199,12 +199,12 @@ class GroupHandlers:
             for p in message.partitions
         ]
         commit = Commit(message.group, message.member, message.epoch, message.seq, self._context.wall_ms(), offsets)
-        return self._directory.driver.commit(commit, partial(_answer, message), message.timeout_ms / 1000)
+        return self._directory.driver.commit(commit, partial(_commit_reply, message), message.timeout_ms / 1000)
 
 
-def _answer(message: OffsetCommitRequest, done: Done) -> Reply[OffsetCommitResponse]:
+def _commit_reply(message: OffsetCommitRequest, result: Done) -> Reply[OffsetCommitResponse]:
     results = []
-    for partition, outcome in zip(message.partitions, done.outcomes, strict=True):
+    for partition, outcome in zip(message.partitions, result.outcomes, strict=True):
         fields = error_fields(outcome.error) if outcome.error is not None else {}
         results.append(
             OffsetCommitResult(
@@ -238,10 +238,10 @@ async def fetch_offsets(
 
 def committed(key: PartitionKey, entry: OffsetEntry | None) -> CommittedPartition:
     """Convert a partition's committed offset, if it has one, to its protocol message."""
-    found = CommittedPartition(topic_id=key[0], partition=key[1])
+    result = CommittedPartition(topic_id=key[0], partition=key[1])
     if entry is not None:
-        found.offset, found.leader_epoch, found.metadata = entry.offset, entry.leader_epoch, entry.metadata
-        found.time_ms, found.index = entry.time_ms, entry.index
-        found.initial = entry.member == START_MEMBER
-        found.rewound = entry.member == REWOUND_MEMBER
-    return found
+        result.offset, result.leader_epoch, result.metadata = entry.offset, entry.leader_epoch, entry.metadata
+        result.time_ms, result.index = entry.time_ms, entry.index
+        result.initial = entry.member == START_MEMBER
+        result.rewound = entry.member == REWOUND_MEMBER
+    return result

@@ -59,11 +59,13 @@ class KafkaGroupHandlers:
         """Remove classic members. Kafka's administration tools remove KIP-848 members this way too."""
         message = request.message
         partition = (await self._directory.groups()).partition_of(message.group)
-        self._directory.check_here(partition, request)
+        self._directory.check_coordinator(partition, request)
         group = partition.groups.get(message.group)
         if group is None or group.classic is not None:
             return Reply(await self._directory.driver.leave(message))
-        return Reply(LeaveGroupResponse([await self._evict(message.group, group, *each) for each in message.members]))
+        return Reply(
+            LeaveGroupResponse([await self._evict(message.group, group, *identity) for identity in message.members])
+        )
 
     async def _evict(self, group_id: bytes, group: GroupState, member_id: bytes, instance: bytes | None) -> Result:
         member = group.members.get(member_id if instance is None else group.instances.get(instance, b""))
@@ -81,9 +83,9 @@ class KafkaGroupHandlers:
         The coordinator's errors are in the response. Raises `NotAuthorized` and `InvalidPattern`.
         """
         message = request.message
-        self._directory.check_here((await self._directory.kafka_groups()).partition_of(message.group), request)
+        self._directory.check_coordinator((await self._directory.kafka_groups()).partition_of(message.group), request)
         driver = self._directory.driver
-        beat = KafkaHeartbeat(
+        kafka_heartbeat = KafkaHeartbeat(
             message.group,
             message.member,
             message.epoch,
@@ -94,14 +96,20 @@ class KafkaGroupHandlers:
             instance=message.instance,
             assignor=message.assignor,
         )
-        known = Subscription() if message.epoch == JOIN else driver.coordinator.subscription(beat.group, beat.member)
-        if known is not None and message.epoch >= 0:
-            beat.subscription = Subscription(
-                known.topics if message.topics is None else _valid_names(message.topics),
-                known.pattern if message.pattern is None else message.pattern,
+        current = (
+            Subscription()
+            if message.epoch == JOIN
+            else driver.coordinator.subscription(kafka_heartbeat.group, kafka_heartbeat.member)
+        )
+        if current is not None and message.epoch >= 0:
+            kafka_heartbeat.subscription = Subscription(
+                current.topics if message.topics is None else _valid_names(message.topics),
+                current.pattern if message.pattern is None else message.pattern,
             )
-            beat.topics = await self._resolve(request, beat.subscription, changed=beat.subscription != known)
-        response = await driver.heartbeat(beat, request.peer.client_id, request.peer.remote)
+            kafka_heartbeat.topics = await self._resolve(
+                request, kafka_heartbeat.subscription, changed=kafka_heartbeat.subscription != current
+            )
+        response = await driver.heartbeat(kafka_heartbeat, request.peer.client_id, request.peer.remote)
         if response.epoch > 0:
             response.epoch = short_epoch(response.epoch)
         return Reply(response)

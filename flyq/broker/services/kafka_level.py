@@ -41,5 +41,6 @@ class KafkaLevel:
             await Proposer(self._context).raise_level(KAFKA_LEVEL, deadline)
         except FlyqError as error:
             return error.message
-        older = sorted(number for number, broker in self._context.image().brokers.items() if broker.level < KAFKA_LEVEL)
-        return "" if self.is_active else f"upgrade these brokers first: {', '.join(map(str, older))}"
+        brokers = self._context.image().brokers
+        outdated_brokers = sorted(broker_id for broker_id, broker in brokers.items() if broker.level < KAFKA_LEVEL)
+        return "" if self.is_active else f"upgrade these brokers first: {', '.join(map(str, outdated_brokers))}"

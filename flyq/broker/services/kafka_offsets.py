@@ -51,9 +51,9 @@ class KafkaOffsetHandlers:
     async def commit(self, request: ServiceRequest[KafkaCommitRequest]) -> Reply[NamedOffsetsResponse]:
         """Commit offsets. Only the coordinator accepts them."""
         message, driver = request.message, self._directory.driver
-        number = next(driver.commit_numbers)  # before any wait, so that pipelined commits keep their order
+        commit_number = next(driver.commit_numbers)  # before any wait, so that pipelined commits keep their order
         partition = (await self._directory.kafka_groups()).partition_of(message.group)
-        self._directory.check_here(partition, request)
+        self._directory.check_coordinator(partition, request)
         image = self._context.image()
         if not all(_key(image, item) for item in message.partitions):
             image = await self._latest_image()
@@ -66,9 +66,9 @@ class KafkaOffsetHandlers:
             elif key is not None:
                 offsets.append(KafkaOffset(*key, item.offset, item.leader_epoch, item.metadata))
         sender = (message.group, message.member, message.instance, message.generation)
-        for part in _parts(offsets):
-            commit = KafkaCommit(partition.leader_epoch, number, *sender, self._context.wall_ms(), part)
-            outcomes = await driver.commit(commit, lambda done: done.outcomes, TIMEOUT_SECONDS)
+        for part in _split_commit(offsets):
+            commit = KafkaCommit(partition.leader_epoch, commit_number, *sender, self._context.wall_ms(), part)
+            outcomes = await driver.commit(commit, lambda result: result.outcomes, TIMEOUT_SECONDS)
             for offset, outcome in zip(part, outcomes, strict=True):
                 codes[offset.topic_id, offset.partition] = outcome.error.code if outcome.error else 0
         results = [replace(item, error=codes[key]) for key, item in zip(keys, message.partitions, strict=True)]
@@ -78,12 +78,14 @@ class KafkaOffsetHandlers:
         """Read offsets (O2). A group or partition that does not exist has none."""
         message, image = request.message, await self._latest_image()
         group = image.groups.group(message.group) if image.groups is not None else None
-        offsets, wanted = group.offsets if group is not None else NO_OFFSETS, message.partitions
-        if wanted is None:
-            wanted = [NamedOffset(topic=image.topics_by_id[t].name, partition=p) for t, p in sorted(offsets)]
-            wanted = [w for w in wanted if self._authorizer.can_describe(request.peer, ResourceKind.TOPIC, w.topic)]
+        offsets, requested = group.offsets if group is not None else NO_OFFSETS, message.partitions
+        if requested is None:
+            requested = [NamedOffset(topic=image.topics_by_id[t].name, partition=p) for t, p in sorted(offsets)]
+            requested = [
+                w for w in requested if self._authorizer.can_describe(request.peer, ResourceKind.TOPIC, w.topic)
+            ]
         results = []
-        for item in wanted:
+        for item in requested:
             result = NamedOffset(topic=item.topic, partition=item.partition)
             if (key := _key(image, item)) is not None and (entry := offsets.get(key)) is not None:
                 result.offset, result.leader_epoch, result.metadata = entry.offset, entry.leader_epoch, entry.metadata
@@ -122,7 +124,7 @@ def _key(image: MetadataImage, item: NamedOffset) -> PartitionKey | None:
     return (topic.topic_id, item.partition) if topic and 0 <= item.partition < len(topic.partitions) else None
 
 
-def _parts(offsets: list[KafkaOffset]) -> Iterator[list[KafkaOffset]]:
+def _split_commit(offsets: list[KafkaOffset]) -> Iterator[list[KafkaOffset]]:
     """Split a commit so that each part fits a command."""
     step = MOST_BYTES // (ENTRY_BYTES + max((len(offset.metadata) for offset in offsets), default=0))
     return (offsets[start : start + step] for start in range(0, len(offsets), step))

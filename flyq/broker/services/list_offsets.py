@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from flyq.broker.services.context import LogContext, ServedPartition
-from flyq.broker.services.partition_errors import refusal
+from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.model.errors import FencedLeaderEpoch, FlyqError, NotReady
 from flyq.model.ids import PartitionId
 from flyq.model.messages.core import (
@@ -22,22 +22,22 @@ from flyq.model.messages.core import (
 )
 from flyq.model.request import Reply, ServiceRequest
 
-_AT_ONCE = 16
+_MAX_CONCURRENT_LOOKUPS = 16
 """Concurrent lookups per request. Each timestamp lookup may wait for the disk and hold a batch in memory."""
 
 
 async def list_offsets(context: LogContext, request: ServiceRequest[ListOffsetsRequest]) -> Reply[ListOffsetsResponse]:
     """Return one result per query, in request order. An error affects only its own partition."""
     message = request.message
-    gate = asyncio.Semaphore(_AT_ONCE)
+    semaphore = asyncio.Semaphore(_MAX_CONCURRENT_LOOKUPS)
 
-    async def one(query: OffsetQuery) -> OffsetResult:
-        async with gate:
+    async def find_limited(query: OffsetQuery) -> OffsetResult:
+        async with semaphore:
             return await _find(context, query)
 
     if len(message.partitions) == 1:
         return Reply(ListOffsetsResponse([await _find(context, message.partitions[0])]))
-    return Reply(ListOffsetsResponse(await asyncio.gather(*map(one, message.partitions))))
+    return Reply(ListOffsetsResponse(await asyncio.gather(*map(find_limited, message.partitions))))
 
 
 async def _find(context: LogContext, query: OffsetQuery) -> OffsetResult:
@@ -52,7 +52,7 @@ async def _find(context: LogContext, query: OffsetQuery) -> OffsetResult:
             epoch = partition.log.leader_epochs.epoch_at(offset) if written else partition.leader_epoch
     except FlyqError as error:
         context.metrics.item_error("list_offsets", error.code)
-        fields = refusal(context, PartitionId(query.topic_id, query.partition), error)
+        fields = partition_error_fields(context, PartitionId(query.topic_id, query.partition), error)
         return OffsetResult(topic_id=query.topic_id, partition=query.partition, **fields)
     return OffsetResult(
         topic_id=query.topic_id,
@@ -64,22 +64,22 @@ async def _find(context: LogContext, query: OffsetQuery) -> OffsetResult:
     )
 
 
-async def _look_up(partition: ServedPartition, at: int) -> tuple[int, int]:
+async def _look_up(partition: ServedPartition, target: int) -> tuple[int, int]:
     """Return (offset, timestamp), with -1 for a value that does not exist."""
-    if at == AT_EARLIEST:
+    if target == AT_EARLIEST:
         return partition.log_start_offset, -1
-    if at == AT_LATEST:
+    if target == AT_LATEST:
         return partition.latest_offset(), -1
-    if at == AT_LOG_END:
+    if target == AT_LOG_END:
         return partition.log_end_offset, -1
-    if at != AT_MAX_TIMESTAMP and (found := await partition.offset_for_timestamp(at)):
-        return found
+    if target != AT_MAX_TIMESTAMP and (match := await partition.offset_for_timestamp(target)):
+        return match
     # Report no match only once a new leader's high watermark has caught up: until then committed records may lie above
     # it, and a client that finds no match skips to the end.
     partition.latest_offset()  # raises until the high watermark has caught up (C2)
-    if at == AT_MAX_TIMESTAMP:
+    if target == AT_MAX_TIMESTAMP:
         return await _max_timestamp(partition)
-    return await partition.offset_for_timestamp(at) or (-1, -1)
+    return await partition.offset_for_timestamp(target) or (-1, -1)
 
 
 async def _max_timestamp(partition: ServedPartition) -> tuple[int, int]:
@@ -90,8 +90,8 @@ async def _max_timestamp(partition: ServedPartition) -> tuple[int, int]:
     best = -1, -1
     probe = high = max(segment.max_timestamp for segment in partition.describe().segments)
     while best[1] < high:
-        if found := await partition.offset_for_timestamp(probe):
-            best = found
+        if match := await partition.offset_for_timestamp(probe):
+            best = match
         else:
             high = probe - 1
         probe = (best[1] + high + 1) // 2
@@ -103,14 +103,16 @@ def _epoch_end(partition: ServedPartition, epoch: int) -> tuple[int, int]:
     partition.latest_offset()  # raises if this leader's high watermark may be stale
     if not 0 <= epoch <= partition.leader_epoch:
         return NO_EPOCH, -1
-    found, end = partition.log.leader_epochs.end_of(epoch, partition.log_end_offset)
-    return epoch if found < 0 or epoch == partition.leader_epoch else found, end
+    latest_epoch, end = partition.log.leader_epochs.end_of(epoch, partition.log_end_offset)
+    return epoch if latest_epoch < 0 or epoch == partition.leader_epoch else latest_epoch, end
 
 
 def check_epoch(partition: ServedPartition, leader_epoch: int) -> None:
     """Raise `FencedLeaderEpoch` if the client's epoch is older than the broker's, or `NotReady` if newer (C1)."""
-    own = partition.leader_epoch
-    if leader_epoch in (NO_EPOCH, own):
+    current_epoch = partition.leader_epoch
+    if leader_epoch in (NO_EPOCH, current_epoch):
         return
-    message = f"request leader epoch {leader_epoch} of {partition.topic} differs from this broker's epoch {own}"
-    raise (FencedLeaderEpoch if leader_epoch < own else NotReady)(message, {"leader_epoch": own})
+    message = (
+        f"request leader epoch {leader_epoch} of {partition.topic} differs from this broker's epoch {current_epoch}"
+    )
+    raise (FencedLeaderEpoch if leader_epoch < current_epoch else NotReady)(message, {"leader_epoch": current_epoch})

@@ -5,7 +5,7 @@ from __future__ import annotations
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.converter import Converter
 from flyq.broker.services.list_offsets import check_epoch
-from flyq.broker.services.partition_errors import refusal
+from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.model.errors import BrokerBusy, ConfigError, CorruptBatch, CorruptLog, FlyqError, NotAvailable, UnknownIndex
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField, index_fields, parse_index_field
@@ -15,7 +15,7 @@ from flyq.model.request import Reply, ServiceRequest
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.secondary.search import Found, Query
 
-_PRESSED = 64 * KIB
+_EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
 """Response memory counts as exhausted when the size limit for a response is at or below this."""
 
 
@@ -24,56 +24,64 @@ async def lookup(
 ) -> Reply[LookupResponse]:
     """Search the request's only partition. Errors are returned in that partition's result."""
     message = request.message
-    wanted = message.partitions[0]
+    lookup_partition = message.partitions[0]
     try:
-        found = await _find(context, converter, message, wanted)
+        matches = await _find(context, converter, message, lookup_partition)
     except FlyqError as error:
         context.metrics.item_error("lookup", error.code)
         if isinstance(error, CorruptLog | CorruptBatch):
             context.metrics.corrupt_batches.value += 1
-        fields = refusal(context, PartitionId(wanted.topic_id, wanted.partition), error)
-        return Reply(LookupResponse([LookupResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)]))
+        fields = partition_error_fields(
+            context, PartitionId(lookup_partition.topic_id, lookup_partition.partition), error
+        )
+        return Reply(
+            LookupResponse(
+                [LookupResult(topic_id=lookup_partition.topic_id, partition=lookup_partition.partition, **fields)]
+            )
+        )
     result = LookupResult(
-        topic_id=wanted.topic_id,
-        partition=wanted.partition,
-        size=sum(map(len, found.batches)),
-        offsets=found.offsets,
-        next=found.next,
-        high_watermark=found.high_watermark,
-        log_start_offset=found.log_start_offset,
-        indexed_to=found.indexed_to,
-        scanned=found.scanned,
+        topic_id=lookup_partition.topic_id,
+        partition=lookup_partition.partition,
+        size=sum(map(len, matches.batches)),
+        offsets=matches.offsets,
+        next=matches.next,
+        high_watermark=matches.high_watermark,
+        log_start_offset=matches.log_start_offset,
+        indexed_to=matches.indexed_to,
+        scanned=matches.scanned,
     )
-    return Reply(LookupResponse([result]), found.batches)
+    return Reply(LookupResponse([result]), matches.batches)
 
 
-async def _find(context: LogContext, converter: Converter, message: LookupRequest, wanted: LookupPartition) -> Found:
-    partition_id = PartitionId(wanted.topic_id, wanted.partition)
+async def _find(
+    context: LogContext, converter: Converter, message: LookupRequest, lookup_partition: LookupPartition
+) -> Found:
+    partition_id = PartitionId(lookup_partition.topic_id, lookup_partition.partition)
     partition: ServedPartition = context.partitions.get(partition_id)
-    check_epoch(partition, wanted.leader_epoch)
+    check_epoch(partition, lookup_partition.leader_epoch)
     field = indexed_field(partition, message.field)
     partition.latest_offset()  # raises if this leader's high watermark may be stale (C2, L9)
-    allowance = context.answer_allowance()
-    if allowance <= _PRESSED:
+    size_limit = context.answer_allowance()
+    if size_limit <= _EXHAUSTED_THRESHOLD_BYTES:
         raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
-    secondary = need_secondary(context)
+    secondary = require_secondary_indexes(context)
     query = Query(
         field,
         message.value,
         message.prefix,
         message.newest_first,
-        wanted.start,
+        lookup_partition.start,
         message.limit,
-        min(message.max_bytes, allowance),
+        min(message.max_bytes, size_limit),
         MAX_LOOKUP_SCAN_BYTES,
     )
-    found = await secondary.look_up(partition_id, query)
-    found = await converter.lookup(partition_id, found, query, message.formats)
-    context.metrics.topic(partition.topic).sent_bytes.value += sum(map(len, found.batches))
-    return found
+    matches = await secondary.look_up(partition_id, query)
+    matches = await converter.lookup(partition_id, matches, query, message.formats)
+    context.metrics.topic(partition.topic).sent_bytes.value += sum(map(len, matches.batches))
+    return matches
 
 
-def need_secondary(context: LogContext) -> SecondaryIndexes:
+def require_secondary_indexes(context: LogContext) -> SecondaryIndexes:
     """Return the broker's secondary indexes, or raise `NotAvailable`."""
     if context.secondary is None:
         raise NotAvailable("this broker has no secondary indexes")
@@ -87,15 +95,18 @@ def indexed_field(partition: ServedPartition, text: str) -> IndexField:
     try:
         field = parse_index_field(text)
     except ConfigError as error:
-        raise UnknownIndex(f"{error.message}; {_told(partition.topic, names)}", {"fields": names}) from None
+        raise UnknownIndex(
+            f"{error.message}; {_indexed_fields_hint(partition.topic, names)}", {"fields": names}
+        ) from None
     if field not in configured:
         raise UnknownIndex(
-            f"{field.text} is not indexed in {partition.topic}; {_told(partition.topic, names)}", {"fields": names}
+            f"{field.text} is not indexed in {partition.topic}; {_indexed_fields_hint(partition.topic, names)}",
+            {"fields": names},
         )
     return field
 
 
-def _told(topic: str, names: list[str]) -> str:
+def _indexed_fields_hint(topic: str, names: list[str]) -> str:
     if not names:
         return f"{topic} has no secondary index: set its configuration index.secondary"
     return f"{topic} is indexed by {', '.join(names)}"

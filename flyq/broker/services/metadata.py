@@ -45,8 +45,8 @@ def describe_metadata(context: ClusterContext, request: ServiceRequest[MetadataR
     """
     message = request.message
     image = context.image()
-    found, next_page = select_topics(image, message.topics, message.after)
-    topics = [_info(context, topic) if isinstance(topic, TopicState) else _missing(*topic) for topic in found]
+    page, next_page = select_topics(image, message.topics, message.after)
+    topics = [_info(context, topic) if isinstance(topic, TopicState) else _error_info(*topic) for topic in page]
     return Reply(
         MetadataResponse(
             cluster_id=context.cluster_id,
@@ -73,13 +73,17 @@ def _info(context: ClusterContext, topic: TopicState) -> TopicInfo:
 def brokers(context: ClusterContext, image: MetadataImage, peer: Peer) -> list[BrokerInfo]:
     """Return all brokers. This broker's address is the advertised one, or else the one that the client dialed."""
     host, port = context.advertised or (peer.host, peer.port)
-    own = image.brokers.get(context.broker_id)
-    found = [BrokerInfo(context.broker_id, host, port, (own.rack if own else None) or "")]
+    local_broker = image.brokers.get(context.broker_id)
+    infos = [BrokerInfo(context.broker_id, host, port, (local_broker.rack if local_broker else None) or "")]
     for broker_id, broker in sorted(image.brokers.items()):
         if broker_id != context.broker_id:
-            at = broker.endpoints.get("client")
-            found.append(BrokerInfo(broker_id, at.host if at else "", at.port if at else 0, broker.rack or ""))
-    return found
+            endpoint = broker.endpoints.get("client")
+            infos.append(
+                BrokerInfo(
+                    broker_id, endpoint.host if endpoint else "", endpoint.port if endpoint else 0, broker.rack or ""
+                )
+            )
+    return infos
 
 
 def partition_infos(topic: TopicState, image: MetadataImage) -> list[PartitionInfo]:
@@ -101,19 +105,19 @@ def select_topics(
     Named topics come in request order, an unknown one as `(name, error)`. If `names` is None, all topics come in name
     order. The same page limits apply in both cases.
     """
-    found: list[TopicState | tuple[str, FlyqError]] = []
+    page: list[TopicState | tuple[str, FlyqError]] = []
     partitions = 0
-    for name in _from(topic_names(image) if names is None else names, after, ordered=names is None):
-        if partitions >= PAGE_PARTITIONS or len(found) >= page_topics:
-            last = found[-1]
-            return found, last.name if isinstance(last, TopicState) else last[0]
+    for name in _names_after(topic_names(image) if names is None else names, after, ordered=names is None):
+        if partitions >= PAGE_PARTITIONS or len(page) >= page_topics:
+            last = page[-1]
+            return page, last.name if isinstance(last, TopicState) else last[0]
         topic = topic_named(image, name)
         if topic is None:
-            found.append((name, unknown_topic(image, name)))
+            page.append((name, unknown_topic(image, name)))
         else:
-            found.append(topic)
+            page.append(topic)
             partitions += len(topic.partitions)
-    return found, ""
+    return page, ""
 
 
 def known_topic(image: MetadataImage, name: str) -> TopicState:
@@ -131,12 +135,12 @@ def unknown_topic(image: MetadataImage, name: str) -> FlyqError:
     except FlyqError as error:
         return error
     # With access control enabled, a suggestion could reveal a topic that the client may not describe.
-    hinted = len(image.topics) <= 100 and not image.security.enabled
-    nearest = did_you_mean(name, image.topics) if hinted else ""
+    may_suggest = len(image.topics) <= 100 and not image.security.enabled
+    nearest = did_you_mean(name, image.topics) if may_suggest else ""
     return UnknownTopic(f"there is no topic {name!r}{nearest}")
 
 
-def _from(names: Sequence[str], after: str, *, ordered: bool) -> Iterator[str]:
+def _names_after(names: Sequence[str], after: str, *, ordered: bool) -> Iterator[str]:
     """Yield the names that follow `after`."""
     if not after:
         start = 0
@@ -145,11 +149,11 @@ def _from(names: Sequence[str], after: str, *, ordered: bool) -> Iterator[str]:
     else:
         names = list(dict.fromkeys(names))  # a duplicate would lead back to an earlier page
         start = names.index(after) + 1 if after in names else 0
-    for at in range(start, len(names)):
-        yield names[at]
+    for index in range(start, len(names)):
+        yield names[index]
 
 
-def _missing(name: str, error: FlyqError) -> TopicInfo:
+def _error_info(name: str, error: FlyqError) -> TopicInfo:
     return TopicInfo(name=name, **error_fields(error))
 
 
@@ -161,12 +165,12 @@ def describe_topics(
     Return a description or an error for each topic, paged like a metadata response.
     """
     message = request.message
-    found, next_page = select_topics(context.image(), message.topics, message.after, PAGE_DESCRIPTIONS)
+    page, next_page = select_topics(context.image(), message.topics, message.after, PAGE_DESCRIPTIONS)
     topics = [
         _describe(context, topic)
         if isinstance(topic, TopicState)
         else TopicDescription(name=topic[0], **error_fields(topic[1]))
-        for topic in found
+        for topic in page
     ]
     return Reply(DescribeTopicsResponse(topics, next_page))
 

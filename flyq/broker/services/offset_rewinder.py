@@ -22,7 +22,7 @@ _log = logging.getLogger("flyq.broker")
 
 _CHECK_SECONDS = 0.25
 _TIMEOUT_SECONDS = 10.0
-_PER_COMMAND = 500
+_REWINDS_PER_COMMAND = 500
 """Keeps a command below its size limit, even with the longest group ids."""
 
 
@@ -34,7 +34,7 @@ class OffsetRewinder:
         self._partitions = partitions
         self._proposer = Proposer(context)
         self._topics: Mapping[int, TopicState] | None = None
-        self._led: dict[PartitionKey, PartitionState] = {}
+        self._recovered_partitions: dict[PartitionKey, PartitionState] = {}
         """The partitions that this broker leads and that have ever had an unclean recovery."""
         self._recovered_at: dict[tuple[PartitionKey, int], int] = {}
         """By partition and recovery epoch, the metadata index at which this broker first saw that it leads."""
@@ -55,35 +55,39 @@ class OffsetRewinder:
 
     async def _check(self, image: MetadataImage) -> bool:
         """Rewind the offsets that need it, and return whether every partition could be handled."""
-        self._find_led(image)
+        self._find_recovered_partitions(image)
         entries: dict[PartitionKey, dict[bytes, OffsetEntry]] = defaultdict(dict)
-        for offsets in image.groups.partitions if image.groups is not None and self._led else ():
+        for offsets in image.groups.partitions if image.groups is not None and self._recovered_partitions else ():
             for group_id, group in offsets.groups.items():
-                for key in self._led if len(self._led) < len(group.offsets) else group.offsets:
-                    if key in self._led and (entry := group.offsets.get(key)) is not None:
+                for key in (
+                    self._recovered_partitions
+                    if len(self._recovered_partitions) < len(group.offsets)
+                    else group.offsets
+                ):
+                    if key in self._recovered_partitions and (entry := group.offsets.get(key)) is not None:
                         entries[key][group_id] = entry
             await asyncio.sleep(0)
-        results = await asyncio.gather(*(self._rewind(key, found) for key, found in entries.items()))
+        results = await asyncio.gather(*(self._rewind(key, group_entries) for key, group_entries in entries.items()))
         return all(results)
 
-    def _find_led(self, image: MetadataImage) -> None:
+    def _find_recovered_partitions(self, image: MetadataImage) -> None:
         if image.topics_by_id is self._topics:
             return
         self._topics = image.topics_by_id
-        self._led = {
+        self._recovered_partitions = {
             (state.topic_id, state.partition): state
             for topic in image.topics_by_id.values()
             for state in topic.partitions
             if state.recovery_epoch >= 0 and state.leader == self._context.broker_id
         }
-        known, self._recovered_at = self._recovered_at, {}
-        for key, state in self._led.items():
+        previous, self._recovered_at = self._recovered_at, {}
+        for key, state in self._recovered_partitions.items():
             recovery = key, state.recovery_epoch
-            if recovery in known or state.leader_epoch == state.recovery_epoch:
-                self._recovered_at[recovery] = known.get(recovery, image.index)
+            if recovery in previous or state.leader_epoch == state.recovery_epoch:
+                self._recovered_at[recovery] = previous.get(recovery, image.index)
 
     async def _rewind(self, key: PartitionKey, entries: Mapping[bytes, OffsetEntry]) -> bool:
-        state = self._led[key]
+        state = self._recovered_partitions[key]
         recovered_at = self._recovered_at.get((key, state.recovery_epoch), 0)
         with suppress(FlyqError):
             partition = self._partitions.get(state.id)
@@ -94,12 +98,12 @@ class OffsetRewinder:
                     epoch = state.recovery_epoch - 1
                 if (offset := divergence(state, partition, entry.offset, epoch)) is not None:
                     rewinds.append(Rewind(group_id, entry.index, offset))
-            for at in range(0, len(rewinds), _PER_COMMAND):
-                for done in await self._propose(state, rewinds[at : at + _PER_COMMAND]):
+            for start in range(0, len(rewinds), _REWINDS_PER_COMMAND):
+                for rewind in await self._propose(state, rewinds[start : start + _REWINDS_PER_COMMAND]):
                     _log.warning(
                         "%s-%d has lost records: the offset of group %r was moved back from %d to %d",
-                        partition.topic, state.partition, group_text(done.group), entries[done.group].offset,
-                        done.offset, extra={"fields": {"event": "offset_rewound"}},
+                        partition.topic, state.partition, group_text(rewind.group), entries[rewind.group].offset,
+                        rewind.offset, extra={"fields": {"event": "offset_rewound"}},
                     )  # fmt: skip
             return True
         return False
@@ -112,4 +116,4 @@ class OffsetRewinder:
             return []
         command = RewindOffsets(state.topic_id, state.partition, state.leader_epoch, rewinds)
         changed = (await self._proposer.propose(command, deadline=deadline))["changed"]
-        return [rewind for rewind, done in zip(rewinds, changed, strict=True) if done]
+        return [rewind for rewind, applied in zip(rewinds, changed, strict=True) if applied]

@@ -16,12 +16,12 @@ from flyq.model.ids import PartitionId
 from flyq.model.messages.core import error_fields
 
 
-def refusal(context: BrokerContext, partition_id: PartitionId, error: FlyqError) -> dict[str, Any]:
+def partition_error_fields(context: BrokerContext, partition_id: PartitionId, error: FlyqError) -> dict[str, Any]:
     """Return the `error`, `message` and `details` fields of a failed partition's result."""
-    return error_fields(explained(context, partition_id, error))
+    return error_fields(client_partition_error(context, partition_id, error))
 
 
-def explained(context: BrokerContext, partition_id: PartitionId, error: FlyqError) -> FlyqError:
+def client_partition_error(context: BrokerContext, partition_id: PartitionId, error: FlyqError) -> FlyqError:
     """Return the error to send to the client, based on this broker's current metadata."""
     if not isinstance(error, NotLeader | CorruptLog | StorageFailed):
         return error
@@ -32,7 +32,7 @@ def explained(context: BrokerContext, partition_id: PartitionId, error: FlyqErro
     if state is None:
         return error
     if not isinstance(error, NotLeader):
-        return _mended(state, context.broker_id, error)
+        return _as_retriable(state, context.broker_id, error)
     details: dict[str, Any] = {"leader": state.leader, "leader_epoch": state.leader_epoch}
     message = error.message
     if state.leader is None:
@@ -45,12 +45,14 @@ def explained(context: BrokerContext, partition_id: PartitionId, error: FlyqErro
     return NotLeader(message, error.details | details)
 
 
-def _mended(state: PartitionState, broker_id: int, error: CorruptLog | StorageFailed) -> FlyqError:
+def _as_retriable(state: PartitionState, broker_id: int, error: CorruptLog | StorageFailed) -> FlyqError:
     """Make a storage error retriable, unless this is the only replica.
 
     Another replica will lead, because a corrupt replica is dropped (S5) and a broker whose disk fails stops (S3).
     """
     if state.is_sole_replica(broker_id):
         return error
-    what = "replica is corrupt and is being replaced" if isinstance(error, CorruptLog) else "disk has failed"
-    return PartitionOffline(f"this broker's {what}; another broker will become leader: {error.message}", error.details)
+    problem = "replica is corrupt and is being replaced" if isinstance(error, CorruptLog) else "disk has failed"
+    return PartitionOffline(
+        f"this broker's {problem}; another broker will become leader: {error.message}", error.details
+    )

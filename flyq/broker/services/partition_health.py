@@ -66,40 +66,42 @@ def partition_problems(
     `min_insync` is its effective `min.insync.replicas` (M0), and `lags` its followers' progress. `offline` is the
     reason, if any, why this broker leads the partition but cannot serve it.
     """
-    known = {broker: FollowerProgress(*progress) for broker, progress in (lags or {}).items()}
+    progress_by_broker = {broker: FollowerProgress(*progress) for broker, progress in (lags or {}).items()}
     topic = image.topic_by_id(state.topic_id)
     if topic is not None and topic_config.RESTORE_INCOMPLETE in topic.configs:
         offline = offline or "its restore is incomplete; if `flyq admin backup restore` has stopped, run it again"
-    found = [Problem(OFFLINE, f"its leader, broker {state.leader}, cannot serve it: {offline}")] if offline else []
+    problems = [Problem(OFFLINE, f"its leader, broker {state.leader}, cannot serve it: {offline}")] if offline else []
     loss = [_data_loss(state)] if state.data_loss_possible else []
     if state.leader is None:
-        return [*found, Problem(LEADERLESS, why_leaderless(image, state)), *loss]
+        return [*problems, Problem(LEADERLESS, why_leaderless(image, state)), *loss]
     missing = [replica for replica in state.original if replica not in state.isr]
-    why = "; ".join(_why_not_in_sync(image, replica, known.get(replica)) for replica in missing)
+    reasons = "; ".join(_why_not_in_sync(image, replica, progress_by_broker.get(replica)) for replica in missing)
     if len(state.isr) < min_insync:
         needed = f"{len(state.isr)} of the {min_insync} replicas that acks=all needs are in sync"
-        found += [Problem(UNDER_MIN_ISR, f"{needed}: {why}"), *loss]
+        problems += [Problem(UNDER_MIN_ISR, f"{needed}: {reasons}"), *loss]
     elif state.under_replicated:
-        found += [*loss, Problem(UNDER_REPLICATED, why)]
+        problems += [*loss, Problem(UNDER_REPLICATED, reasons)]
     else:
-        found += loss
+        problems += loss
     for replica in state.isr:
-        progress = known.get(replica)
+        progress = progress_by_broker.get(replica)
         if progress is not None and progress.lag_records > 0 and progress.caught_up_seconds > lag_seconds:
             behind = f"{_records(progress.lag_records)} behind, for {progress.caught_up_seconds:.1f} s"
-            found.append(Problem(FOLLOWER_LAG, f"broker {replica} is in the ISR but {behind}"))
-    return found
+            problems.append(Problem(FOLLOWER_LAG, f"broker {replica} is in the ISR but {behind}"))
+    return problems
 
 
-def reassignment_problems(image: MetadataImage, state: PartitionState, copies: Mapping[int, str]) -> list[Problem]:
-    """Return why a reassignment cannot complete. `copies` is the leader's diagnosis of each new replica."""
+def reassignment_problems(
+    image: MetadataImage, state: PartitionState, new_replica_problems: Mapping[int, str]
+) -> list[Problem]:
+    """Return why a reassignment cannot complete. `new_replica_problems` is the leader's diagnosis of each new replica."""
     awaited = set(state.adding) - set(state.isr) or set(state.target) - set(state.isr)
     reasons = []
     for broker in sorted(awaited):
         if not unfenced(image, (broker,)):
             reasons.append(state_of(image, broker))
-        elif copies.get(broker):
-            reasons.append(f"broker {broker} is not catching up: {copies[broker]}")
+        elif new_replica_problems.get(broker):
+            reasons.append(f"broker {broker} is not catching up: {new_replica_problems[broker]}")
     return [Problem(REASSIGNMENT_STUCK, f"its reassignment is stuck: {'; '.join(reasons)}")] if reasons else []
 
 

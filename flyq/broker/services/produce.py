@@ -14,10 +14,10 @@ from functools import partial
 from typing import Any, TypeAlias, cast
 
 from flyq.broker.cluster.producer_owners import check_owner
-from flyq.broker.services.batch_rewriter import BatchRewriter, Stamped, with_append_times
+from flyq.broker.services.batch_rewriter import AppendedWithTimes, BatchRewriter, with_append_times
 from flyq.broker.services.context import Appended, Batches, LogContext, ServedPartition
 from flyq.broker.services.kafka_level import KafkaLevel
-from flyq.broker.services.partition_errors import explained, refusal
+from flyq.broker.services.partition_errors import client_partition_error, partition_error_fields
 from flyq.model.errors import (
     FencedLeaderEpoch,
     FlyqError,
@@ -78,23 +78,23 @@ class ProduceHandler:
             outcomes = [first]
         else:
             check_sizes(message, payload)
-            outcomes, at = [], 0
+            outcomes, position = [], 0
             for partition in partitions:
-                data = payload[at : at + partition.size]
+                data = payload[position : position + partition.size]
                 outcomes.append(self._append(partition, data, acks, principal, magic, inline))
-                at += partition.size
+                position += partition.size
         pending = [outcome for outcome in outcomes if isinstance(outcome, asyncio.Future)]
-        measured = self._measured(request, outcomes) if request.stages is not None else None
+        ack_stages = self._start_ack_timing(request, outcomes) if request.stages is not None else None
         if acks == 0:
             if pending:
-                return _all_done(pending, partial(self._refuse_wrong_leader, request, outcomes))
-            self._refuse_wrong_leader(request, outcomes)
+                return _all_done(pending, partial(self._raise_if_wrong_leader, request, outcomes))
+            self._raise_if_wrong_leader(request, outcomes)
             return None
         if not pending:
             return self._reply(partitions, outcomes)
-        return self._when_done(partitions, outcomes, pending, message.timeout_ms, measured)
+        return self._reply_when_done(partitions, outcomes, pending, message.timeout_ms, ack_stages)
 
-    def _measured(
+    def _start_ack_timing(
         self, request: ServiceRequest[ProduceRequest], outcomes: list[_PendingT | FlyqError]
     ) -> AckStages | None:
         """Start timing the acknowledgement, unless a batch is appended later by a task and so cannot be timed."""
@@ -103,8 +103,8 @@ class ProduceHandler:
             return None
         stages.mark("append")
         waiting = [
-            PartitionId(wanted.topic_id, wanted.partition)
-            for wanted, outcome in zip(message.partitions, outcomes, strict=True)
+            PartitionId(produce_partition.topic_id, produce_partition.partition)
+            for produce_partition, outcome in zip(message.partitions, outcomes, strict=True)
             if isinstance(outcome, asyncio.Future)
         ]
         return AckStages(stages, self._context, waiting, message.acks) if waiting and message.acks else None
@@ -112,16 +112,24 @@ class ProduceHandler:
     # -- one partition ------------------------------------------------------------------------------------
 
     def _append(
-        self, wanted: ProducePartition, data: memoryview, acks: int, principal: str, magic: int, inline: InlineCheck
+        self,
+        produce_partition: ProducePartition,
+        data: memoryview,
+        acks: int,
+        principal: str,
+        magic: int,
+        inline: InlineCheck,
     ) -> _PendingT | FlyqError:
         """Append to one partition. Errors are returned, not raised, so that the other partitions proceed."""
         try:
-            partition = self._partitions.get(tuple.__new__(PartitionId, (wanted.topic_id, wanted.partition)))
+            partition = self._partitions.get(
+                tuple.__new__(PartitionId, (produce_partition.topic_id, produce_partition.partition))
+            )
             if partition.topic in INTERNAL_TOPICS:
                 raise InternalTopic(f"topic {partition.topic} is internal; clients cannot write to it")
             config = partition.config
             batches = check_produced(data, config.max_message_bytes, magic)
-            if wanted.resume:
+            if produce_partition.resume:
                 batches = ResumingBatches(batches)
             check_owner(batches, principal, self._context.image())
             prepare = _needs_worker(config, data, batches, inline)
@@ -130,15 +138,15 @@ class ProduceHandler:
                 or (self._turns and partition.id in self._turns)
                 or (magic == MAGIC_KAFKA and not self._kafka_level.is_active)
             ):
-                return self._append_in_turn(partition, data, batches, acks, wanted.leader_epoch, prepare)
-            outcome = partition.produce(data, batches, acks, wanted.leader_epoch)
-            self._count(partition, len(data), batches)
+                return self._queue_append(partition, data, batches, acks, produce_partition.leader_epoch, prepare)
+            outcome = partition.produce(data, batches, acks, produce_partition.leader_epoch)
+            self._record_metrics(partition, len(data), batches)
             return outcome
         except FlyqError as error:
             self._metrics.item_error(_API, error.code)
             return error
 
-    def _refuse_wrong_leader(
+    def _raise_if_wrong_leader(
         self, request: ServiceRequest[ProduceRequest], outcomes: list[_PendingT | FlyqError]
     ) -> None:
         """Raise if a client that routes its own requests used the wrong leader. Call once all outcomes are known.
@@ -147,26 +155,28 @@ class ProduceHandler:
         """
         if request.peer.forward:
             return
-        for wanted, outcome in zip(request.message.partitions, outcomes, strict=True):
+        for produce_partition, outcome in zip(request.message.partitions, outcomes, strict=True):
             error = outcome.exception() if isinstance(outcome, asyncio.Future) and not outcome.cancelled() else outcome
             if isinstance(error, NotLeader | FencedLeaderEpoch):
-                raise explained(self._context, PartitionId(wanted.topic_id, wanted.partition), error)
+                raise client_partition_error(
+                    self._context, PartitionId(produce_partition.topic_id, produce_partition.partition), error
+                )
 
-    def _count_refusal(self, partition: ServedPartition, error: RejectedByValidator) -> None:
+    def _count_rejection(self, partition: ServedPartition, error: RejectedByValidator) -> None:
         """Count a rejection by validator name. Third-party code can report any name, so unknown ones are "other"."""
-        rule = error.details.get("validator")
-        known = rule in partition.config.validators.split(",")
-        self._metrics.refused_by(partition.topic, str(rule) if known else "other")
+        validator = error.details.get("validator")
+        known = validator in partition.config.validators.split(",")
+        self._metrics.refused_by(partition.topic, str(validator) if known else "other")
 
-    def _count(self, partition: ServedPartition, size: int, batches: Batches) -> None:
-        cells = self._metrics.topic(partition.topic)
-        cells.received_bytes.value += size
+    def _record_metrics(self, partition: ServedPartition, size: int, batches: Batches) -> None:
+        topic_metrics = self._metrics.topic(partition.topic)
+        topic_metrics.received_bytes.value += size
         now_ms, config = self._context.wall_ms(), partition.config
         for _, header in batches:
-            cells.received_records.value += header.record_count
+            topic_metrics.received_records.value += header.record_count
             if header.max_timestamp < now_ms - config.retention_ms and config.expiry_ms is not None:
-                cells.expired_records += header.record_count
-                cells.expired_at_ms = now_ms
+                topic_metrics.expired_records += header.record_count
+                topic_metrics.expired_at_ms = now_ms
 
     async def _prepare(
         self, topic: str, config: TopicConfig, data: memoryview, batches: Batches
@@ -176,8 +186,8 @@ class ProduceHandler:
             now_ms, limit = self._context.wall_ms(), config.max_message_bytes
             check = RecordCheck(data, batches, keyed=config.compacts, now_ms=now_ms, max_batch_bytes=limit)
             data, batches = await check.run(self._workers)
-            for at, header in batches if limits_timestamps(config) else ():
-                batch = data[at : at + header.size]
+            for position, header in batches if limits_timestamps(config) else ():
+                batch = data[position : position + header.size]
                 await budget.run(self._workers, partial(check_timestamps, batch, header, config, now_ms))
         chain = chain_of(config.validators)
         if chain is not None and chain.isolated:
@@ -186,11 +196,13 @@ class ProduceHandler:
             await asyncio.get_running_loop().run_in_executor(threads, self._isolation.check, topic, chain.rules, data)
         elif chain is not None:
             # A job holds its decompression memory budget until it ends, so compressed batches get one job each.
-            for own in [[batch] for batch in batches] if any(header.codec for _, header in batches) else [batches]:
-                await budget.run(self._workers, partial(chain.check, topic, data, own))
+            for job_batches in (
+                [[batch] for batch in batches] if any(header.codec for _, header in batches) else [batches]
+            ):
+                await budget.run(self._workers, partial(chain.check, topic, data, job_batches))
         return data, batches
 
-    def _append_in_turn(
+    def _queue_append(
         self,
         partition: ServedPartition,
         data: memoryview,
@@ -201,11 +213,13 @@ class ProduceHandler:
     ) -> asyncio.Future[Any]:
         loop = asyncio.get_running_loop()
         previous = self._turns.get(partition.id)
-        turn = self._turns[partition.id] = loop.create_future()
+        append_done = self._turns[partition.id] = loop.create_future()
         config = partition.config if prepare else None
-        return loop.create_task(self._take_turn(partition, data, batches, acks, leader_epoch, config, previous, turn))
+        return loop.create_task(
+            self._run_queued_append(partition, data, batches, acks, leader_epoch, config, previous, append_done)
+        )
 
-    async def _take_turn(
+    async def _run_queued_append(
         self,
         partition: ServedPartition,
         data: memoryview,
@@ -214,7 +228,7 @@ class ProduceHandler:
         leader_epoch: int,
         config: TopicConfig | None,
         previous: asyncio.Future[None] | None,
-        turn: asyncio.Future[None],
+        append_done: asyncio.Future[None],
     ) -> Appended:
         """Prepare the batches if `config` is given, wait for the previous request, append, and release the next."""
         resuming, size = isinstance(batches, ResumingBatches), len(data)
@@ -226,7 +240,7 @@ class ProduceHandler:
                     if batches[0][1].magic == MAGIC_KAFKA:
                         await self._kafka_level.activate()
                 except RejectedByValidator as error:
-                    self._count_refusal(partition, error)
+                    self._count_rejection(partition, error)
                     raise
                 finally:
                     if previous is not None:
@@ -235,10 +249,10 @@ class ProduceHandler:
                     data, batches = await stack.enter_async_context(self._rewriter.rewritten(config, data, batches))
                 end = partition.log_end_offset
                 outcome = partition.produce(data, ResumingBatches(batches) if resuming else batches, acks, leader_epoch)
-                self._count(partition, size, batches)
+                self._record_metrics(partition, size, batches)
             finally:
-                turn.set_result(None)
-                if self._turns.get(partition.id) is turn:
+                append_done.set_result(None)
+                if self._turns.get(partition.id) is append_done:
                     del self._turns[partition.id]
             del data
             # Once the records are appended, release the rewriter's memory, so that stalled replication cannot block
@@ -252,52 +266,52 @@ class ProduceHandler:
 
     # -- the response -------------------------------------------------------------------------------------
 
-    def _when_done(
+    def _reply_when_done(
         self,
         partitions: list[ProducePartition],
         outcomes: list[_PendingT | FlyqError],
         pending: list[asyncio.Future[Any]],
         timeout_ms: int,
-        measured: AckStages | None = None,
+        ack_stages: AckStages | None = None,
     ) -> asyncio.Future[Reply[ProduceResponse] | None]:
         """Return a future of the reply, set after the last outcome or at the timeout (outcome unknown, L6)."""
         loop = asyncio.get_running_loop()
         reply: EagerFuture[Reply[ProduceResponse] | None] = EagerFuture(loop=loop)
         settled: asyncio.Future[None] | None = None
-        left = len(pending)
+        remaining = len(pending)
 
-        def one_done(_: asyncio.Future[Any] | None = None) -> None:
-            nonlocal left
-            left -= 1
-            if left:
+        def on_partition_done(_: asyncio.Future[Any] | None = None) -> None:
+            nonlocal remaining
+            remaining -= 1
+            if remaining:
                 return
             timer.cancel()
             if settled is not None:
                 settled.set_result(None)
             else:
-                answer()
+                respond()
 
-        def too_late() -> None:
+        def on_timeout() -> None:
             nonlocal settled
             settled = loop.create_future()
-            answer()
+            respond()
 
-        def answer() -> None:
-            if measured is not None:
-                measured.acknowledged()
+        def respond() -> None:
+            if ack_stages is not None:
+                ack_stages.acknowledged()
             try:
-                made = self._reply(partitions, outcomes, settled)
+                response = self._reply(partitions, outcomes, settled)
             except Exception as error:  # a broker bug must not leave the client without a response
                 reply.fail(error)
             else:
-                reply.settle(made)
+                reply.settle(response)
 
-        timer = loop.call_later(timeout_ms / 1000, too_late)
+        timer = loop.call_later(timeout_ms / 1000, on_timeout)
         for future in pending:
             if isinstance(future, EagerFuture):
-                future.tell(one_done)
+                future.tell(on_partition_done)
             else:
-                future.add_done_callback(one_done)
+                future.add_done_callback(on_partition_done)
         return reply
 
     def _reply(
@@ -308,25 +322,27 @@ class ProduceHandler:
     ) -> Reply[ProduceResponse]:
         return Reply(ProduceResponse(list(map(self._result, partitions, outcomes))), (), settled)
 
-    def _result(self, wanted: ProducePartition, outcome: _PendingT | FlyqError) -> ProduceResult:
+    def _result(self, produce_partition: ProducePartition, outcome: _PendingT | FlyqError) -> ProduceResult:
         if isinstance(outcome, asyncio.Future):
-            outcome = self._settled(outcome)
+            outcome = self._outcome_of(outcome)
         if isinstance(outcome, FlyqError):
-            fields = refusal(self._context, PartitionId(wanted.topic_id, wanted.partition), outcome)
-            return ProduceResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)
+            fields = partition_error_fields(
+                self._context, PartitionId(produce_partition.topic_id, produce_partition.partition), outcome
+            )
+            return ProduceResult(topic_id=produce_partition.topic_id, partition=produce_partition.partition, **fields)
         return ProduceResult(
-            topic_id=wanted.topic_id,
-            partition=wanted.partition,
+            topic_id=produce_partition.topic_id,
+            partition=produce_partition.partition,
             base_offset=outcome.base_offset,
             next_offset=outcome.next_offset,
             offsets=list(outcome.offsets),
-            append_times=outcome.append_times if type(outcome) is Stamped else [],
+            append_times=outcome.append_times if type(outcome) is AppendedWithTimes else [],
         )
 
-    def _settled(self, future: asyncio.Future[Any]) -> Appended | FlyqError:
+    def _outcome_of(self, future: asyncio.Future[Any]) -> Appended | FlyqError:
         """Return a future's result or `FlyqError`. Any other exception is raised and fails the whole request."""
         if not future.done() or future.cancelled():
-            future.add_done_callback(_retrieve)
+            future.add_done_callback(_retrieve_exception)
             error: BaseException | None = RequestTimedOut(
                 "the records were not acknowledged within the request timeout; they may still be in the log"
             )
@@ -345,13 +361,13 @@ def _all_done(
 ) -> asyncio.Future[Reply[ProduceResponse] | None]:
     """Return a future that completes after all of `pending`, with None or the exception of `check` (acks=0)."""
     done: asyncio.Future[Reply[ProduceResponse] | None] = asyncio.get_running_loop().create_future()
-    left = len(pending)
+    remaining = len(pending)
 
-    def one_done(future: asyncio.Future[Any]) -> None:
-        nonlocal left
-        _retrieve(future)
-        left -= 1
-        if left or done.cancelled():
+    def on_partition_done(future: asyncio.Future[Any]) -> None:
+        nonlocal remaining
+        _retrieve_exception(future)
+        remaining -= 1
+        if remaining or done.cancelled():
             return
         try:
             check()
@@ -361,11 +377,11 @@ def _all_done(
             done.set_result(None)
 
     for future in pending:
-        future.add_done_callback(one_done)
+        future.add_done_callback(on_partition_done)
     return done
 
 
-def _retrieve(future: asyncio.Future[Any]) -> None:
+def _retrieve_exception(future: asyncio.Future[Any]) -> None:
     """Retrieve the exception of an abandoned future, so that asyncio does not log it."""
     if not future.cancelled():
         future.exception()
@@ -404,18 +420,20 @@ class AckStages:
 
     def __init__(self, stages: StageTimer, context: LogContext, waiting: Sequence[PartitionId], acks: int) -> None:
         self._stages = stages
-        self._leave: list[Callable[[], None]] = []
+        self._cancel_callbacks: list[Callable[[], None]] = []
         self._unflushed = 0
         image = context.image()
         states = [image.partition(partition_id) for partition_id in waiting]
-        self._others = acks < 0 and any(state is not None and len(state.replicas) > 1 for state in states)
+        self._awaits_followers = acks < 0 and any(state is not None and len(state.replicas) > 1 for state in states)
         if context.when_flushed is None:
             return
         for partition_id in waiting:
             partition = context.partitions.get(partition_id)
             if partition.config.flush_policy == "group":
                 self._unflushed += 1
-                self._leave.append(context.when_flushed(partition_id, partition.log_end_offset, self._flushed))
+                self._cancel_callbacks.append(
+                    context.when_flushed(partition_id, partition.log_end_offset, self._flushed)
+                )
 
     def _flushed(self) -> None:
         self._unflushed -= 1
@@ -424,9 +442,9 @@ class AckStages:
 
     def acknowledged(self) -> None:
         """Stop timing, because all outcomes are known or the request has timed out."""
-        self._stages.mark("replicate" if self._others else "")
-        for leave in self._leave:
-            leave()
+        self._stages.mark("replicate" if self._awaits_followers else "")
+        for cancel in self._cancel_callbacks:
+            cancel()
 
 
 def check_sizes(message: ProduceRequest, payload: memoryview) -> None:
@@ -436,27 +454,27 @@ def check_sizes(message: ProduceRequest, payload: memoryview) -> None:
         raise InvalidRequest(f"the sizes of the partitions add up to {total} bytes, the payload has {len(payload)}")
 
 
-def cut_payload(message: ProduceRequest, payload: memoryview, places: Sequence[int]) -> list[memoryview]:
-    """Return views of the batches of the partitions with the indexes `places`, merging adjacent ones.
+def cut_payload(message: ProduceRequest, payload: memoryview, positions: Sequence[int]) -> list[memoryview]:
+    """Return views of the batches of the partitions with the indexes `positions`, merging adjacent ones.
 
     The caller must have called `check_sizes`.
     """
     starts = [0]
     for partition in message.partitions:
         starts.append(starts[-1] + partition.size)
-    found: list[memoryview] = []
-    at = 0
-    while at < len(places):
-        end = at
-        while end + 1 < len(places) and places[end + 1] == places[end] + 1:
+    views: list[memoryview] = []
+    index = 0
+    while index < len(positions):
+        end = index
+        while end + 1 < len(positions) and positions[end + 1] == positions[end] + 1:
             end += 1
-        piece = payload[starts[places[at]] : starts[places[end] + 1]]
+        piece = payload[starts[positions[index]] : starts[positions[end] + 1]]
         if len(piece):
-            found.append(piece)
-        at = end + 1
-    return found
+            views.append(piece)
+        index = end + 1
+    return views
 
 
-def joined(pieces: Sequence[memoryview]) -> memoryview:
+def join_buffers(pieces: Sequence[memoryview]) -> memoryview:
     """Return the pieces as one writable buffer, copying only if there are several."""
     return pieces[0] if len(pieces) == 1 else memoryview(bytearray().join(pieces))

@@ -37,21 +37,21 @@ class ProducerIds:
         self._context = context
         self._block = block
         self._ranges: deque[range] = deque()
-        self._left = 0
+        self._remaining_ids = 0
         self._refill: asyncio.Task[None] | None = None
 
     async def take(self) -> int:
         """Return an id that has never been issued."""
         while not self._ranges:
-            await asyncio.shield(self._refilling())
+            await asyncio.shield(self._ensure_refill())
         ids = self._ranges[0]
         if len(ids) == 1:
             self._ranges.popleft()
         else:
             self._ranges[0] = ids[1:]
-        self._left -= 1
-        if self._left < self._block // 2:
-            self._refilling()
+        self._remaining_ids -= 1
+        if self._remaining_ids < self._block // 2:
+            self._ensure_refill()
         return ids[0]
 
     async def bump(self, producer_id: int, epoch: int) -> tuple[int, int]:
@@ -59,7 +59,7 @@ class ProducerIds:
         reply = await self._propose(BumpProducerEpoch(producer_id, epoch))
         return reply["producer_id"], reply["epoch"]
 
-    async def let_have_owners(self) -> None:
+    async def enable_ownership(self) -> None:
         """Start binding producer ids to principals (M9) if access control is enabled and every broker supports it."""
         image = self._context.image()
         if not image.security.enabled or image.feature_level >= OWNERS_LEVEL:
@@ -68,20 +68,20 @@ class ProducerIds:
             with contextlib.suppress(InvalidRequest):  # an older broker has just registered
                 await self._propose(SetFeatureLevel(OWNERS_LEVEL))
 
-    def _refilling(self) -> asyncio.Task[None]:
+    def _ensure_refill(self) -> asyncio.Task[None]:
         """Return the refill in flight, starting one if necessary. All callers share its outcome."""
         if self._refill is None:
-            self._refill = asyncio.get_running_loop().create_task(self._fetch(), name="flyq-producer-ids")
-            self._refill.add_done_callback(_looked_at)
+            self._refill = asyncio.get_running_loop().create_task(self._allocate_block(), name="flyq-producer-ids")
+            self._refill.add_done_callback(_retrieve_exception)
         return self._refill
 
-    async def _fetch(self) -> None:
+    async def _allocate_block(self) -> None:
         try:
             reply = await self._propose(AllocateProducerIds(self._context.broker_id, self._block))
         finally:
             self._refill = None
         self._ranges.append(range(reply["first"], reply["first"] + reply["count"]))
-        self._left += reply["count"]
+        self._remaining_ids += reply["count"]
 
     async def _propose(self, command: Command) -> dict[str, int]:
         for attempt in range(_ATTEMPTS):
@@ -98,7 +98,7 @@ class ProducerIds:
         return outcome.reply.unwrap()
 
 
-def _looked_at(task: asyncio.Task[None]) -> None:
+def _retrieve_exception(task: asyncio.Task[None]) -> None:
     """Retrieve a refill's exception, so that asyncio does not log it. Waiters still get it, and `take` retries."""
     if not task.cancelled():
         task.exception()
@@ -116,7 +116,7 @@ async def init_producer_id(
         raise InvalidRequest(
             f"producer_id {message.producer_id} and producer_epoch {message.producer_epoch}: give both, or neither"
         )
-    await ids.let_have_owners()
+    await ids.enable_ownership()
     principal, number = request.peer.principal, None
     if message.producer_id != NO_ID:
         number = number_of(message.producer_id, principal, context.image())

@@ -23,7 +23,7 @@ from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, InvalidRequest, RequestTimedOut, StorageFull
 from flyq.model.feature_levels import START_OFFSETS_LEVEL, UNUSED_GROUPS_LEVEL
 
-_PROPOSALS_AT_ONCE = 64
+_MAX_PROPOSALS_IN_FLIGHT = 64
 """Proposals in flight per `Proposer`: enough to share each fsync, but few enough to leave room for other handlers."""
 
 _MARGIN_SECONDS = 0.05
@@ -35,9 +35,9 @@ class Proposer:
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
-        self._gate = asyncio.Semaphore(_PROPOSALS_AT_ONCE)
+        self._semaphore = asyncio.Semaphore(_MAX_PROPOSALS_IN_FLIGHT)
 
-    def try_out(self, command: Command, *, after: Command | None = None) -> dict[str, Any]:
+    def validate(self, command: Command, *, after: Command | None = None) -> dict[str, Any]:
         """Dry-run `command` on the current image and return its result, or raise. The command `after` runs first."""
         image = self._context.image()
         if after is not None:
@@ -58,7 +58,7 @@ class Proposer:
         certainly not proposed.
         """
         if isinstance(command, CreateTopic | AddPartitions):
-            await self._check_room(command)
+            await self._check_disk_space(command)
         loop = asyncio.get_running_loop()
         if deadline is None and timeout_ms is not None:
             deadline = loop.time() + timeout_ms / 1000 - _MARGIN_SECONDS
@@ -75,14 +75,14 @@ class Proposer:
                 "the change was not confirmed in time and may still take effect; check the current state"
             ) from None
 
-    async def _check_room(self, command: Command) -> None:
+    async def _check_disk_space(self, command: Command) -> None:
         """Refuse new partitions if the disks of all live brokers are full (S7)."""
         context, image = self._context, self._context.image()
-        others = (broker for broker in image.brokers.values() if broker.broker_id != context.broker_id)
-        if context.disk_full is None or not all(broker.fenced or broker.disk_full for broker in others):
+        other_brokers = (broker for broker in image.brokers.values() if broker.broker_id != context.broker_id)
+        if context.disk_full is None or not all(broker.fenced or broker.disk_full for broker in other_brokers):
             return
         if reason := await context.disk_full():
-            self.try_out(command)  # the command's own error, such as `TopicExists`, takes precedence
+            self.validate(command)  # the command's own error, such as `TopicExists`, takes precedence
             raise StorageFull(reason)
 
     async def raise_level(self, level: int, deadline: float | None) -> None:
@@ -102,7 +102,7 @@ class Proposer:
 
     async def _commit(self, command: Command, deadline: float | None) -> dict[str, Any]:
         data, consensus = encode_command(command), self._context.within(deadline)
-        async with self._gate:
+        async with self._semaphore:
             try:
                 applied = await consensus.propose(data)
             except StorageFull:

@@ -19,23 +19,23 @@ Count = Callable[[ServiceRequest[Any], MetadataImage], list[int]]
 """Returns the amount of quota that each item of a request needs."""
 
 
-def _created(request: ServiceRequest[CreateTopicsRequest], image: MetadataImage) -> list[int]:
+def _partitions_created(request: ServiceRequest[CreateTopicsRequest], image: MetadataImage) -> list[int]:
     message = request.message
     return [] if message.validate_only else [max(0, topic.partitions) for topic in message.topics]
 
 
-def _added(request: ServiceRequest[AlterTopicsRequest], image: MetadataImage) -> list[int]:
+def _partitions_added(request: ServiceRequest[AlterTopicsRequest], image: MetadataImage) -> list[int]:
     message = request.message
     if message.validate_only:
         return []
-    known = [(wanted, image.topic(wanted.name)) for wanted in message.topics]
+    pairs = [(alteration, image.topic(alteration.name)) for alteration in message.topics]
     return [
-        max(0, wanted.partitions - len(topic.partitions)) if topic is not None and wanted.partitions else 0
-        for wanted, topic in known
+        max(0, alteration.partitions - len(topic.partitions)) if topic is not None and alteration.partitions else 0
+        for alteration, topic in pairs
     ]
 
 
-def _identified(request: ServiceRequest[InitProducerIdRequest], image: MetadataImage) -> list[int]:
+def _producer_ids_needed(request: ServiceRequest[InitProducerIdRequest], image: MetadataImage) -> list[int]:
     message = request.message
     if message.producer_id == NO_ID:
         return [1]
@@ -58,9 +58,9 @@ class QuotaPolicy(NamedTuple):
 
 
 RATES = QuotaPolicy()
-NEW_TOPICS = QuotaPolicy(("partitions", _created))
-ADDED_PARTITIONS = QuotaPolicy(("partitions", _added))
-PRODUCER_IDS = QuotaPolicy(("producer_ids", _identified))
+NEW_TOPICS = QuotaPolicy(("partitions", _partitions_created))
+ADDED_PARTITIONS = QuotaPolicy(("partitions", _partitions_added))
+PRODUCER_IDS = QuotaPolicy(("producer_ids", _producer_ids_needed))
 MEMBERSHIP = QuotaPolicy(membership=True)
 
 
@@ -90,26 +90,28 @@ def limited(
     """Wrap `handler` with the policy's limits on groups, partitions and producer ids."""
     if policy.membership:
 
-        def member(request: ServiceRequest[Any]) -> ServiceResult:
+        def handle_membership(request: ServiceRequest[Any]) -> ServiceResult:
             message = request.message
             if quotas.is_set and getattr(message, "epoch", 0) >= 0:  # a negative epoch leaves the group
                 quotas.joins(request.peer, message.group, now())
             return handler(request)
 
-        return member
+        return handle_membership
     if policy.hourly is None:
         return handler
     limit, count = policy.hourly
 
-    async def later(request: ServiceRequest, amounts: list[int], result: Awaitable[Reply | None]) -> Reply | None:
-        missed = sum(amounts)
+    async def refund_failures(
+        request: ServiceRequest, amounts: list[int], result: Awaitable[Reply | None]
+    ) -> Reply | None:
+        refund = sum(amounts)
         try:
             reply = await result
-            answers = getattr(reply.message, "topics", None) if reply is not None else None
-            missed = sum(n for n, item in zip(amounts, answers, strict=True) if item.error) if answers else 0
+            results = getattr(reply.message, "topics", None) if reply is not None else None
+            refund = sum(n for n, item in zip(amounts, results, strict=True) if item.error) if results else 0
             return reply
         finally:
-            quotas.took(request.peer, limit, -missed, now())
+            quotas.took(request.peer, limit, -refund, now())
 
     def handle(request: ServiceRequest) -> ServiceResult:
         amounts = count(request, image()) if quotas.is_set else []
@@ -119,6 +121,6 @@ def limited(
         quotas.took(request.peer, limit, sum(amounts), now())
         result = handler(request)
         assert result is not None and not isinstance(result, Reply), "these handlers are coroutines"
-        return later(request, amounts, result)
+        return refund_failures(request, amounts, result)
 
     return handle

@@ -15,7 +15,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from flyq.broker.native.forwarding.codec import encode_forwarded
-from flyq.broker.native.forwarding.split import PartialResponse, Pieces, by_size, cut, failed, merge
+from flyq.broker.native.forwarding.split import PartialResponse, PositionsByBroker, by_size, cut, failed, merge
 from flyq.broker.services.fetch import MAX_MIN_BYTES, MAX_WAIT_MS
 from flyq.broker.services.fetch_limits import partition_limit
 from flyq.host.filesystem import Buffer
@@ -31,33 +31,35 @@ READS_PER_LEADER = 4
 """The limit on forwarded reads in flight to one broker, over all clients. Further reads wait."""
 READ_SECONDS = 5.0
 WAIT_GRACE_SECONDS = 1.0
-_PRESSED = 64 * KIB
+_EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
 
-Here = Callable[[Request, Sequence[int]], Awaitable[PartialResponse]]
-There = Callable[[Request, int, Sequence[int], bytes, Sequence[Buffer], float], Awaitable[PartialResponse]]
-"""Runs part of a request on another broker, as `Here` does locally. Neither raises `FlyqError`.
+RunLocal = Callable[[Request, Sequence[int]], Awaitable[PartialResponse]]
+RunRemote = Callable[[Request, int, Sequence[int], bytes, Sequence[Buffer], float], Awaitable[PartialResponse]]
+"""Runs part of a request on another broker, as `RunLocal` does locally. Neither raises `FlyqError`.
 
 The arguments are the request, the broker, the partitions' positions in the request, the body, payload and timeout.
 """
 
 
 class ForwardedFetches:
-    """The state shared by all forwarded fetches. `allowance` returns the current size limit for a response."""
+    """The state shared by all forwarded fetches. `allowance` returns the current limit in bytes."""
 
-    def __init__(self, me: int, here: Here, there: There, allowance: Callable[[], int]) -> None:
-        self.me = me
-        self.here = here
-        self.there = there
+    def __init__(
+        self, broker_id: int, run_local: RunLocal, run_remote: RunRemote, allowance: Callable[[], int]
+    ) -> None:
+        self.broker_id = broker_id
+        self.run_local = run_local
+        self.run_remote = run_remote
         self.allowance = allowance
-        self.numbers = itertools.count(1)
+        self.fetch_ids = itertools.count(1)
         self.stopped: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.left_behind: set[asyncio.Task[PartialResponse]] = set()
+        self.abandoned_polls: set[asyncio.Task[PartialResponse]] = set()
         """Abandoned long polls on other brokers. Their tasks are referenced here until they finish."""
-        self._gates: dict[int, asyncio.Semaphore] = {}
+        self._read_semaphores: dict[int, asyncio.Semaphore] = {}
 
-    def gate(self, broker: int) -> asyncio.Semaphore:
+    def read_semaphore(self, broker: int) -> asyncio.Semaphore:
         """Return the semaphore that a read from `broker` must hold while in flight."""
-        return self._gates.setdefault(broker, asyncio.Semaphore(READS_PER_LEADER))
+        return self._read_semaphores.setdefault(broker, asyncio.Semaphore(READS_PER_LEADER))
 
     def stop(self) -> None:
         """End all waits, because the broker is stopping."""
@@ -68,107 +70,117 @@ class ForwardedFetches:
 class ForwardedFetch:
     """One client fetch that involves other brokers."""
 
-    def __init__(self, owner: ForwardedFetches, request: Request[m.FetchRequest], pieces: Pieces) -> None:
-        self._owner = owner
+    def __init__(
+        self, shared: ForwardedFetches, request: Request[m.FetchRequest], positions_by_broker: PositionsByBroker
+    ) -> None:
+        self._shared = shared
         self._request = request
         self._message = request.message
-        self._pieces = pieces
+        self._positions_by_broker = positions_by_broker
         self._loop = asyncio.get_running_loop()
-        self._waits: dict[int, int] = {}
+        self._poll_ids: dict[int, int] = {}
         """By broker, the id of this fetch's long poll that may still be pending there."""
 
     async def run(self) -> Reply[m.FetchResponse]:
         """Run the fetch. Partition errors are returned in the reply."""
         message = self._message
         deadline = self._loop.time() + min(message.max_wait_ms, MAX_WAIT_MS) / 1000
-        answers = await self._read()
-        waits = message.max_wait_ms and not message.backwards
-        if waits and not self._is_enough(answers) and await self._wait(deadline):
-            answers = await self._read()
-        response, payload = merge(apis.FETCH, len(message.partitions), answers)
-        return _within_limits(message, response, payload)
+        responses = await self._read()
+        may_wait = message.max_wait_ms and not message.backwards
+        if may_wait and not self._can_respond(responses) and await self._wait(deadline):
+            responses = await self._read()
+        response, payload = merge(apis.FETCH, len(message.partitions), responses)
+        return _apply_size_limits(message, response, payload)
 
-    def _is_enough(self, answers: list[tuple[list[int], PartialResponse]]) -> bool:
-        results = [result for _, answer in answers for result in answer.results]
+    def _can_respond(self, responses: list[tuple[list[int], PartialResponse]]) -> bool:
+        results = [result for _, response in responses for result in response.results]
         total = sum(result.size for result in results)
-        least = min(self._message.min_bytes, MAX_MIN_BYTES)
-        return any(result.error for result in results) or (total > 0 and total >= least)
+        min_bytes = min(self._message.min_bytes, MAX_MIN_BYTES)
+        return any(result.error for result in results) or (total > 0 and total >= min_bytes)
 
     # -- reading ------------------------------------------------------------------------------------------
 
     async def _read(self) -> list[tuple[list[int], PartialResponse]]:
-        room = min(self._message.max_bytes, MAX_FETCH_BYTES, self._owner.allowance())
-        share = room // len(self._pieces)
-        asked = [self._read_one(broker, places, share) for broker, places in self._pieces.items()]
-        return list(zip(self._pieces.values(), await asyncio.gather(*asked), strict=True))
+        max_bytes = min(self._message.max_bytes, MAX_FETCH_BYTES, self._shared.allowance())
+        bytes_per_broker = max_bytes // len(self._positions_by_broker)
+        reads = [
+            self._read_from_broker(broker, positions, bytes_per_broker)
+            for broker, positions in self._positions_by_broker.items()
+        ]
+        return list(zip(self._positions_by_broker.values(), await asyncio.gather(*reads), strict=True))
 
-    async def _read_one(self, broker: int, places: list[int], share: int) -> PartialResponse:
-        owner, request = self._owner, self._request
-        if broker == owner.me:
-            return await owner.here(replace(request, message=self._changed(0, share)), places)
-        if owner.allowance() <= _PRESSED:
+    async def _read_from_broker(self, broker: int, positions: list[int], bytes_per_broker: int) -> PartialResponse:
+        shared, request = self._shared, self._request
+        if broker == shared.broker_id:
+            return await shared.run_local(replace(request, message=self._with_limits(0, bytes_per_broker)), positions)
+        if shared.allowance() <= _EXHAUSTED_THRESHOLD_BYTES:
             busy = BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
-            return failed(request.api, self._message, places, busy)
-        message = cut(self._changed(0, min(share, READ_BYTES)), places)
-        body = encode_forwarded(request, message, instead_of=self._waits.pop(broker, 0))
-        async with owner.gate(broker):
-            return await owner.there(request, broker, places, body, (), READ_SECONDS)
+            return failed(request.api, self._message, positions, busy)
+        message = cut(self._with_limits(0, min(bytes_per_broker, READ_BYTES)), positions)
+        body = encode_forwarded(request, message, instead_of=self._poll_ids.pop(broker, 0))
+        async with shared.read_semaphore(broker):
+            return await shared.run_remote(request, broker, positions, body, (), READ_SECONDS)
 
-    def _changed(self, max_wait_ms: int, max_bytes: int) -> m.FetchRequest:
+    def _with_limits(self, max_wait_ms: int, max_bytes: int) -> m.FetchRequest:
         return replace(self._message, max_wait_ms=max_wait_ms, max_bytes=max_bytes)
 
     # -- waiting ------------------------------------------------------------------------------------------
 
     async def _wait(self, deadline: float) -> bool:
         """Wait until a leader has data or an error, or until the deadline. Return False if the broker is stopping."""
-        left = deadline - self._loop.time()
-        if left <= 0:
+        remaining_seconds = deadline - self._loop.time()
+        if remaining_seconds <= 0:
             return True
-        message = self._changed(max(1, int(left * 1000)), self._message.max_bytes)
-        tasks = [self._wait_one(broker, places, message, left) for broker, places in self._pieces.items()]
-        stopped = self._owner.stopped
-        waiting: list[asyncio.Future[Any]] = [*tasks, stopped]
-        await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
-        for task, broker in zip(tasks, self._pieces, strict=True):
+        message = self._with_limits(max(1, int(remaining_seconds * 1000)), self._message.max_bytes)
+        tasks = [
+            self._start_long_poll(broker, positions, message, remaining_seconds)
+            for broker, positions in self._positions_by_broker.items()
+        ]
+        stopped = self._shared.stopped
+        futures: list[asyncio.Future[Any]] = [*tasks, stopped]
+        await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
+        for task, broker in zip(tasks, self._positions_by_broker, strict=True):
             if task.done():
-                self._waits.pop(broker, None)
-            elif broker == self._owner.me:
+                self._poll_ids.pop(broker, None)
+            elif broker == self._shared.broker_id:
                 task.cancel()
             else:  # the next read cancels the wait on that broker, which then responds
-                self._owner.left_behind.add(task)
-                task.add_done_callback(self._owner.left_behind.discard)
+                self._shared.abandoned_polls.add(task)
+                task.add_done_callback(self._shared.abandoned_polls.discard)
         return not stopped.done()
 
-    def _wait_one(
-        self, broker: int, places: list[int], message: m.FetchRequest, left: float
+    def _start_long_poll(
+        self, broker: int, positions: list[int], message: m.FetchRequest, remaining_seconds: float
     ) -> asyncio.Task[PartialResponse]:
-        owner, request = self._owner, self._request
-        if broker == owner.me:
-            return asyncio.ensure_future(_as_task(owner.here(replace(request, message=message), places)))
-        number = self._waits[broker] = next(owner.numbers)
-        body = encode_forwarded(request, cut(message, places), number=number, wait_only=True)
-        asked = owner.there(request, broker, places, body, (), left + WAIT_GRACE_SECONDS)
-        return asyncio.ensure_future(_as_task(asked))
+        shared, request = self._shared, self._request
+        if broker == shared.broker_id:
+            return asyncio.ensure_future(_as_task(shared.run_local(replace(request, message=message), positions)))
+        number = self._poll_ids[broker] = next(shared.fetch_ids)
+        body = encode_forwarded(request, cut(message, positions), number=number, wait_only=True)
+        call = shared.run_remote(request, broker, positions, body, (), remaining_seconds + WAIT_GRACE_SECONDS)
+        return asyncio.ensure_future(_as_task(call))
 
 
-def _within_limits(
+def _apply_size_limits(
     request: m.FetchRequest, response: m.FetchResponse, payload: Sequence[Buffer]
 ) -> Reply[m.FetchResponse]:
     """Apply the size limits to the merged response.
 
     Each leader may return an oversized first batch, but only the first batch of the whole response may be oversized.
     """
-    results, kept, total = [], [], 0
+    results, kept_buffers, total = [], [], 0
     buffers = by_size(payload, [result.size for result in response.partitions])
-    for wanted, result, own in zip(request.partitions, response.partitions, buffers, strict=True):
-        if total and result.size > max(0, min(partition_limit(wanted, result.size), request.max_bytes - total)):
+    for fetch_partition, result, result_buffers in zip(request.partitions, response.partitions, buffers, strict=True):
+        if total and result.size > max(
+            0, min(partition_limit(fetch_partition, result.size), request.max_bytes - total)
+        ):
             results.append(replace(result, size=0))
             continue
         results.append(result)
-        kept += own
+        kept_buffers += result_buffers
         total += result.size
-    return Reply(m.FetchResponse(results), kept)
+    return Reply(m.FetchResponse(results), kept_buffers)
 
 
-async def _as_task(answer: Awaitable[PartialResponse]) -> PartialResponse:
-    return await answer
+async def _as_task(awaitable: Awaitable[PartialResponse]) -> PartialResponse:
+    return await awaitable

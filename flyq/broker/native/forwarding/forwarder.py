@@ -23,7 +23,7 @@ from flyq.broker.native.forwarding.split import (
     OF_BROKERS,
     SHAPES,
     PartialResponse,
-    Pieces,
+    PositionsByBroker,
     by_leader,
     cut,
     failed,
@@ -31,7 +31,7 @@ from flyq.broker.native.forwarding.split import (
     merge,
 )
 from flyq.broker.services.context import BrokerContext
-from flyq.broker.services.produce import check_sizes, cut_payload, joined
+from flyq.broker.services.produce import check_sizes, cut_payload, join_buffers
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import (
     BrokerBusy,
@@ -59,9 +59,9 @@ RECEIVED_BYTES = 64 * MIB
 """The limit on the total payload size of the requests in flight that other brokers have forwarded to this one."""
 GRACE_SECONDS = 0.5
 """How long to wait for the leader beyond the request's timeout. Clients allow a longer grace period."""
-LOOK_UP_SECONDS = 10.0
+DEFAULT_TIMEOUT_SECONDS = 10.0
 """The timeout for requests that specify none."""
-OTHER_SECONDS = 2.0
+NAMED_BROKER_TIMEOUT_SECONDS = 2.0
 """The timeout for requests about a specific broker. It is short, so that an unresponsive broker shows up quickly."""
 
 _LogsRequest = Request[m.DescribeLogsRequest]
@@ -79,13 +79,13 @@ class Forwarding:
         context: BrokerContext,
         calls: Calls,
         handle: Handler,
-        allowance: Callable[[], int],
+        response_size_limit: Callable[[], int],
     ) -> None:
         self._context = context
         self._calls = calls
         self._handle = handle
-        self._me = context.broker_id
-        self._fetches = ForwardedFetches(self._me, self._here, self._ask, allowance)
+        self._broker_id = context.broker_id
+        self._fetches = ForwardedFetches(self._broker_id, self._run_local, self._call_broker, response_size_limit)
         self._in_flight = 0
         self._received = 0
         self._waiting: dict[tuple[int, int], asyncio.Future[Any]] = {}
@@ -102,7 +102,7 @@ class Forwarding:
             return False
         message: Any = request.message
         for ref in message.partitions:  # noqa: SIM110 - a generator is slower, and this is the hot path
-            if self._leader_of(ref.topic_id, ref.partition) != self._me:
+            if self._leader_of(ref.topic_id, ref.partition) != self._broker_id:
                 return False
         return True
 
@@ -111,140 +111,146 @@ class Forwarding:
         if request.api is apis.DESCRIBE_LOGS:
             return self._route_logs(request)
         message: Any = request.message
-        pieces = by_leader(message.partitions, self._leader_of)
-        if pieces.keys() <= {self._me}:
+        positions_by_broker = by_leader(message.partitions, self._leader_of)
+        if positions_by_broker.keys() <= {self._broker_id}:
             return self._handle(request)
-        self._check_room()
+        self._check_in_flight_limit()
         if request.api is apis.FETCH:
-            return self._counted(ForwardedFetch(self._fetches, request, pieces).run())
+            return self._start_tracked(ForwardedFetch(self._fetches, request, positions_by_broker).run())
         if request.api is apis.PRODUCE:
             check_sizes(message, request.payload)
-        return self._counted(self._gather(request, self._start(request, pieces)))
+        return self._start_tracked(self._gather(request, self._start_parts(request, positions_by_broker)))
 
-    async def ask_broker(self, request: Request, broker: int) -> Reply:
+    async def forward_to_broker(self, request: Request, broker: int) -> Reply:
         """Forward a request to a specific broker.
 
         Raises that broker's error or `UnknownBroker`. Without a response, raises `BrokerUnreachable`, `RequestTimedOut`
         or `OutcomeUnknown`.
         """
-        known = self._context.image().brokers
-        if broker not in known:
-            raise UnknownBroker(f"there is no broker {broker}; known brokers: {', '.join(map(str, sorted(known)))}")
-        self._check_room()
+        brokers = self._context.image().brokers
+        if broker not in brokers:
+            raise UnknownBroker(f"there is no broker {broker}; known brokers: {', '.join(map(str, sorted(brokers)))}")
+        self._check_in_flight_limit()
         body = encode_forwarded(request, request.message)
         try:
-            head, payload = await self._calls.call(broker, Method.FORWARD, body, timeout=OTHER_SECONDS)
+            metadata, payload = await self._calls.call(
+                broker, Method.FORWARD, body, timeout=NAMED_BROKER_TIMEOUT_SECONDS
+            )
         except BrokerUnreachable:
-            raise BrokerUnreachable(f"broker {broker} cannot be reached from broker {self._me}") from None
-        return Reply(decode_message(request.api.response, head), (payload,) if len(payload) else ())
+            raise BrokerUnreachable(f"broker {broker} cannot be reached from broker {self._broker_id}") from None
+        return Reply(decode_message(request.api.response, metadata), (payload,) if len(payload) else ())
 
     def _leader_of(self, topic_id: int, partition: int) -> int:
         """Return the leader. For an unknown or leaderless partition, return this broker, which reports the error."""
         state = self._context.image().partition(PartitionId(topic_id, partition))
-        return self._me if state is None or state.leader is None else state.leader
+        return self._broker_id if state is None or state.leader is None else state.leader
 
-    def _check_room(self) -> None:
+    def _check_in_flight_limit(self) -> None:
         if self._in_flight >= MOST_FORWARDS:
             raise BrokerBusy(f"{self._in_flight} forwarded requests are already in flight; retry with backoff")
 
-    def _counted(self, work: Any) -> asyncio.Task[Reply | None]:
-        task: asyncio.Task[Reply | None] = asyncio.get_running_loop().create_task(work, name="flyq-forward")
+    def _start_tracked(self, coroutine: Any) -> asyncio.Task[Reply | None]:
+        task: asyncio.Task[Reply | None] = asyncio.get_running_loop().create_task(coroutine, name="flyq-forward")
         self._in_flight += 1
-        task.add_done_callback(self._finished)
+        task.add_done_callback(self._on_task_done)
         return task
 
-    def _finished(self, _: object) -> None:
+    def _on_task_done(self, _: object) -> None:
         self._in_flight -= 1
 
-    def _start(self, request: Request, pieces: Pieces) -> list[tuple[list[int], Awaitable[PartialResponse]]]:
+    def _start_parts(
+        self, request: Request, positions_by_broker: PositionsByBroker
+    ) -> list[tuple[list[int], Awaitable[PartialResponse]]]:
         """Start every part of the request before returning, so that later requests cannot overtake it."""
         loop = asyncio.get_running_loop()
-        started: list[tuple[list[int], Awaitable[PartialResponse]]] = []
-        for broker, places in pieces.items():
-            if broker == self._me:
-                started.append((places, self._here(request, places)))
+        parts: list[tuple[list[int], Awaitable[PartialResponse]]] = []
+        for broker, positions in positions_by_broker.items():
+            if broker == self._broker_id:
+                parts.append((positions, self._run_local(request, positions)))
             else:
-                started.append((places, loop.create_task(self._there(request, broker, places))))
-        return started
+                parts.append((positions, loop.create_task(self._forward_part(request, broker, positions))))
+        return parts
 
-    def _here(self, request: Request, places: Sequence[int]) -> Awaitable[PartialResponse]:
+    def _run_local(self, request: Request, positions: Sequence[int]) -> Awaitable[PartialResponse]:
         """Execute the local part of a request. A request-level error becomes an error for each of its partitions."""
         message: Any = request.message
         payload = request.payload
         if request.api is apis.PRODUCE:
-            payload = joined(cut_payload(message, payload, places) or [memoryview(bytearray())])
+            payload = join_buffers(cut_payload(message, payload, positions) or [memoryview(bytearray())])
         loop = asyncio.get_running_loop()
-        done: asyncio.Future[PartialResponse] = loop.create_future()
+        future: asyncio.Future[PartialResponse] = loop.create_future()
         try:
-            result = self._handle(replace(request, message=cut(message, places), payload=payload))
+            result = self._handle(replace(request, message=cut(message, positions), payload=payload))
         except FlyqError as error:
-            done.set_result(failed(request.api, message, places, error))
-            return done
+            future.set_result(failed(request.api, message, positions, error))
+            return future
         if result is not None and not isinstance(result, Reply):
-            return loop.create_task(self._later(request, places, result))
-        done.set_result(_local(result))
-        return done
+            return loop.create_task(self._await_local(request, positions, result))
+        future.set_result(_to_partial_response(result))
+        return future
 
-    async def _later(self, request: Request, places: Sequence[int], result: Awaitable[Reply | None]) -> PartialResponse:
+    async def _await_local(
+        self, request: Request, positions: Sequence[int], result: Awaitable[Reply | None]
+    ) -> PartialResponse:
         try:
-            return _local(await result)
+            return _to_partial_response(await result)
         except FlyqError as error:
-            return failed(request.api, request.message, places, error)
+            return failed(request.api, request.message, positions, error)
 
-    async def _there(self, request: Request, broker: int, places: list[int]) -> PartialResponse:
+    async def _forward_part(self, request: Request, broker: int, positions: list[int]) -> PartialResponse:
         message: Any = request.message
-        payload = cut_payload(message, request.payload, places) if request.api is apis.PRODUCE else ()
-        allowed = getattr(message, "timeout_ms", None)
-        timeout = LOOK_UP_SECONDS if allowed is None else allowed / 1000 + GRACE_SECONDS
-        body = encode_forwarded(request, cut(message, places))
-        return await self._ask(request, broker, places, body, payload, timeout)
+        payload = cut_payload(message, request.payload, positions) if request.api is apis.PRODUCE else ()
+        timeout_ms = getattr(message, "timeout_ms", None)
+        timeout = DEFAULT_TIMEOUT_SECONDS if timeout_ms is None else timeout_ms / 1000 + GRACE_SECONDS
+        body = encode_forwarded(request, cut(message, positions))
+        return await self._call_broker(request, broker, positions, body, payload, timeout)
 
-    async def _ask(
+    async def _call_broker(
         self,
         request: Request[Any],
         broker: int,
-        places: Sequence[int],
+        positions: Sequence[int],
         body: bytes,
         payload: Sequence[Buffer],
         timeout: float,
     ) -> PartialResponse:
-        """Make one FORWARD call. A failure is returned as an error for each partition at `places`."""
+        """Make one FORWARD call. A failure is returned as an error for each partition at `positions`."""
         api, message = request.api, request.message
         try:
-            head, answered = await self._calls.call(broker, Method.FORWARD, body, payload, timeout=timeout)
-            if not head and getattr(message, "acks", None) == 0:
+            metadata, response_payload = await self._calls.call(broker, Method.FORWARD, body, payload, timeout=timeout)
+            if not metadata and getattr(message, "acks", None) == 0:
                 return PartialResponse(())
-            response: Any = decode_message(SHAPES[api.key].response, head)
+            response: Any = decode_message(SHAPES[api.key].response, metadata)
         except FlyqError as error:
-            told = self._unanswered(request, broker, error)
-            self._context.metrics.forwarded(api.name, told.code)
-            return failed(api, message, places, told)
+            client_error = self._client_error(request, broker, error)
+            self._context.metrics.forwarded(api.name, client_error.code)
+            return failed(api, message, positions, client_error)
         self._context.metrics.forwarded(api.name, 0)
-        return fitting(api, message, places, PartialResponse(response.partitions, (answered,)), broker)
+        return fitting(api, message, positions, PartialResponse(response.partitions, (response_payload,)), broker)
 
-    def _unanswered(self, request: Request, broker: int, error: FlyqError) -> FlyqError:
+    def _client_error(self, request: Request, broker: int, error: FlyqError) -> FlyqError:
         """Translate a failed call into an error that describes the client's request rather than the peer connection."""
-        way = f"the leader, broker {broker}, "
+        prefix = f"the leader, broker {broker}, "
         if isinstance(error, BrokerUnreachable):
-            return NotAvailable(f"{way}cannot be reached from broker {self._me}: {error.message}")
+            return NotAvailable(f"{prefix}cannot be reached from broker {self._broker_id}: {error.message}")
         if not isinstance(error, OutcomeUnknown | RequestTimedOut | ConnectionLost):
             return error
         if request.api in (apis.PRODUCE, apis.DELETE_RECORDS):
             return RequestTimedOut(
-                f"{way}did not respond to broker {self._me}; the request may have taken effect",
+                f"{prefix}did not respond to broker {self._broker_id}; the request may have taken effect",
                 {"outcome": "unknown"},
             )
-        return NotAvailable(f"{way}did not respond to broker {self._me}: {error.message}")
+        return NotAvailable(f"{prefix}did not respond to broker {self._broker_id}: {error.message}")
 
     async def _gather(
-        self, request: Request, started: list[tuple[list[int], Awaitable[PartialResponse]]]
+        self, request: Request, parts: list[tuple[list[int], Awaitable[PartialResponse]]]
     ) -> Reply | None:
         message: Any = request.message
-        answers = [(places, await answer) for places, answer in started]
+        responses = [(positions, await part) for positions, part in parts]
         if getattr(message, "acks", None) == 0:
             return None
-        response, payload = merge(request.api, len(message.partitions), answers)
-        settled = [answer.settled for _, answer in answers if answer.settled is not None]
+        response, payload = merge(request.api, len(message.partitions), responses)
+        settled = [part.settled for _, part in responses if part.settled is not None]
         return Reply(response, payload, settled[0] if settled else None)
 
     # -- logs ---------------------------------------------------------------------------------------------
@@ -265,24 +271,28 @@ class Forwarding:
         if reply is None:
             return None
         rows = reply.message.partitions
-        pieces: Pieces = {}
-        for at, row in enumerate(rows):
+        positions_by_broker: PositionsByBroker = {}
+        for position, row in enumerate(rows):
             leader = self._leader_of(row.topic_id, row.partition)
-            if leader != self._me:
-                pieces.setdefault(leader, []).append(at)
-        if not pieces:
+            if leader != self._broker_id:
+                positions_by_broker.setdefault(leader, []).append(position)
+        if not positions_by_broker:
             return reply
-        self._check_room()
-        return self._counted(self._complete_logs(request, reply, pieces))
+        self._check_in_flight_limit()
+        return self._start_tracked(self._complete_logs(request, reply, positions_by_broker))
 
-    async def _complete_logs(self, request: _LogsRequest, reply: _LogsReply, pieces: Pieces) -> Reply:
-        page, wanted = reply.message, request.message
+    async def _complete_logs(
+        self, request: _LogsRequest, reply: _LogsReply, positions_by_broker: PositionsByBroker
+    ) -> Reply:
+        page, message = reply.message, request.message
         refs = [m.PartitionRef(row.topic_id, row.partition) for row in page.partitions]
-        asked = replace(request, message=m.DescribeLogsRequest([], None, wanted.segments, refs, wanted.details))
-        for places, answer in self._start(asked, pieces):
-            for at, row in zip(places, (await answer).results, strict=True):
-                row.topic = page.partitions[at].topic
-                page.partitions[at] = row
+        leader_request = replace(
+            request, message=m.DescribeLogsRequest([], None, message.segments, refs, message.details)
+        )
+        for positions, part in self._start_parts(leader_request, positions_by_broker):
+            for position, row in zip(positions, (await part).results, strict=True):
+                row.topic = page.partitions[position].topic
+                page.partitions[position] = row
         return reply
 
     # -- receiving ----------------------------------------------------------------------------------------
@@ -292,7 +302,7 @@ class Forwarding:
         forwarded = decode_forwarded(body)
         if forwarded.api.key not in SHAPES and forwarded.api.key not in OF_BROKERS:
             raise InvalidRequest(f"{forwarded.api.name} is not forwarded: every broker handles it")
-        self._give_up(peer, forwarded.instead_of)
+        self._cancel_fetch(peer, forwarded.instead_of)
         size = len(payload)
         if self._received and self._received + size > RECEIVED_BYTES:
             raise BrokerBusy(f"{self._received} bytes of forwarded requests are in flight; retry with backoff")
@@ -305,15 +315,17 @@ class Forwarding:
             self._waiting[key] = result
             result.add_done_callback(lambda _: self._waiting.pop(key, None))
         self._received += size
-        return self._answer(result, size, forwarded.wait_only)
+        return self._encode_response(result, size, forwarded.wait_only)
 
-    def _give_up(self, peer: int, number: int) -> None:
+    def _cancel_fetch(self, peer: int, number: int) -> None:
         """Cancel a waiting fetch that the peer no longer needs."""
         waiting = self._waiting.pop((peer, number), None) if number else None
         if waiting is not None:
             waiting.cancel()
 
-    async def _answer(self, result: ServiceResult[Any], size: int, wait_only: bool) -> tuple[bytes, Sequence[Buffer]]:
+    async def _encode_response(
+        self, result: ServiceResult[Any], size: int, wait_only: bool
+    ) -> tuple[bytes, Sequence[Buffer]]:
         settled: asyncio.Future[Any] | None = None
         try:
             reply = result if result is None or isinstance(result, Reply) else await result
@@ -332,13 +344,13 @@ class Forwarding:
             if settled is None or settled.done():
                 self._received -= size
             else:
-                settled.add_done_callback(lambda _: self._free(size))
+                settled.add_done_callback(lambda _: self._release_bytes(size))
 
-    def _free(self, size: int) -> None:
+    def _release_bytes(self, size: int) -> None:
         self._received -= size
 
 
-def _local(reply: Reply[Any] | None) -> PartialResponse:
+def _to_partial_response(reply: Reply[Any] | None) -> PartialResponse:
     """Convert the local handler's reply. With acks=0 there is none, and the result is empty."""
     if reply is None:
         return PartialResponse(())

@@ -19,8 +19,8 @@ from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, R
 
-Pieces = dict[int, list[int]]
-"""By broker, the positions (`places`) of its partitions in the request's partition list."""
+PositionsByBroker = dict[int, list[int]]
+"""By broker, the positions of its partitions in the request's partition list."""
 
 
 class ResponseShape(NamedTuple):
@@ -30,19 +30,19 @@ class ResponseShape(NamedTuple):
     response: type[Any]
 
 
-def _routed(routing: Routing) -> list[Api]:
+def _apis_with_routing(routing: Routing) -> list[Api]:
     requests = {operation.request for operation in OPERATIONS.values() if operation.routing is routing}
     return [api for api in apis.APIS.values() if api.request in requests]
 
 
 SHAPES: Mapping[int, ResponseShape] = {
     api.key: ResponseShape(get_args(get_type_hints(api.response)["partitions"])[0], api.response)
-    for api in _routed(Routing.LEADER)
+    for api in _apis_with_routing(Routing.LEADER)
 }
 """APIs that are forwarded to partition leaders."""
-OF_BROKERS = frozenset(api.key for api in _routed(Routing.NAMED_BROKER))
+OF_BROKERS = frozenset(api.key for api in _apis_with_routing(Routing.NAMED_BROKER))
 """APIs that are forwarded to `Request.broker`."""
-WITH_BATCHES = (apis.FETCH, apis.LOOKUP)
+APIS_WITH_BATCHES = (apis.FETCH, apis.LOOKUP)
 """APIs whose responses have a payload, with `size` bytes for each result."""
 
 
@@ -55,72 +55,74 @@ class PartialResponse(NamedTuple):
     """As in `Reply`."""
 
 
-def by_leader(partitions: Iterable[m.PartitionRef], leader_of: Callable[[int, int], int]) -> Pieces:
+def by_leader(partitions: Iterable[m.PartitionRef], leader_of: Callable[[int, int], int]) -> PositionsByBroker:
     """Group partitions by `leader_of(topic_id, partition)`. Brokers are ordered by their first partition."""
-    pieces: Pieces = {}
-    for at, ref in enumerate(partitions):
-        pieces.setdefault(leader_of(ref.topic_id, ref.partition), []).append(at)
-    return pieces
+    positions_by_broker: PositionsByBroker = {}
+    for position, ref in enumerate(partitions):
+        positions_by_broker.setdefault(leader_of(ref.topic_id, ref.partition), []).append(position)
+    return positions_by_broker
 
 
-def cut(message: Any, places: Sequence[int]) -> Any:
-    """Return the request restricted to the partitions at `places`."""
+def cut(message: Any, positions: Sequence[int]) -> Any:
+    """Return the request restricted to the partitions at `positions`."""
     partitions = message.partitions
-    if len(places) == len(partitions):
+    if len(positions) == len(partitions):
         return message
-    return msgspec.structs.replace(message, partitions=[partitions[at] for at in places])
+    return msgspec.structs.replace(message, partitions=[partitions[position] for position in positions])
 
 
-def failed(api: Api, message: Any, places: Sequence[int], error: FlyqError) -> PartialResponse:
-    """Return a response with `error` for every partition at `places`."""
+def failed(api: Api, message: Any, positions: Sequence[int], error: FlyqError) -> PartialResponse:
+    """Return a response with `error` for every partition at `positions`."""
     result, fields = SHAPES[api.key].result, error_fields(error)
-    refs = [message.partitions[at] for at in places]
+    refs = [message.partitions[position] for position in positions]
     return PartialResponse([result(topic_id=ref.topic_id, partition=ref.partition, **fields) for ref in refs])
 
 
-def fitting(api: Api, message: Any, places: Sequence[int], answer: PartialResponse, broker: int) -> PartialResponse:
-    """Return `answer` if it matches the partitions requested from `broker`, or else a response with errors."""
+def fitting(
+    api: Api, message: Any, positions: Sequence[int], response: PartialResponse, broker: int
+) -> PartialResponse:
+    """Return `response` if it matches the partitions requested from `broker`, or else a response with errors."""
     partitions = message.partitions
-    fits = len(answer.results) == len(places) and all(
-        (result.topic_id, result.partition) == (partitions[at].topic_id, partitions[at].partition)
-        for at, result in zip(places, answer.results, strict=False)
+    matches = len(response.results) == len(positions) and all(
+        (result.topic_id, result.partition) == (partitions[position].topic_id, partitions[position].partition)
+        for position, result in zip(positions, response.results, strict=False)
     )
-    if fits and api in WITH_BATCHES:
-        fits = sum(max(result.size, 0) for result in answer.results) == sum(map(len, answer.payload))
-    if fits:
-        return answer
+    if matches and api in APIS_WITH_BATCHES:
+        matches = sum(max(result.size, 0) for result in response.results) == sum(map(len, response.payload))
+    if matches:
+        return response
     error = NotAvailable(f"the response of broker {broker} does not match the request", {"outcome": "unknown"})
-    return failed(api, message, places, error)
+    return failed(api, message, positions, error)
 
 
 def merge(
-    api: Api[Any, R], count: int, answers: Iterable[tuple[Sequence[int], PartialResponse]]
+    api: Api[Any, R], count: int, responses: Iterable[tuple[Sequence[int], PartialResponse]]
 ) -> tuple[R, list[Buffer]]:
     """Merge partial responses into one message and payload. Their positions must cover 0 to `count` - 1."""
     results: list[Any] = [None] * count
     payloads: list[Sequence[Buffer]] = [()] * count
-    for places, answer in answers:
-        buffers = by_size(answer.payload, [r.size for r in answer.results]) if api in WITH_BATCHES else ()
-        for number, at in enumerate(places):
-            results[at] = answer.results[number]
+    for positions, response in responses:
+        buffers = by_size(response.payload, [r.size for r in response.results]) if api in APIS_WITH_BATCHES else ()
+        for index, position in enumerate(positions):
+            results[position] = response.results[index]
             if buffers:
-                payloads[at] = buffers[number]
+                payloads[position] = buffers[index]
     return api.response(results), [buffer for buffers in payloads for buffer in buffers]
 
 
 def by_size(payload: Sequence[Buffer], sizes: Sequence[int]) -> list[list[Buffer]]:
     """Split the payload into one buffer list per entry of `sizes`, which must sum to its length. Nothing is copied."""
-    found: list[list[Buffer]] = []
-    left = list(reversed(payload))
+    groups: list[list[Buffer]] = []
+    remaining = list(reversed(payload))
     for size in sizes:
-        run: list[Buffer] = []
+        group: list[Buffer] = []
         while size > 0:
-            buffer = left.pop()
+            buffer = remaining.pop()
             if len(buffer) > size:
                 view = memoryview(buffer)
-                left.append(view[size:])
+                remaining.append(view[size:])
                 buffer = view[:size]
             size -= len(buffer)
-            run.append(buffer)
-        found.append(run)
-    return found
+            group.append(buffer)
+        groups.append(group)
+    return groups

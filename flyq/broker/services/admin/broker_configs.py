@@ -38,7 +38,7 @@ class BrokerConfigHandlers:
         # kafka-reassign-partitions always clears its throttles, which must not need a newer feature level.
         if values or removed:
             command = AlterBrokerConfigs(message.broker_id, values, removed)
-            self._proposer.try_out(command, after=SetFeatureLevel(max(image.feature_level, BROKER_CONFIG_LEVEL)))
+            self._proposer.validate(command, after=SetFeatureLevel(max(image.feature_level, BROKER_CONFIG_LEVEL)))
             if not message.validate_only:
                 await self._proposer.raise_level(BROKER_CONFIG_LEVEL, deadline)
                 await self._proposer.propose(command, deadline=deadline)
@@ -50,10 +50,12 @@ class BrokerConfigHandlers:
         kinds = request.message.kinds
         with suppress(FlyqError):  # without a quorum, the local metadata is listed
             await self._proposer.refresh(asyncio.get_running_loop().time() + _LIST_SECONDS)
-        return Reply(kc.ListConfigResourcesResponse({kind: _names(self._context.image(), kind) for kind in kinds}))
+        return Reply(
+            kc.ListConfigResourcesResponse({kind: _resource_names(self._context.image(), kind) for kind in kinds})
+        )
 
 
-def _names(image: MetadataImage, kind: ResourceKind) -> list[str]:
+def _resource_names(image: MetadataImage, kind: ResourceKind) -> list[str]:
     if kind is ResourceKind.TOPIC:
         return list(topic_names(image))
     if kind is ResourceKind.CLUSTER:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from flyq.broker.services.admin.cluster import raft_of
+from flyq.broker.services.admin.cluster import raft_view_of
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.commands.commands import AddBroker, Command, DrainBroker, RemoveBroker, SetFeatureLevel
@@ -23,7 +23,7 @@ async def alter_broker(
     command = _command(context, message)
     await proposer.refresh(deadline)
     level = SetFeatureLevel(max(REASSIGNMENT_LEVEL, context.image().feature_level))
-    result = proposer.try_out(command, after=level)
+    result = proposer.validate(command, after=level)
     if not message.validate_only:
         await proposer.raise_level(REASSIGNMENT_LEVEL, deadline)
         result = await proposer.propose(command, message.timeout_ms)
@@ -32,7 +32,7 @@ async def alter_broker(
 
 def _command(context: ClusterContext, message: AlterBrokerRequest) -> Command:
     broker_id = message.broker_id
-    voters = raft_of(context).voters
+    voters = raft_view_of(context).voters
     if message.action == "resume":
         return DrainBroker(broker_id, draining=False)
     if broker_id in voters:

@@ -46,12 +46,12 @@ class _Counts(NamedTuple):
 class CountCache:
     """Keeps the partition counts until the image changes."""
 
-    _counted: tuple[MetadataImage, _Counts] | None = None
+    _cached: tuple[MetadataImage, _Counts] | None = None
 
     def get(self, image: MetadataImage) -> _Counts:
-        if self._counted is None or self._counted[0] is not image:
-            self._counted = image, _count(image)
-        return self._counted[1]
+        if self._cached is None or self._cached[0] is not image:
+            self._cached = image, _count_partitions(image)
+        return self._cached[1]
 
 
 def describe_cluster(
@@ -61,13 +61,13 @@ def describe_cluster(
     image = context.image()
     counts = cache.get(image)
     addresses = brokers(context, image, request.peer)
-    voters = raft_of(context).voters
+    voters = raft_view_of(context).voters
     return Reply(
         DescribeClusterResponse(
             cluster_id=context.cluster_id,
             index=image.index,
             controller=context.consensus.leader(),
-            brokers=[_describe(at, image, counts, voters) for at in sorted(addresses, key=_id)],
+            brokers=[_describe(broker, image, counts, voters) for broker in sorted(addresses, key=_broker_id)],
             feature_level=image.feature_level,
             topics=len(image.topics_by_id),
             partitions=image.partition_count,
@@ -79,11 +79,11 @@ def describe_cluster(
     )
 
 
-def _id(broker: BrokerInfo) -> int:
+def _broker_id(broker: BrokerInfo) -> int:
     return broker.broker_id
 
 
-def _count(image: MetadataImage) -> _Counts:
+def _count_partitions(image: MetadataImage) -> _Counts:
     leads: Counter[int] = Counter()
     replicas: Counter[int] = Counter()
     in_sync: Counter[int] = Counter()
@@ -102,43 +102,43 @@ def _count(image: MetadataImage) -> _Counts:
     return _Counts(leads, replicas, in_sync, leaderless, under_min_isr, under_replicated, reassigning)
 
 
-def _describe(at: BrokerInfo, image: MetadataImage, counts: _Counts, voters: tuple[int, ...]) -> BrokerDescription:
-    state = image.brokers.get(at.broker_id)
+def _describe(broker: BrokerInfo, image: MetadataImage, counts: _Counts, voters: tuple[int, ...]) -> BrokerDescription:
+    state = image.brokers.get(broker.broker_id)
     endpoints = state.endpoints if state is not None else {}
     return BrokerDescription(
-        broker_id=at.broker_id,
-        host=at.host,
-        port=at.port,
-        rack=at.rack,
+        broker_id=broker.broker_id,
+        host=broker.host,
+        port=broker.port,
+        rack=broker.rack,
         fenced=state is not None and state.fenced,
         incarnation=state.incarnation if state is not None else 0,
         level=state.level if state is not None else 1,
-        endpoints={name: EndpointInfo(where.host, where.port) for name, where in endpoints.items()},
-        leads=counts.leads[at.broker_id],
-        replicas=counts.replicas[at.broker_id],
-        in_sync=counts.in_sync[at.broker_id],
-        voter=at.broker_id in voters or at.broker_id not in image.roster.added,
-        draining=at.broker_id in image.roster.draining,
+        endpoints={name: EndpointInfo(endpoint.host, endpoint.port) for name, endpoint in endpoints.items()},
+        leads=counts.leads[broker.broker_id],
+        replicas=counts.replicas[broker.broker_id],
+        in_sync=counts.in_sync[broker.broker_id],
+        voter=broker.broker_id in voters or broker.broker_id not in image.roster.added,
+        draining=broker.broker_id in image.roster.draining,
         disk_full=state is not None and state.disk_full,
         disk_stalled=state is not None and state.disk_stalled,
     )
 
 
-def raft_of(context: ClusterContext) -> RaftView:
+def raft_view_of(context: ClusterContext) -> RaftView:
     """Return the broker's view of Raft, also for a standalone broker."""
     return context.raft if context.raft is not None else SingleRaft(context.consensus)
 
 
 def describe_raft(context: ClusterContext, request: ServiceRequest[DescribeRaftRequest]) -> Reply[DescribeRaftResponse]:
     """Describe this broker's own Raft state. Raises `NotReady`."""
-    return Reply(raft_of(context).describe())
+    return Reply(raft_view_of(context).describe())
 
 
 async def describe_quorum(
     context: ClusterContext, request: ServiceRequest[DescribeQuorumRequest]
 ) -> Reply[DescribeQuorumResponse]:
     """Describe the quorum as the Raft leader sees it. Raises as `RaftView.quorum`."""
-    quorum = await raft_of(context).quorum()
+    quorum = await raft_view_of(context).quorum()
     quorum.time_ms = context.wall_ms()
     return Reply(quorum)
 
@@ -147,12 +147,12 @@ async def transfer_raft(
     context: ClusterContext, request: ServiceRequest[TransferRaftRequest]
 ) -> Reply[TransferRaftResponse]:
     """Transfer Raft leadership, and wait for the election. Raises as `RaftView.transfer`."""
-    message, raft = request.message, raft_of(context)
-    before = context.broker_id
+    message, raft = request.message, raft_view_of(context)
+    previous_leader = context.broker_id
     heir = raft.heir(message.target)
     if not message.validate_only:
         heir = await raft.transfer(message.target, message.timeout_ms / 1000)
-    return Reply(TransferRaftResponse(before, heir))
+    return Reply(TransferRaftResponse(previous_leader, heir))
 
 
 def describe_configs(

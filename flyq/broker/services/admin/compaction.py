@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from flyq.broker.groups.offsets_topic import name_of_id
 from flyq.broker.services.context import LogContext
 from flyq.broker.services.metadata import known_topic
-from flyq.broker.services.partition_errors import refusal
+from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, InternalTopic, InvalidConfig, InvalidRequest, NotReady
 from flyq.model.ids import PartitionId
@@ -34,7 +34,7 @@ from flyq.storage.compaction.cleaner import PassReport
 PAGE_PARTITIONS = 500
 """Partitions per page. Each takes about 500 bytes, and a few microseconds in a worker."""
 RUNNING, QUEUED, FAILED = "running", "queued", "failed"
-_TEXT = 1_000
+_MAX_ERROR_CHARACTERS = 1_000
 
 
 async def describe_compaction(
@@ -48,73 +48,77 @@ async def describe_compaction(
     """
     message = request.message
     image = context.image()
-    page: Position | None = None
+    next_page: Position | None = None
     if message.partitions is not None:
-        wanted = [PartitionId(ref.topic_id, ref.partition) for ref in message.partitions]
+        partition_ids = [PartitionId(ref.topic_id, ref.partition) for ref in message.partitions]
     else:
         entries = _select(image, message, context.broker_id)
         if message.compacted_only:
             entries = [entry for entry in entries if _is_compacted(context, entry[2])]
         after = _position(message.after)
         start = bisect_right(entries, after, key=lambda entry: entry[:2]) if after is not None else 0
-        some = entries[start : start + PAGE_PARTITIONS]
-        wanted = [partition_id for *_, partition_id in some]
-        if start + len(some) < len(entries):
-            page = [some[-1][0], some[-1][1]]
-    infos = await _describe(context, image, wanted)
+        page_entries = entries[start : start + PAGE_PARTITIONS]
+        partition_ids = [partition_id for *_, partition_id in page_entries]
+        if start + len(page_entries) < len(entries):
+            next_page = [page_entries[-1][0], page_entries[-1][1]]
+    infos = await _describe(context, image, partition_ids)
     limit = context.compactor.settings.bytes_per_second if context.compactor is not None else 0
-    return Reply(DescribeCompactionResponse(infos, page, limit))
+    return Reply(DescribeCompactionResponse(infos, next_page, limit))
 
 
-async def _describe(context: LogContext, image: MetadataImage, wanted: Sequence[PartitionId]) -> list[CompactionInfo]:
-    found = [_find(context, partition_id) for partition_id in wanted]
+async def _describe(
+    context: LogContext, image: MetadataImage, partition_ids: Sequence[PartitionId]
+) -> list[CompactionInfo]:
+    lookups = [_partition_or_error(context, partition_id) for partition_id in partition_ids]
     compactor = context.compactor
-    logs = [one for one in found if isinstance(one, Partition)]
-    looks = dict(zip(map(id, logs), await compactor.outlooks(logs), strict=True)) if compactor is not None else {}
+    logs = [partition for partition in lookups if isinstance(partition, Partition)]
+    backlog_by_log = (
+        dict(zip(map(id, logs), await compactor.outlooks(logs), strict=True)) if compactor is not None else {}
+    )
     infos = []
-    for partition_id, one in zip(wanted, found, strict=True):
-        seen = looks.get(id(one)) if isinstance(one, Partition) else one
+    for partition_id, partition in zip(partition_ids, lookups, strict=True):
+        backlog = backlog_by_log.get(id(partition)) if isinstance(partition, Partition) else partition
         info = CompactionInfo(
             topic_id=partition_id.topic_id,
             partition=partition_id.partition,
             topic=name_of_id(image, partition_id.topic_id) or "",
         )
-        if isinstance(one, Partition) and isinstance(seen, CompactionBacklog) and compactor is not None:
-            _fill(info, one, seen, compactor)
-        elif isinstance(seen, InternalTopic):
-            info.state, info.reason = NOT_COMPACTED, seen.message
+        if isinstance(partition, Partition) and isinstance(backlog, CompactionBacklog) and compactor is not None:
+            _fill_info(info, partition, backlog, compactor)
+        elif isinstance(backlog, InternalTopic):
+            info.state, info.reason = NOT_COMPACTED, backlog.message
         else:
-            error = seen if isinstance(seen, FlyqError) else NotReady()
-            for name, value in refusal(context, partition_id, error).items():
+            error = backlog if isinstance(backlog, FlyqError) else NotReady()
+            for name, value in partition_error_fields(context, partition_id, error).items():
                 setattr(info, name, value)
         infos.append(info)
     return infos
 
 
-def _find(context: LogContext, partition_id: PartitionId) -> Partition | FlyqError:
+def _partition_or_error(context: LogContext, partition_id: PartitionId) -> Partition | FlyqError:
     try:
-        found = context.partitions.local(partition_id)
+        partition = context.partitions.local(partition_id)
     except FlyqError as error:
         return error
-    if isinstance(found, Partition):
-        return found
-    return InternalTopic(f"topic {found.topic} is internal and is compacted automatically")
+    if isinstance(partition, Partition):
+        return partition
+    return InternalTopic(f"topic {partition.topic} is internal and is compacted automatically")
 
 
 def _is_compacted(context: LogContext, partition_id: PartitionId) -> bool:
-    found = _find(context, partition_id)
-    return found.config.compacts if isinstance(found, Partition) else not isinstance(found, InternalTopic)
+    partition = _partition_or_error(context, partition_id)
+    return partition.config.compacts if isinstance(partition, Partition) else not isinstance(partition, InternalTopic)
 
 
 def _select(
     image: MetadataImage, message: DescribeCompactionRequest, broker_id: int
 ) -> list[tuple[str, int, PartitionId]]:
     """Return (topic name, partition number, id) for each selected partition with a replica here, sorted."""
-    found = []
+    entries = []
     for name in image.topics if message.topics is None else sorted(set(message.topics)):
         topic = known_topic(image, name)
-        found += [(name, p.partition, p.id) for p in topic.partitions if broker_id in p.replicas]
-    return found
+        entries += [(name, p.partition, p.id) for p in topic.partitions if broker_id in p.replicas]
+    return entries
 
 
 def _position(after: Position | None) -> tuple[str, int] | None:
@@ -126,26 +130,26 @@ def _position(after: Position | None) -> tuple[str, int] | None:
     return name, number
 
 
-def _fill(info: CompactionInfo, partition: Partition, look: CompactionBacklog, compactor: Compactor) -> None:
+def _fill_info(info: CompactionInfo, partition: Partition, backlog: CompactionBacklog, compactor: Compactor) -> None:
     config, history = partition.config, compactor.history.of(partition.id)
-    info.state, info.reason = _state(partition, look, compactor, history)
+    info.state, info.reason = _state(partition, backlog, compactor, history)
     info.policy, info.strategy = config.cleanup_policy, config.compaction_strategy
-    info.size, info.clean_bytes, info.dirty_bytes = look.size, look.clean, look.dirty
-    info.cleanable_bytes, info.pass_bytes, info.pass_segments = look.cleanable, look.reach, look.segments
-    info.dirty_ratio, info.min_dirty_ratio = round(look.ratio, 4), config.min_cleanable_dirty_ratio
-    info.compacted_to, info.tombstones_due = look.compacted_to, look.tombstones_due
-    info.held = [HeldBack(*held) for held in look.held]
+    info.size, info.clean_bytes, info.dirty_bytes = backlog.size, backlog.clean, backlog.dirty
+    info.cleanable_bytes, info.pass_bytes, info.pass_segments = backlog.cleanable, backlog.reach, backlog.segments
+    info.dirty_ratio, info.min_dirty_ratio = round(backlog.ratio, 4), config.min_cleanable_dirty_ratio
+    info.compacted_to, info.tombstones_due = backlog.compacted_to, backlog.tombstones_due
+    info.held = [HeldBack(*held) for held in backlog.held]
     running = compactor.running
     if running is not None and running.partition_id == partition.id:
-        info.running = _pass(running.report, 0, compactor.seconds_since(running.began))
+        info.running = _pass_info(running.report, 0, compactor.seconds_since(running.began))
     if history.last is not None:
-        info.last = _pass(history.last.report, history.last.ended_ms, history.last.seconds)
+        info.last = _pass_info(history.last.report, history.last.ended_ms, history.last.seconds)
     info.attempts, info.passes, info.failures = history.ended, history.passes, history.failures
-    info.failure, info.failed_ms = history.failed[:_TEXT], history.failed_ms
+    info.failure, info.failed_ms = history.failed[:_MAX_ERROR_CHARACTERS], history.failed_ms
     info.reclaimed_bytes, info.reclaimed_records = history.reclaimed_bytes, history.reclaimed_records
 
 
-def _pass(report: PassReport, ended_ms: int, seconds: float) -> CompactionPass:
+def _pass_info(report: PassReport, ended_ms: int, seconds: float) -> CompactionPass:
     return CompactionPass(
         ended_ms=ended_ms,
         took_ms=round(seconds * 1000),
@@ -161,19 +165,21 @@ def _pass(report: PassReport, ended_ms: int, seconds: float) -> CompactionPass:
     )
 
 
-def _state(partition: Partition, look: CompactionBacklog, compactor: Compactor, history: LogHistory) -> tuple[str, str]:
+def _state(
+    partition: Partition, backlog: CompactionBacklog, compactor: Compactor, history: LogHistory
+) -> tuple[str, str]:
     """Return (state, reason). A running, queued or failed pass takes precedence over the log's backlog."""
     running, limit = compactor.running, compactor.settings.bytes_per_second
-    bound = f"bandwidth: compaction I/O is limited to {format_size(limit)} per second" if limit else ""
-    slow = bound if limit and compactor.bandwidth_is_used_up() else ""
+    limit_reason = f"bandwidth: compaction I/O is limited to {format_size(limit)} per second" if limit else ""
+    throttle_reason = limit_reason if limit and compactor.bandwidth_is_used_up() else ""
     if running is not None and running.partition_id == partition.id:
-        return RUNNING, slow or "a pass is in progress"
+        return RUNNING, throttle_reason or "a pass is in progress"
     if compactor.is_queued(partition.id):
-        return QUEUED, "one pass runs at a time" + (f"; {slow}" if slow else "")
+        return QUEUED, "one pass runs at a time" + (f"; {throttle_reason}" if throttle_reason else "")
     retry = compactor.retry_seconds(partition.id)
     if retry > 0 and partition.config.compacts:
-        return FAILED, f"{history.failed[:_TEXT]}; retrying in {retry:.0f} s"
-    return verdict(look, partition.config)
+        return FAILED, f"{history.failed[:_MAX_ERROR_CHARACTERS]}; retrying in {retry:.0f} s"
+    return verdict(backlog, partition.config)
 
 
 async def run_compaction(
@@ -185,38 +191,38 @@ async def run_compaction(
     """
     message = request.message
     results = []
-    found = [_find(context, PartitionId(ref.topic_id, ref.partition)) for ref in message.partitions]
+    lookups = [_partition_or_error(context, PartitionId(ref.topic_id, ref.partition)) for ref in message.partitions]
     compactor = context.compactor
-    logs = [one for one in found if isinstance(one, Partition)]
-    looks = iter(await compactor.outlooks(logs) if compactor is not None else [])
-    for ref, one in zip(message.partitions, found, strict=True):
+    logs = [partition for partition in lookups if isinstance(partition, Partition)]
+    backlogs_in_order = iter(await compactor.outlooks(logs) if compactor is not None else [])
+    for ref, partition in zip(message.partitions, lookups, strict=True):
         result = CompactionAccepted(topic_id=ref.topic_id, partition=ref.partition)
         try:
-            if not isinstance(one, Partition) or compactor is None:
-                raise one if isinstance(one, FlyqError) else NotReady()
-            _accept(result, one, next(looks), compactor, dry_run=message.validate_only)
+            if not isinstance(partition, Partition) or compactor is None:
+                raise partition if isinstance(partition, FlyqError) else NotReady()
+            _queue_pass(result, partition, next(backlogs_in_order), compactor, dry_run=message.validate_only)
         except FlyqError as error:
-            for name, value in refusal(context, PartitionId(ref.topic_id, ref.partition), error).items():
+            for name, value in partition_error_fields(context, PartitionId(ref.topic_id, ref.partition), error).items():
                 setattr(result, name, value)
         results.append(result)
     return Reply(RunCompactionResponse(results))
 
 
-def _accept(
+def _queue_pass(
     result: CompactionAccepted,
     partition: Partition,
-    look: CompactionBacklog | FlyqError,
+    backlog: CompactionBacklog | FlyqError,
     compactor: Compactor,
     *,
     dry_run: bool,
 ) -> None:
     """Fill in `result` and queue a compaction pass if one may run. Raises if the log cannot be compacted."""
-    if isinstance(look, FlyqError):
-        raise look
+    if isinstance(backlog, FlyqError):
+        raise backlog
     config = partition.config
     if not config.compacts:
         raise InvalidConfig(f"topic {partition.topic} is not compacted: its cleanup.policy is {config.cleanup_policy}")
-    result.state, result.reason = _state(partition, look, compactor, compactor.history.of(partition.id))
-    result.cleanable_bytes, result.pass_bytes, result.pass_segments = look.cleanable, look.reach, look.segments
-    if look.may_run:
+    result.state, result.reason = _state(partition, backlog, compactor, compactor.history.of(partition.id))
+    result.cleanable_bytes, result.pass_bytes, result.pass_segments = backlog.cleanable, backlog.reach, backlog.segments
+    if backlog.may_run:
         result.attempt = compactor.history.of(partition.id).ended + 1 if dry_run else compactor.run(partition)

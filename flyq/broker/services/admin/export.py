@@ -7,7 +7,7 @@ import asyncio
 import msgspec
 
 from flyq.broker.services.context import ClusterContext, LogContext
-from flyq.broker.services.partition_errors import explained
+from flyq.broker.services.partition_errors import client_partition_error
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.image.group_image import GroupState
 from flyq.metadata.image.image import MetadataImage, TopicState
@@ -39,7 +39,7 @@ def _page(context: ClusterContext, image: MetadataImage, page: int) -> tuple[byt
 
     Groups are paged by `__consumer_offsets` partition: a page's number is the first partition that it covers.
     """
-    metadata = b.ClusterMetadata(image.cluster_id) if page else _without_groups(context, image)
+    metadata = b.ClusterMetadata(image.cluster_id) if page else _metadata_without_groups(context, image)
     size = 0
     for partition in image.groups.partitions[page:] if image.groups else ():
         if size and size + partition.size > MAX_OFFSETS_PARTITION_BYTES:
@@ -49,7 +49,7 @@ def _page(context: ClusterContext, image: MetadataImage, page: int) -> tuple[byt
     return msgspec.json.encode(metadata), 0
 
 
-def _without_groups(context: ClusterContext, image: MetadataImage) -> b.ClusterMetadata:
+def _metadata_without_groups(context: ClusterContext, image: MetadataImage) -> b.ClusterMetadata:
     security = image.security
     return b.ClusterMetadata(
         image.cluster_id,
@@ -112,7 +112,7 @@ async def export_records(
     except OffsetOutOfRange:
         raise NotReady("the log start offset advanced during the read; retry") from None
     except FlyqError as error:
-        raise explained(context, partition_id, error) from None
+        raise client_partition_error(context, partition_id, error) from None
 
 
 async def _read(

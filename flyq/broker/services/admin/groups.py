@@ -44,29 +44,29 @@ from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import ResourceKind, resource_name
 
 PAGE_GROUPS = 1_000
-SHOWN_OFFSETS = 20_000
+MAX_OFFSETS_PER_RESPONSE = 20_000
 """Assigned partitions plus committed offsets per response. Once it is exceeded, the remaining groups are omitted."""
 
 
 def list_groups(
     context: ClusterContext,
-    sees: Callable[[Peer, ResourceKind, str], bool],
+    can_describe: Callable[[Peer, ResourceKind, str], bool],
     states: GroupStateCache,
     request: ServiceRequest[ListGroupsRequest],
 ) -> Reply[ListGroupsResponse]:
     """Return one page of groups from this broker's image, ordered by group id.
 
-    `sees` returns whether the client may describe a group.
+    `can_describe` returns whether the client may describe a group.
     """
     message = request.message
     image = context.image()
     if (groups := image.groups) is None:
         return Reply(ListGroupsResponse())
     ids = sorted(g for partition in groups.partitions for g in partition.groups if g > message.after)
-    visible = (g for g in ids if sees(request.peer, ResourceKind.GROUP, resource_name(g)))
-    seen = list(islice(visible, PAGE_GROUPS + 1))
-    page = [_listing(states, image, groups.partition_of(group_id), group_id) for group_id in seen[:PAGE_GROUPS]]
-    return Reply(ListGroupsResponse(page, len(seen) > PAGE_GROUPS))
+    visible = (g for g in ids if can_describe(request.peer, ResourceKind.GROUP, resource_name(g)))
+    group_ids = list(islice(visible, PAGE_GROUPS + 1))
+    page = [_listing(states, image, groups.partition_of(group_id), group_id) for group_id in group_ids[:PAGE_GROUPS]]
+    return Reply(ListGroupsResponse(page, len(group_ids) > PAGE_GROUPS))
 
 
 def _listing(
@@ -83,27 +83,27 @@ async def describe_groups(
 ) -> Reply[DescribeGroupsResponse]:
     """Describe groups after a Raft barrier, so that the response includes every acknowledged change.
 
-    Return a description or an error for each group, up to `SHOWN_OFFSETS`.
+    Return a description or an error for each group, up to `MAX_OFFSETS_PER_RESPONSE`.
     """
     message = request.message
     await context.consensus.barrier()
     image = context.image()
-    groups, left = image.groups, SHOWN_OFFSETS
-    found = []
+    groups, remaining = image.groups, MAX_OFFSETS_PER_RESPONSE
+    infos = []
     for group_id in message.groups:
         group = groups.group(group_id) if groups is not None else None
         if groups is None or group is None:
-            found.append(GroupInfo(group=group_id, **error_fields(_unknown(group_id))))
+            infos.append(GroupInfo(group=group_id, **error_fields(_unknown_group_error(group_id))))
             continue
         members = _members(image, group, message.protocol_data)
-        found.append(_described(image, groups.partition_of(group_id), group_id, members))
-        left -= len(group.offsets) + sum(len(member.assigned) for member in members)
-        if left < 0:
+        infos.append(_group_info(image, groups.partition_of(group_id), group_id, members))
+        remaining -= len(group.offsets) + sum(len(member.assigned) for member in members)
+        if remaining < 0:
             break
-    return Reply(DescribeGroupsResponse(found))
+    return Reply(DescribeGroupsResponse(infos))
 
 
-def _unknown(group_id: bytes) -> UnknownGroup:
+def _unknown_group_error(group_id: bytes) -> UnknownGroup:
     return UnknownGroup(f"there is no group {group_text(group_id):.300}")
 
 
@@ -143,7 +143,7 @@ def _member(image: MetadataImage, classic: Generation | None, member: MemberStat
     return info
 
 
-def _described(
+def _group_info(
     image: MetadataImage, partition: OffsetsPartition, group_id: bytes, members: list[MemberInfo]
 ) -> GroupInfo:
     group = partition.groups[group_id]
@@ -176,7 +176,7 @@ class GroupAdminHandlers:
         for group_id in message.groups:
             command = DeleteGroup(groups.partition_of(group_id).leader_epoch, group_id, self._context.wall_ms())
             try:
-                await _do(self._proposer, command, deadline, message.dry_run)
+                await _propose_or_dry_run(self._proposer, command, deadline, message.dry_run)
             except FlyqError as error:
                 results.append(GroupResult(group=group_id, **error_fields(error)))
             else:
@@ -196,7 +196,7 @@ class GroupAdminHandlers:
         ]
         command = ResetOffsets(partition.leader_epoch, message.group, resets, self._context.wall_ms())
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
-        await _do(self._proposer, command, deadline, message.dry_run)
+        await _propose_or_dry_run(self._proposer, command, deadline, message.dry_run)
         return Reply(GroupResult(group=message.group))
 
     async def alter(self, request: ServiceRequest[AlterGroupRequest]) -> Reply[GroupResult]:
@@ -215,9 +215,11 @@ class GroupAdminHandlers:
         command = SetGroup(partition.leader_epoch, message.group, values, list(message.remove_configs))
         dry_run = isinstance(message, AlterGroupConfigsRequest) and message.validate_only
         if image.feature_level >= UNUSED_GROUPS_LEVEL:
-            await _do(self._proposer, replace(command, time_ms=self._context.wall_ms()), deadline, dry_run)
+            await _propose_or_dry_run(
+                self._proposer, replace(command, time_ms=self._context.wall_ms()), deadline, dry_run
+            )
         elif message.group in partition.groups:
-            await _do(self._proposer, command, deadline, dry_run)
+            await _propose_or_dry_run(self._proposer, command, deadline, dry_run)
         elif values:
             await self._create(replace(command, time_ms=self._context.wall_ms()), deadline, dry_run)
         return Reply(GroupResult(group=message.group))
@@ -225,19 +227,20 @@ class GroupAdminHandlers:
     async def _create(self, command: SetGroup, deadline: float, dry_run: bool) -> None:
         """Create the group. The feature level is raised only after the command has been validated."""
         brokers = self._context.image().brokers
-        if older := sorted(number for number, broker in brokers.items() if broker.level < UNUSED_GROUPS_LEVEL):
+        outdated = sorted(broker_id for broker_id, broker in brokers.items() if broker.level < UNUSED_GROUPS_LEVEL)
+        if outdated:
             raise UnknownGroup(
-                f"{_unknown(command.group).message}; start one of its consumers first, or upgrade these brokers: "
-                f"{', '.join(map(str, older))}"
+                f"{_unknown_group_error(command.group).message}; start one of its consumers first, "
+                f"or upgrade these brokers: {', '.join(map(str, outdated))}"
             )
-        self._proposer.try_out(command, after=SetFeatureLevel(UNUSED_GROUPS_LEVEL))
+        self._proposer.validate(command, after=SetFeatureLevel(UNUSED_GROUPS_LEVEL))
         if not dry_run:
             await self._proposer.raise_level(UNUSED_GROUPS_LEVEL, deadline)
             await self._proposer.propose(command, deadline=deadline)
 
 
-async def _do(proposer: Proposer, command: Command, deadline: float, dry_run: bool) -> None:
+async def _propose_or_dry_run(proposer: Proposer, command: Command, deadline: float, dry_run: bool) -> None:
     if dry_run:
-        proposer.try_out(command)
+        proposer.validate(command)
     else:
         await proposer.propose(command, deadline=deadline)

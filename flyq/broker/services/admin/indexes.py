@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from flyq.broker.services.context import LogContext, ServedPartition
-from flyq.broker.services.lookup import indexed_field, need_secondary
-from flyq.broker.services.partition_errors import refusal
+from flyq.broker.services.lookup import indexed_field, require_secondary_indexes
+from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import index_fields
@@ -26,16 +26,16 @@ def describe_indexes(
 ) -> Reply[i.DescribeIndexesResponse]:
     """Describe indexes from in-memory state, without disk I/O. See `DescribeIndexesResponse`."""
     message = request.message
-    now_ms, left = context.wall_ms(), i.MAX_GAPS_OF_ALL
-    found: list[i.IndexInfo] = []
+    now_ms, remaining_gaps = context.wall_ms(), i.MAX_GAPS_OF_ALL
+    infos: list[i.IndexInfo] = []
     for ref in message.partitions:
         for index in _describe(context, ref, now_ms):
-            del index.gaps[left:]
-            left -= len(index.gaps)
-            found.append(index)
-        if len(found) >= i.MAX_INDEXES:
+            del index.gaps[remaining_gaps:]
+            remaining_gaps -= len(index.gaps)
+            infos.append(index)
+        if len(infos) >= i.MAX_INDEXES:
             break
-    return Reply(i.DescribeIndexesResponse(found))
+    return Reply(i.DescribeIndexesResponse(infos))
 
 
 def _describe(context: LogContext, ref: PartitionRef, now_ms: int) -> list[i.IndexInfo]:
@@ -43,12 +43,12 @@ def _describe(context: LogContext, ref: PartitionRef, now_ms: int) -> list[i.Ind
         partition = context.partitions.local(PartitionId(ref.topic_id, ref.partition))
     except FlyqError as error:
         context.metrics.item_error("describe_indexes", error.code)
-        fields = refusal(context, PartitionId(ref.topic_id, ref.partition), error)
+        fields = partition_error_fields(context, PartitionId(ref.topic_id, ref.partition), error)
         return [i.IndexInfo(topic_id=ref.topic_id, partition=ref.partition, **fields)]
-    found, secondary = [index_info(partition, now_ms)], context.secondary
+    infos, secondary = [index_info(partition, now_ms)], context.secondary
     if secondary is not None and partition.config.index_secondary:
-        found += [secondary_info(found[0], field) for field in secondary.describe(partition.id)]
-    return found
+        infos += [secondary_info(infos[0], field) for field in secondary.describe(partition.id)]
+    return infos
 
 
 def index_info(partition: ServedPartition, now_ms: int) -> i.IndexInfo:
@@ -106,8 +106,8 @@ def secondary_info(log: i.IndexInfo, field: FieldDescription) -> i.IndexInfo:
     )
 
 
-def _gaps(found: Sequence[log_types.IndexGap]) -> list[i.IndexGap]:
-    return [i.IndexGap(gap.base_offset, gap.next_offset, gap.size, gap.reason[:1000]) for gap in found]
+def _gaps(gaps: Sequence[log_types.IndexGap]) -> list[i.IndexGap]:
+    return [i.IndexGap(gap.base_offset, gap.next_offset, gap.size, gap.reason[:1000]) for gap in gaps]
 
 
 async def verify_indexes(
@@ -120,11 +120,11 @@ async def verify_indexes(
     message = request.message
     partition = context.partitions.local(PartitionId(message.topic_id, message.partition))
     if message.kind == i.OFFSETS_AND_TIMES:
-        faults, following = await partition.verify_indexes(message.offset, message.max_bytes)
+        faults, next_offset = await partition.verify_indexes(message.offset, message.max_bytes)
     else:
-        field, secondary = indexed_field(partition, message.kind), need_secondary(context)
-        faults, following = await secondary.verify(partition.id, field, message.offset)
-    return Reply(i.VerifyIndexesResponse(_gaps(faults[: i.MAX_GAPS]), following))
+        field, secondary = indexed_field(partition, message.kind), require_secondary_indexes(context)
+        faults, next_offset = await secondary.verify(partition.id, field, message.offset)
+    return Reply(i.VerifyIndexesResponse(_gaps(faults[: i.MAX_GAPS]), next_offset))
 
 
 def rebuild_indexes(
@@ -139,15 +139,15 @@ def _rebuild(context: LogContext, ref: PartitionRef, kinds: Sequence[str]) -> i.
     result = i.RebuildResult(topic_id=ref.topic_id, partition=ref.partition)
     try:
         partition = context.partitions.local(PartitionId(ref.topic_id, ref.partition))
-        chosen = [indexed_field(partition, kind).text for kind in kinds if kind != i.OFFSETS_AND_TIMES]
+        field_names = [indexed_field(partition, kind).text for kind in kinds if kind != i.OFFSETS_AND_TIMES]
         if not kinds:
-            chosen = [field.text for field in index_fields(partition.config.index_secondary)]
+            field_names = [field.text for field in index_fields(partition.config.index_secondary)]
         if not kinds or i.OFFSETS_AND_TIMES in kinds:
             result.segments = partition.rebuild_indexes()
-        if chosen:
-            result.secondary = need_secondary(context).rebuild(partition.id, chosen)
+        if field_names:
+            result.secondary = require_secondary_indexes(context).rebuild(partition.id, field_names)
     except FlyqError as error:
         context.metrics.item_error("rebuild_indexes", error.code)
-        fields = refusal(context, PartitionId(ref.topic_id, ref.partition), error)
+        fields = partition_error_fields(context, PartitionId(ref.topic_id, ref.partition), error)
         return i.RebuildResult(topic_id=ref.topic_id, partition=ref.partition, **fields)
     return result

@@ -11,7 +11,7 @@ from typing import Any
 from flyq.broker.groups.offsets_topic import name_of_id
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.metadata import known_topic
-from flyq.broker.services.partition_errors import refusal
+from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, InternalTopic, InvalidRequest, RequestTimedOut
 from flyq.model.ids import PartitionId
@@ -29,7 +29,7 @@ from flyq.storage.segment.details import SegmentDetails
 PAGE_PARTITIONS = 500
 """Partitions plus segments per page, at about 200 bytes each."""
 
-_SEGMENTS_AT_ONCE = 4_000
+_MAX_SEGMENTS_PER_RESPONSE = 4_000
 _DETAILS_SECONDS = 2.0
 """The time that one request may spend counting the records of compacted segments."""
 
@@ -44,56 +44,58 @@ def describe_logs(
     An unknown topic name fails the whole request, because it has no partition result to carry the error.
     """
     message = request.message
-    found = _described(context, message)
-    return _with_details(context, found) if message.details and message.segments else Reply(found)
+    response = _describe_from_memory(context, message)
+    return _with_details(context, response) if message.details and message.segments else Reply(response)
 
 
-async def _with_details(context: LogContext, found: DescribeLogsResponse) -> Reply[DescribeLogsResponse]:
+async def _with_details(context: LogContext, response: DescribeLogsResponse) -> Reply[DescribeLogsResponse]:
     """Add segment details, skipping partitions that have become unavailable."""
     loop = asyncio.get_running_loop()
-    until = loop.time() + _DETAILS_SECONDS
-    for info in found.partitions:
+    deadline = loop.time() + _DETAILS_SECONDS
+    for info in response.partitions:
         if not info.segments:
             continue
         with contextlib.suppress(FlyqError):
             partition = context.partitions.local(PartitionId(info.topic_id, info.partition))
-            details = await partition.segment_details(until - loop.time())
+            details = await partition.segment_details(deadline - loop.time())
             for segment in info.segments:
                 for name, value in details.get(segment.base_offset, SegmentDetails())._asdict().items():
                     setattr(segment, name, value)
-    return Reply(found)
+    return Reply(response)
 
 
-def _described(context: LogContext, message: DescribeLogsRequest) -> DescribeLogsResponse:
+def _describe_from_memory(context: LogContext, message: DescribeLogsRequest) -> DescribeLogsResponse:
     image = context.image()
     if message.partitions is not None:
         return DescribeLogsResponse(_describe_named(context, image, message.partitions, message.segments))
-    wanted = _select(image, message)
+    entries = _select(image, message)
     after = _position(message.after)
-    start = bisect_right(wanted, after, key=lambda entry: entry[:2]) if after is not None else 0
-    found: list[LogInfo] = []
+    start = bisect_right(entries, after, key=lambda entry: entry[:2]) if after is not None else 0
+    infos: list[LogInfo] = []
     cost = 0
-    for name, partition, topic_id in wanted[start:]:
+    for name, partition, topic_id in entries[start:]:
         if cost >= PAGE_PARTITIONS:
-            last = found[-1]
-            return DescribeLogsResponse(found, [last.topic, last.partition], context.health())
+            last = infos[-1]
+            return DescribeLogsResponse(infos, [last.topic, last.partition], context.health())
         info = _describe(context, name, PartitionId(topic_id, partition), message.segments)
-        found.append(info)
+        infos.append(info)
         cost += 1 + len(info.segments)
-    return DescribeLogsResponse(found, health=context.health())
+    return DescribeLogsResponse(infos, health=context.health())
 
 
 def _describe_named(
     context: LogContext, image: MetadataImage, refs: list[PartitionRef], segments: bool
 ) -> list[LogInfo]:
     """Describe the named partitions in order. There is no paging, so segments are omitted beyond a limit."""
-    found: list[LogInfo] = []
-    left = _SEGMENTS_AT_ONCE
+    infos: list[LogInfo] = []
+    remaining_segments = _MAX_SEGMENTS_PER_RESPONSE
     for ref in refs:
         name = name_of_id(image, ref.topic_id) or ""
-        found.append(_describe(context, name, PartitionId(ref.topic_id, ref.partition), segments and left > 0))
-        left -= len(found[-1].segments)
-    return found
+        infos.append(
+            _describe(context, name, PartitionId(ref.topic_id, ref.partition), segments and remaining_segments > 0)
+        )
+        remaining_segments -= len(infos[-1].segments)
+    return infos
 
 
 def _describe(context: LogContext, topic: str, partition_id: PartitionId, segments: bool) -> LogInfo:
@@ -107,14 +109,14 @@ def _describe(context: LogContext, topic: str, partition_id: PartitionId, segmen
             partition=partition_id.partition,
             topic=topic,
             health=error.message[:1000],
-            **refusal(context, partition_id, error),
+            **partition_error_fields(context, partition_id, error),
         )
 
 
 def log_info(partition: ServedPartition, segments: bool) -> LogInfo:
     """Describe a partition's log as a protocol message."""
     log = partition.describe()
-    found = LogInfo(
+    info = LogInfo(
         topic_id=partition.id.topic_id,
         partition=partition.id.partition,
         topic=partition.topic,
@@ -136,7 +138,7 @@ def log_info(partition: ServedPartition, segments: bool) -> LogInfo:
         compacted_to=log.compacted_to,
     )
     if segments:
-        found.segments = [
+        info.segments = [
             SegmentInfo(
                 base_offset=s.base_offset,
                 next_offset=s.next_offset,
@@ -150,17 +152,17 @@ def log_info(partition: ServedPartition, segments: bool) -> LogInfo:
             )
             for s in log.segments
         ]
-    return found
+    return info
 
 
 def _select(image: MetadataImage, message: DescribeLogsRequest) -> list[tuple[str, int, int]]:
     """Return (topic name, partition number, topic id) for each selected partition, sorted."""
     names = image.topics if message.topics is None else sorted(set(message.topics))
-    found = []
+    entries = []
     for name in names:
         topic = known_topic(image, name)
-        found.extend([(name, p.partition, topic.topic_id) for p in topic.partitions])
-    return found
+        entries.extend([(name, p.partition, topic.topic_id) for p in topic.partitions])
+    return entries
 
 
 def _position(after: list[Any] | None) -> tuple[str, int] | None:
@@ -180,16 +182,16 @@ async def delete_records(
     """
     message = request.message
     deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
-    results = [await _delete(context, wanted, deadline) for wanted in message.partitions]
+    results = [await _delete(context, deletion, deadline) for deletion in message.partitions]
     return Reply(DeleteRecordsResponse(results))
 
 
-async def _delete(context: LogContext, wanted: DeleteRecordsPartition, deadline: float) -> DeleteRecordsResult:
+async def _delete(context: LogContext, deletion: DeleteRecordsPartition, deadline: float) -> DeleteRecordsResult:
     try:
-        partition: ServedPartition = context.partitions.get(PartitionId(wanted.topic_id, wanted.partition))
+        partition: ServedPartition = context.partitions.get(PartitionId(deletion.topic_id, deletion.partition))
         if is_internal(partition.topic):
             raise InternalTopic(f"topic {partition.topic} is internal; its records cannot be deleted")
-        before = partition.high_watermark if wanted.before_offset < 0 else wanted.before_offset
+        before = partition.high_watermark if deletion.before_offset < 0 else deletion.before_offset
         try:
             async with asyncio.timeout_at(deadline):
                 start = await partition.delete_records(before)
@@ -197,6 +199,6 @@ async def _delete(context: LogContext, wanted: DeleteRecordsPartition, deadline:
             raise RequestTimedOut("the deletion timed out and may take effect; check the log start offset") from None
     except FlyqError as error:
         context.metrics.item_error("delete_records", error.code)
-        fields = refusal(context, PartitionId(wanted.topic_id, wanted.partition), error)
-        return DeleteRecordsResult(topic_id=wanted.topic_id, partition=wanted.partition, **fields)
-    return DeleteRecordsResult(topic_id=wanted.topic_id, partition=wanted.partition, log_start_offset=start)
+        fields = partition_error_fields(context, PartitionId(deletion.topic_id, deletion.partition), error)
+        return DeleteRecordsResult(topic_id=deletion.topic_id, partition=deletion.partition, **fields)
+    return DeleteRecordsResult(topic_id=deletion.topic_id, partition=deletion.partition, log_start_offset=start)

@@ -31,7 +31,7 @@ PAGE_PARTITIONS = 1_000
 """Partitions returned per page, at about 400 bytes each."""
 PAGE_LOOKED_AT = 5_000
 """Partitions examined per page, which limits a request to about 10 ms on the event loop."""
-_REASON_CHARACTERS = 1_000
+_MAX_REASON_CHARACTERS = 1_000
 
 
 def describe_partitions(
@@ -43,31 +43,31 @@ def describe_partitions(
     """
     message = request.message
     image = context.image()
-    found: list[PartitionDescription] = []
-    page: Position | None = None
-    for looked_at, (topic, state) in enumerate(select_partitions(image, message.topics, message.after), start=1):
+    descriptions: list[PartitionDescription] = []
+    next_page: Position | None = None
+    for examined, (topic, state) in enumerate(select_partitions(image, message.topics, message.after), start=1):
         if not message.led_only or state.leader == context.broker_id:
             description = _describe(context, image, topic, state, message.unhealthy_only)
             if description is not None:
-                found.append(description)
-        if len(found) >= PAGE_PARTITIONS or looked_at >= PAGE_LOOKED_AT:
-            page = [topic.name, state.partition]
+                descriptions.append(description)
+        if len(descriptions) >= PAGE_PARTITIONS or examined >= PAGE_LOOKED_AT:
+            next_page = [topic.name, state.partition]
             break
-    return Reply(DescribePartitionsResponse(image.index, found, page))
+    return Reply(DescribePartitionsResponse(image.index, descriptions, next_page))
 
 
 def _describe(
     context: LogContext, image: MetadataImage, topic: TopicState, state: PartitionState, unhealthy_only: bool
 ) -> PartitionDescription | None:
     """Describe a partition, or return None if it is healthy and `unhealthy_only` is set."""
-    high = end = -1
+    watermark = end = -1
     offline = ""
     lags: Lags = {}
     if state.leader == context.broker_id:
         lags = context.follower_lag(state.id)
         try:
             partition = context.partitions.get(state.id)
-            high, end = partition.high_watermark, partition.log_end_offset
+            watermark, end = partition.high_watermark, partition.log_end_offset
         except FlyqError:  # only an offline log is a problem, not a leader that is still starting
             reason = context.partitions.offline.get(state.id)
             offline = reason.message if reason is not None else ""
@@ -90,10 +90,10 @@ def _describe(
         min_insync=min_insync,
         recovery_epoch=state.recovery_epoch,
         data_loss_possible=state.data_loss_possible,
-        high_watermark=high,
+        high_watermark=watermark,
         log_end_offset=end,
         followers=[_follower(image, state, b, lags) for b in state.replicas if b != state.leader],
-        problems=[Problem(kind, reason[:_REASON_CHARACTERS]) for kind, reason in problems],
+        problems=[Problem(kind, reason[:_MAX_REASON_CHARACTERS]) for kind, reason in problems],
         adding=list(state.adding),
         removing=list(state.removing),
     )
@@ -114,8 +114,8 @@ def select_partitions(
     """Yield the partitions that follow `after`. The position is a name, so it stays valid if its topic is deleted."""
     names = list(image.topics) if topics is None else sorted(set(topics))
     name, number = _position(after)
-    for at in range(max(0, bisect_right(names, name) - 1), len(names)):
-        topic = known_topic(image, names[at])
+    for index in range(max(0, bisect_right(names, name) - 1), len(names)):
+        topic = known_topic(image, names[index])
         for state in topic.partitions[number + 1 if topic.name == name else 0 :]:
             if topic.name >= name:
                 yield topic, state

@@ -34,7 +34,7 @@ class ReassignmentHandlers:
         targets = [PartitionTarget(p.topic_id, p.partition, p.replicas, p.expected) for p in message.partitions]
         command = ReassignPartitions(targets, message.throttle, self._context.wall_ms())
         # Raising the feature level prevents a downgrade, so it is raised only if the request changes something.
-        result = self._proposer.try_out(command, after=SetFeatureLevel(max(image.feature_level, REASSIGNMENT_LEVEL)))
+        result = self._proposer.validate(command, after=SetFeatureLevel(max(image.feature_level, REASSIGNMENT_LEVEL)))
         _check_disks(image, targets)
         if any(result["changed"]) and not message.validate_only:
             await self._proposer.raise_level(REASSIGNMENT_LEVEL, deadline)
@@ -50,11 +50,13 @@ class ReassignmentHandlers:
         selected = select_partitions(image, message.topics, message.after)
         for count, (topic, state) in enumerate(selected, start=1):
             if state.reassignment is not None or message.all_partitions:
-                found = r.Assignment(topic.name, *state.id, list(state.original), list(state.target), list(state.isr))
+                assignment = r.Assignment(
+                    topic.name, *state.id, list(state.original), list(state.target), list(state.isr)
+                )
                 if state.reassignment is not None:
-                    found.throttle = state.reassignment.throttle or _kafka_throttle(image, state)
-                    found.started_ms = state.reassignment.started_ms
-                response.partitions.append(found)
+                    assignment.throttle = state.reassignment.throttle or _kafka_throttle(image, state)
+                    assignment.started_ms = state.reassignment.started_ms
+                response.partitions.append(assignment)
             if count >= PAGE_LOOKED_AT:
                 response.next_page = [topic.name, state.partition]
                 break

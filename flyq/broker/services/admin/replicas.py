@@ -24,9 +24,9 @@ class ReplicaHandlers:
 
     async def check(self, request: ServiceRequest[kc.CheckReplicasRequest]) -> Reply[kc.CheckReplicasResponse]:
         results = []
-        for wanted in request.message.partitions:
+        for ref in request.message.partitions:
             try:
-                self._replica(wanted)
+                self._replica(ref)
                 results.append(Result())
             except FlyqError as error:
                 results.append(Result(**error_fields(error)))
@@ -37,11 +37,11 @@ class ReplicaHandlers:
         self, request: ServiceRequest[kc.DescribeProducersRequest]
     ) -> Reply[kc.DescribeProducersResponse]:
         results, total = [], 0
-        for wanted in request.message.partitions:
+        for ref in request.message.partitions:
             try:
-                log = self._replica(wanted).log
+                log = self._replica(ref).log
                 if total + len(log.producers) > MAX_DESCRIBED_PRODUCERS:
-                    raise InvalidRequest(f"more than {MAX_DESCRIBED_PRODUCERS} producers; ask for fewer partitions")
+                    raise InvalidRequest(f"more than {MAX_DESCRIBED_PRODUCERS} producers; request fewer partitions")
                 total += len(log.producers)
                 results.append(kc.ReplicaProducers(producers=log.active_producers()))
             except FlyqError as error:
@@ -49,8 +49,8 @@ class ReplicaHandlers:
             await asyncio.sleep(0)
         return Reply(kc.DescribeProducersResponse(results))
 
-    def _replica(self, wanted: kc.NamedPartition) -> ServedPartition:
-        topic = topic_named(self._context.image(), wanted.topic)
+    def _replica(self, ref: kc.NamedPartition) -> ServedPartition:
+        topic = topic_named(self._context.image(), ref.topic)
         if topic is None:
-            raise UnknownTopic(f"there is no topic {wanted.topic[:300]!r}")
-        return self._context.partitions.local(PartitionId(topic.topic_id, wanted.partition))
+            raise UnknownTopic(f"there is no topic {ref.topic[:300]!r}")
+        return self._context.partitions.local(PartitionId(topic.topic_id, ref.partition))

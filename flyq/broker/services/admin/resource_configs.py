@@ -69,7 +69,7 @@ def _throttles(context: ClusterContext, broker_id: int) -> dict[str, ConfigValue
     return {key: ConfigValue(value, name) for name, layer in layers.items() for key, value in layer.items()}
 
 
-def _effective(context: ClusterContext, own: Mapping[str, str]) -> dict[str, ConfigValue]:
-    found = describe_config(broker=context.topic_defaults, cluster=context.image().configs, topic=own)
-    found |= {key: (value, "topic") for key, value in own.items() if key in KAFKA_ONLY_KEYS}
-    return {key: ConfigValue(*config) for key, config in found.items()}
+def _effective(context: ClusterContext, topic_configs: Mapping[str, str]) -> dict[str, ConfigValue]:
+    configs = describe_config(broker=context.topic_defaults, cluster=context.image().configs, topic=topic_configs)
+    configs |= {key: (value, "topic") for key, value in topic_configs.items() if key in KAFKA_ONLY_KEYS}
+    return {key: ConfigValue(*config) for key, config in configs.items()}

@@ -9,7 +9,7 @@ from msgspec.structs import asdict
 
 from flyq.broker.services.admin.topics import TopicController
 from flyq.broker.services.context import Batches, ClusterContext, LogContext
-from flyq.broker.services.partition_errors import explained
+from flyq.broker.services.partition_errors import client_partition_error
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.commands.commands import AlterTopicConfigs, SetFeatureLevel
 from flyq.model.errors import FlyqError, InvalidBatch, InvalidRequest, NotReady, RequestTimedOut
@@ -53,7 +53,7 @@ class RestoreHandlers:
         existing = image.topic(message.topic.name)
         if existing is not None and existing.configs.get(RESTORED_FROM) == message.backup_id:
             return existing.topic_id
-        self._proposer.try_out(SetFeatureLevel(max(RESTORE_LEVEL, image.feature_level)))
+        self._proposer.validate(SetFeatureLevel(max(RESTORE_LEVEL, image.feature_level)))
         topic = KafkaNewTopic(**asdict(message.topic))  # this type accepts the Kafka-only settings in a backup
         if message.validate_only:
             return (await self._topics.create(topic, deadline, dry_run=True)).topic_id
@@ -72,7 +72,7 @@ class RestoreHandlers:
         except TimeoutError:
             raise RequestTimedOut("the restored records were not replicated in time") from None
         except FlyqError as error:
-            raise explained(self._logs, partition_id, error) from None
+            raise client_partition_error(self._logs, partition_id, error) from None
         return Reply(b.RestoreRecordsResponse(next_offset=end))
 
     async def _append(
@@ -100,14 +100,14 @@ class RestoreHandlers:
 def _prepare(data: memoryview) -> Batches:
     """Verify the batches and clear their producer ids, which this cluster will assign to other producers."""
     batches: Batches = []
-    at = 0
-    while at < len(data):
-        header = check_batch(data, at, len(data) - at)
+    position = 0
+    while position < len(data):
+        header = check_batch(data, position, len(data) - position)
         if batches and header.base_offset != batches[-1][1].next_offset:
             raise InvalidBatch(f"the batch at offset {header.base_offset} does not follow the previous one")
         if header.producer_id != NO_PRODUCER:
-            stamp_producer(data[at : at + header.size], NO_PRODUCER, -1, -1)
-            header = parse_header(data, at)
-        batches.append((at, header))
-        at += header.size
+            stamp_producer(data[position : position + header.size], NO_PRODUCER, -1, -1)
+            header = parse_header(data, position)
+        batches.append((position, header))
+        position += header.size
     return batches

@@ -58,10 +58,10 @@ from flyq.security.authz.authorizer import check_acl_operation, decide
 from flyq.security.authz.permissions import KAFKA_ACL_OPERATIONS
 from flyq.security.quotas import RATES
 
-PAGE = 1_000
+PAGE_SIZE = 1_000
 """Users, tokens, ACLs or quotas per response. Each takes at most a kilobyte."""
 
-Sees: TypeAlias = Callable[[Peer, ResourceKind, str], bool]
+CanDescribe: TypeAlias = Callable[[Peer, ResourceKind, str], bool]
 """Returns whether the client may describe a resource."""
 T = TypeVar("T")
 S = TypeVar("S", Scram, ScramSha512)
@@ -70,10 +70,10 @@ S = TypeVar("S", Scram, ScramSha512)
 class SecurityHandlers:
     """One method per operation. Describe operations read this broker's current image, without a Raft barrier."""
 
-    def __init__(self, context: ClusterContext, sees: Sees) -> None:
+    def __init__(self, context: ClusterContext, can_describe: CanDescribe) -> None:
         self._controller = SecurityController(context)
         self._metrics = context.metrics
-        self._sees = sees
+        self._can_describe = can_describe
 
     def describe_users(self, request: ServiceRequest[s.DescribeUsersRequest]) -> Reply[s.DescribeUsersResponse]:
         """Return one page of the users that the client may describe."""
@@ -82,7 +82,9 @@ class SecurityHandlers:
         counts: dict[str, int] = {}
         for token in view.tokens.values():
             counts[token.principal] = counts.get(token.principal, 0) + 1
-        page, following = _page(view.users, after, lambda user: self._sees(request.peer, ResourceKind.USER, user.name))
+        page, next_page = _page(
+            view.users, after, lambda user: self._can_describe(request.peer, ResourceKind.USER, user.name)
+        )
         users = [
             s.UserInfo(
                 user.name,
@@ -92,26 +94,27 @@ class SecurityHandlers:
             )
             for user in page
         ]
-        return Reply(s.DescribeUsersResponse(users, following))
+        return Reply(s.DescribeUsersResponse(users, next_page))
 
     async def alter_users(self, request: ServiceRequest[s.AlterUsersRequest]) -> Reply[s.AlterUsersResponse]:
         """Apply the changes in order, with one result each."""
         message = request.message
         change = partial(self._controller.change_user, dry_run=message.validate_only)
-        errors = await self._each("alter_users", message.users, change, message.timeout_ms)
+        errors = await self._apply_each("alter_users", message.users, change, message.timeout_ms)
         results = [
-            s.UserResult(name=wanted.name, **_fields(error))
-            for wanted, error in zip(message.users, errors, strict=True)
+            s.UserResult(name=item.name, **_fields(error)) for item, error in zip(message.users, errors, strict=True)
         ]
         return Reply(s.AlterUsersResponse(results))
 
     def describe_tokens(self, request: ServiceRequest[s.DescribeTokensRequest]) -> Reply[s.DescribeTokensResponse]:
         """Return one page of tokens, of the users that the client may describe."""
         after = request.message.after
-        page, following = _page(
+        page, next_page = _page(
             self._controller.view.tokens,
             after,
-            lambda token: self._sees(request.peer, ResourceKind.USER, token.principal.removeprefix(USER_PREFIX)),
+            lambda token: self._can_describe(
+                request.peer, ResourceKind.USER, token.principal.removeprefix(USER_PREFIX)
+            ),
         )
         tokens = [
             s.TokenInfo(
@@ -124,16 +127,16 @@ class SecurityHandlers:
             )
             for token in page
         ]
-        return Reply(s.DescribeTokensResponse(tokens, following))
+        return Reply(s.DescribeTokensResponse(tokens, next_page))
 
     async def alter_tokens(self, request: ServiceRequest[s.AlterTokensRequest]) -> Reply[s.AlterTokensResponse]:
         """Apply the changes in order, with one result each."""
         message = request.message
         change = partial(self._controller.change_token, dry_run=message.validate_only)
-        errors = await self._each("alter_tokens", message.tokens, change, message.timeout_ms)
+        errors = await self._apply_each("alter_tokens", message.tokens, change, message.timeout_ms)
         results = [
-            s.TokenResult(token_id=wanted.token_id, **_fields(error))
-            for wanted, error in zip(message.tokens, errors, strict=True)
+            s.TokenResult(token_id=item.token_id, **_fields(error))
+            for item, error in zip(message.tokens, errors, strict=True)
         ]
         return Reply(s.AlterTokensResponse(results))
 
@@ -143,8 +146,8 @@ class SecurityHandlers:
         message = request.message
         acls = [acl for acl in view.acls if message.extended or not acl.is_extended]
         start = 0 if message.after is None else bisect_right(acls, _acl(message.after))
-        page = acls[start : start + PAGE]
-        return Reply(s.DescribeAclsResponse(view.enabled, [_info(acl) for acl in page], start + PAGE < len(acls)))
+        page = acls[start : start + PAGE_SIZE]
+        return Reply(s.DescribeAclsResponse(view.enabled, [_info(acl) for acl in page], start + PAGE_SIZE < len(acls)))
 
     async def alter_acls(self, request: ServiceRequest[s.AlterAclsRequest]) -> Reply[s.AlterAclsResponse]:
         """Raises as `SecurityController.change_acls`."""
@@ -154,28 +157,28 @@ class SecurityHandlers:
 
     def check_access(self, request: ServiceRequest[s.CheckAccessRequest]) -> Reply[s.CheckAccessResponse]:
         """Evaluate the current ACLs for a principal, whose user need not exist yet. Raises `InvalidName`."""
-        asked = request.message
-        principal = check_principal(asked.principal, every=True)
+        message = request.message
+        principal = check_principal(message.principal, every=True)
         view = self._controller.view
-        found = decide(view, principal, asked.operation, asked.resource_kind, asked.name)
-        rule = None if found.rule is None else _info(found.rule)
+        decision = decide(view, principal, message.operation, message.resource_kind, message.name)
+        rule = None if decision.rule is None else _info(decision.rule)
         name = principal.removeprefix(USER_PREFIX)
         missing = view.enabled and principal not in (ANONYMOUS, EVERY_USER) and view.user(name) is None
-        reason = f"{found.reason}; but there is no user {name}" if missing else found.reason
-        return Reply(s.CheckAccessResponse(found.allowed, reason, rule))
+        reason = f"{decision.reason}; but there is no user {name}" if missing else decision.reason
+        return Reply(s.CheckAccessResponse(decision.allowed, reason, rule))
 
     def describe_quotas(self, request: ServiceRequest[s.DescribeQuotasRequest]) -> Reply[s.DescribeQuotasResponse]:
         """Return one page of quotas."""
         after = request.message.after
-        page, following = _page(self._controller.view.quotas, after, lambda _: True)
-        return Reply(s.DescribeQuotasResponse([s.QuotaInfo(q.subject, dict(q.limits)) for q in page], following))
+        page, next_page = _page(self._controller.view.quotas, after, lambda _: True)
+        return Reply(s.DescribeQuotasResponse([s.QuotaInfo(q.subject, dict(q.limits)) for q in page], next_page))
 
     async def alter_quota(self, request: ServiceRequest[s.AlterQuotaRequest]) -> Reply[s.AlterQuotaResponse]:
         """Raises as `SecurityController.change_quota`."""
         message = request.message
         return Reply(s.AlterQuotaResponse(await self._controller.change_quota(message, _deadline(message.timeout_ms))))
 
-    async def _each(
+    async def _apply_each(
         self, api: str, changes: Iterable[T], change: Callable[[T, float], Awaitable[None]], timeout_ms: int
     ) -> list[FlyqError | None]:
         """Apply the changes sequentially, because one may depend on an earlier one. Returns an error or None each."""
@@ -192,11 +195,11 @@ class SecurityHandlers:
         return errors
 
 
-def _page(items: Mapping[str, T], after: str, sees: Callable[[T], bool]) -> tuple[list[T], str]:
+def _page(items: Mapping[str, T], after: str, is_visible: Callable[[T], bool]) -> tuple[list[T], str]:
     """Return one page of visible items in name order, and the `after` for the next page (empty on the last)."""
     names = sorted(name for name in items if name > after)
-    seen = list(islice((name for name in names if sees(items[name])), PAGE + 1))
-    return [items[name] for name in seen[:PAGE]], seen[PAGE - 1] if len(seen) > PAGE else ""
+    visible = list(islice((name for name in names if is_visible(items[name])), PAGE_SIZE + 1))
+    return [items[name] for name in visible[:PAGE_SIZE]], visible[PAGE_SIZE - 1] if len(visible) > PAGE_SIZE else ""
 
 
 def _fields(error: FlyqError | None) -> dict[str, Any]:
@@ -290,10 +293,10 @@ class SecurityController:
             change.note or "",
         )
 
-    async def change_acls(self, change: s.AlterAclsRequest, asker: str, deadline: float) -> s.AlterAclsResponse:
+    async def change_acls(self, change: s.AlterAclsRequest, requester: str, deadline: float) -> s.AlterAclsResponse:
         """Add and remove ACLs, and enable or disable access control.
 
-        Raises `InvalidName`. Raises `NotAuthorized` if the requesting principal, `asker`, enables access control
+        Raises `InvalidName`. Raises `NotAuthorized` if the requesting principal, `requester`, enables access control
         without being a superuser, because it would lock itself out.
         """
         for acl in change.add:
@@ -301,19 +304,25 @@ class SecurityController:
         reply: dict[str, Any] = {}
         if change.add or change.remove:
             command = AlterAcls([_entry(acl) for acl in change.add], [_entry(acl) for acl in change.remove])
-            kafka = any(acl.operation in KAFKA_ACL_OPERATIONS.get(acl.resource_kind, ()) for acl in change.add)
-            level = KAFKA_LEVEL if kafka or any(_acl(acl).is_extended for acl in change.remove) else SECURITY_LEVEL
+            has_kafka_operation = any(
+                acl.operation in KAFKA_ACL_OPERATIONS.get(acl.resource_kind, ()) for acl in change.add
+            )
+            level = (
+                KAFKA_LEVEL
+                if has_kafka_operation or any(_acl(acl).is_extended for acl in change.remove)
+                else SECURITY_LEVEL
+            )
             reply = await self._propose(command, deadline, change.validate_only, level)
         elif change.validate_only:
             await self._proposer.refresh(deadline)
         if change.enabled is not None:
-            if change.enabled and asker not in super_users(self.view):
+            if change.enabled and requester not in super_users(self.view):
                 raise NotAuthorized(
-                    f"{asker} could not undo this; to enable access control, authenticate as a user "
+                    f"{requester} would be locked out; to enable access control, authenticate as a user "
                     "with the ACL `all on all *`"
                 )
-            command_ = SwitchSecurity(change.enabled, secrets.token_bytes(32), self._context.wall_ms())
-            await self._propose(command_, deadline, change.validate_only)
+            switch_command = SwitchSecurity(change.enabled, secrets.token_bytes(32), self._context.wall_ms())
+            await self._propose(switch_command, deadline, change.validate_only)
         return s.AlterAclsResponse(**reply)
 
     async def change_quota(self, change: s.AlterQuotaRequest, deadline: float) -> dict[str, int]:
@@ -321,13 +330,15 @@ class SecurityController:
         for name in change.set_limits:
             if name not in QUOTA_LIMITS:
                 raise InvalidRequest(f"there is no limit {name[:100]!r}{did_you_mean(name, QUOTA_LIMITS)}")
-        for name, least in LEAST_QUOTAS.items():
-            if change.set_limits.get(name, least) < least:
-                raise InvalidRequest(f"{name} must be at least {least}; to block a user, add a deny ACL")
+        for name, minimum in LEAST_QUOTAS.items():
+            if change.set_limits.get(name, minimum) < minimum:
+                raise InvalidRequest(f"{name} must be at least {minimum}; to block a user, add a deny ACL")
         subject, level = canonical_subject(change.subject), SECURITY_LEVEL
         if change.set_limits and is_client_subject(subject):
-            if others := sorted(change.set_limits.keys() - RATES):
-                raise InvalidRequest(f"{others[0]} needs a user or address; {subject} can only have {', '.join(RATES)}")
+            if unsupported := sorted(change.set_limits.keys() - RATES):
+                raise InvalidRequest(
+                    f"{unsupported[0]} needs a user or address; {subject} can only have {', '.join(RATES)}"
+                )
             level = CLIENT_QUOTAS_LEVEL  # older brokers would store the quota without enforcing it
         command = AlterQuota(subject, change.set_limits, change.remove_limits)
         limits: dict[str, int] = (await self._propose(command, deadline, change.validate_only, level))["limits"]
@@ -342,12 +353,12 @@ class SecurityController:
         """
         if dry_run or self._context.image().feature_level < level:
             await self._proposer.refresh(deadline)
-        first = SetFeatureLevel(level) if self._context.image().feature_level < level else None
+        level_command = SetFeatureLevel(level) if self._context.image().feature_level < level else None
         if dry_run:
-            return self._proposer.try_out(command, after=first)
-        if first is not None:
-            self._proposer.try_out(command, after=first)
-            await self._proposer.propose(first, deadline=deadline)
+            return self._proposer.validate(command, after=level_command)
+        if level_command is not None:
+            self._proposer.validate(command, after=level_command)
+            await self._proposer.propose(level_command, deadline=deadline)
         return await self._proposer.propose(command, deadline=deadline)
 
 

@@ -38,7 +38,15 @@ AT_ONCE = 16
 Partitions are opened in creation order, so a wait that is queued behind earlier ones is not delayed by them.
 """
 
-_LATER = (BrokerUnreachable, NotReady, OutcomeUnknown, RequestTimedOut, ConnectionLost, BrokerShuttingDown, BrokerBusy)
+_RETRIABLE_ERRORS = (
+    BrokerUnreachable,
+    NotReady,
+    OutcomeUnknown,
+    RequestTimedOut,
+    ConnectionLost,
+    BrokerShuttingDown,
+    BrokerBusy,
+)
 
 
 class LocalPartitions(Protocol):
@@ -51,26 +59,30 @@ class ServingWait:
     """The caller and the handler of WAIT_SERVING. `calls` is None on a standalone broker."""
 
     def __init__(
-        self, me: int, partitions: LocalPartitions, image: Callable[[], MetadataImage], calls: Calls | None = None
+        self,
+        broker_id: int,
+        partitions: LocalPartitions,
+        image: Callable[[], MetadataImage],
+        calls: Calls | None = None,
     ) -> None:
-        self._me = me
+        self._broker_id = broker_id
         self._partitions = partitions
         self._image = image
         self._calls = calls
-        self._gate = asyncio.Semaphore(AT_ONCE)
+        self._semaphore = asyncio.Semaphore(AT_ONCE)
 
-    async def _here(self, topic_id: int, count: int, timeout: float) -> None:
+    async def _wait_local(self, topic_id: int, count: int, timeout: float) -> None:
         deadline = asyncio.get_running_loop().time() + timeout
         try:
             async with asyncio.timeout_at(deadline):
-                await self._gate.acquire()
+                await self._semaphore.acquire()
         except TimeoutError:
             raise RequestTimedOut("the partitions were created, but not all are online yet") from None
         try:
-            left = max(0.0, deadline - asyncio.get_running_loop().time())
-            await self._partitions.wait_until_serving(_partitions(topic_id, count), left)
+            remaining_seconds = max(0.0, deadline - asyncio.get_running_loop().time())
+            await self._partitions.wait_until_serving(_partitions(topic_id, count), remaining_seconds)
         finally:
-            self._gate.release()
+            self._semaphore.release()
 
     async def wait(self, topic_id: int, count: int, deadline: float) -> None:
         """Wait until every live broker serves its replicas of partitions 0 to `count` - 1.
@@ -78,38 +90,38 @@ class ServingWait:
         At `deadline` (event loop time) it raises `RequestTimedOut`: the topic exists, but is not yet served
         everywhere. If a partition is offline on its leader, it raises the reason.
         """
-        left = max(0.0, deadline - asyncio.get_running_loop().time())
-        here = self._here(topic_id, count, left)
-        others = self._others(topic_id)
-        if not others:
-            await here
+        remaining_seconds = max(0.0, deadline - asyncio.get_running_loop().time())
+        local_wait = self._wait_local(topic_id, count, remaining_seconds)
+        other_brokers = self._other_replica_brokers(topic_id)
+        if not other_brokers:
+            await local_wait
             return
         async with _FirstErrorTaskGroup() as group:
-            group.create_task(here)
-            for broker in others:
-                group.create_task(self._ask(broker, topic_id, count, deadline))
+            group.create_task(local_wait)
+            for broker in other_brokers:
+                group.create_task(self._wait_remote(broker, topic_id, count, deadline))
 
-    def _others(self, topic_id: int) -> list[int]:
+    def _other_replica_brokers(self, topic_id: int) -> list[int]:
         topic = self._image().topic_by_id(topic_id)
         if self._calls is None or topic is None:
             return []
-        return sorted({broker for state in topic.partitions for broker in state.replicas} - {self._me})
+        return sorted({broker for state in topic.partitions for broker in state.replicas} - {self._broker_id})
 
-    async def _ask(self, broker: int, topic_id: int, count: int, deadline: float) -> None:
+    async def _wait_remote(self, broker: int, topic_id: int, count: int, deadline: float) -> None:
         loop = asyncio.get_running_loop()
         assert self._calls is not None
         while broker in self._image().brokers and broker not in self._image().fenced:
-            left = deadline - loop.time()
-            body = cbor.encode([VERSION, max(1, min(round(left * 1000), MAX_TIMEOUT_MS)), topic_id, count])
+            remaining_seconds = deadline - loop.time()
+            body = cbor.encode([VERSION, max(1, min(round(remaining_seconds * 1000), MAX_TIMEOUT_MS)), topic_id, count])
             try:
                 await self._unless_fenced(
-                    broker, self._calls.call(broker, Method.WAIT_SERVING, body, timeout=max(0.001, left))
+                    broker, self._calls.call(broker, Method.WAIT_SERVING, body, timeout=max(0.001, remaining_seconds))
                 )
             except PartitionOffline:
                 if self._leads(broker, topic_id, count):
                     raise
                 return  # an offline follower just leaves the ISR, and does not block writes
-            except _LATER as error:
+            except _RETRIABLE_ERRORS as error:
                 if loop.time() + PAUSE_SECONDS >= deadline:
                     raise RequestTimedOut(
                         f"the partitions were created, but not all replicas on broker {broker} are online yet: "
@@ -147,7 +159,7 @@ class ServingWait:
             raise InvalidRequest("WAIT_SERVING: version, timeout or topic id is out of range")
         if not 0 < count <= MAX_PARTITIONS_PER_TOPIC:
             raise InvalidRequest(f"WAIT_SERVING: a topic has 1 to {MAX_PARTITIONS_PER_TOPIC} partitions, not {count}")
-        await self._here(topic_id, count, timeout_ms / 1000)
+        await self._wait_local(topic_id, count, timeout_ms / 1000)
         return b"", ()
 
 

@@ -77,7 +77,7 @@ class TopicHandlers:
         """Create topics, and respond once every new partition is writable."""
         message = request.message
         deadline = _deadline(message.timeout_ms)
-        return await self._each(
+        return await self._apply_each(
             "create_topics",
             message.topics,
             lambda topic: topic.name,
@@ -88,7 +88,7 @@ class TopicHandlers:
         """Delete topics, and respond once this broker has stopped serving their partitions."""
         message = request.message
         deadline = _deadline(message.timeout_ms)
-        return await self._each(
+        return await self._apply_each(
             "delete_topics",
             message.topics,
             lambda name: name,
@@ -99,26 +99,26 @@ class TopicHandlers:
         """Alter topics, and respond once the changes are in effect on this broker."""
         message = request.message
         deadline = _deadline(message.timeout_ms)
-        return await self._each(
+        return await self._apply_each(
             "alter_topics",
             message.topics,
             lambda topic: topic.name,
             lambda topic: self._controller.alter(topic, deadline, dry_run=message.validate_only),
         )
 
-    async def _each(
+    async def _apply_each(
         self, api: str, items: Sequence[T], name_of: Callable[[T], str], change: Callable[[T], Awaitable[Change]]
     ) -> Reply[TopicsResponse]:
-        async def one(item: T) -> TopicResult:
+        async def apply_change(item: T) -> TopicResult:
             name = name_of(item)
             try:
-                done = await change(item)
+                changed_topic = await change(item)
             except FlyqError as error:
                 self._metrics.item_error(api, error.code)
                 return TopicResult(name=name, **error_fields(error))
-            return TopicResult(name=name, topic_id=done.topic_id, partitions=done.partitions)
+            return TopicResult(name=name, topic_id=changed_topic.topic_id, partitions=changed_topic.partitions)
 
-        return Reply(TopicsResponse(await asyncio.gather(*map(one, items))))
+        return Reply(TopicsResponse(await asyncio.gather(*map(apply_change, items))))
 
 
 def _deadline(timeout_ms: int) -> float:
@@ -137,7 +137,7 @@ def check_strategies(configs: Mapping[str, str], partitions: int = MAX_PARTITION
 
     Raises `InvalidConfig` if this broker does not know a name, or an index strategy is set for a missing partition.
     """
-    named: list[tuple[str, str, Registry[Any]]] = [
+    plugins: list[tuple[str, str, Registry[Any]]] = [
         (key, configs[key], registry)
         for key, registry in (
             ("index.strategy", INDEX_STRATEGIES),
@@ -149,10 +149,10 @@ def check_strategies(configs: Mapping[str, str], partitions: int = MAX_PARTITION
     ]
     by_partition = strategies_of_partitions(configs.get("index.strategy.partitions", ""))
     if by_partition and max(by_partition) >= partitions:
-        there = f"there is no partition {max(by_partition)}, the topic has {partitions}"
-        raise InvalidConfig(f"index.strategy.partitions: {there}")
-    named += [("index.strategy.partitions", name, INDEX_STRATEGIES) for name in by_partition.values()]
-    for key, name, registry in named:
+        problem = f"there is no partition {max(by_partition)}, the topic has {partitions}"
+        raise InvalidConfig(f"index.strategy.partitions: {problem}")
+    plugins += [("index.strategy.partitions", name, INDEX_STRATEGIES) for name in by_partition.values()]
+    for key, name, registry in plugins:
         try:
             registry.get(name)
         except InvalidConfig as error:
@@ -174,27 +174,27 @@ class TopicController:
         self._serving = ServingWait(context.broker_id, partitions, context.image, context.peer_calls)
 
     async def create(
-        self, wanted: NewTopic, deadline: float, *, dry_run: bool = False, markers: Mapping[str, str] | None = None
+        self, spec: NewTopic, deadline: float, *, dry_run: bool = False, markers: Mapping[str, str] | None = None
     ) -> Change:
         """Create a topic, and wait until all its partitions are writable on their leaders (M7)."""
         image = self._context.image()
-        check_topic_name(wanted.name)
-        configs, replicas = _checked(wanted, wanted.configs)
-        check_strategies(configs, wanted.partitions)
+        check_topic_name(spec.name)
+        configs, replicas = _configs_and_assignment(spec, spec.configs)
+        check_strategies(configs, spec.partitions)
         command = CreateTopic(
-            name=wanted.name,
-            partitions=wanted.partitions,
-            replication_factor=wanted.replication_factor or min(DEFAULT_REPLICATION_FACTOR, len(image.assignable)),
+            name=spec.name,
+            partitions=spec.partitions,
+            replication_factor=spec.replication_factor or min(DEFAULT_REPLICATION_FACTOR, len(image.assignable)),
             configs={**configs, **(markers or {})},
             time_ms=self._context.wall_ms(),
             replicas=replicas or UNSET,
         )
         with self._placer.placed(command) as placed:
-            level = self._missing_level(configs, placed.replicas or [], name_level(wanted.name))
+            level = self._feature_level_command(configs, placed.replicas or [], name_level(spec.name))
             if dry_run or level or replicas:
-                self._proposer.try_out(placed, after=level)
+                self._proposer.validate(placed, after=level)
             if dry_run:
-                return Change(0, wanted.partitions)
+                return Change(0, spec.partitions)
             if level:
                 await self._proposer.raise_level(level.level, deadline)
             reply = await self._proposer.propose(placed, deadline=deadline)
@@ -204,62 +204,62 @@ class TopicController:
 
     async def delete(self, name: str, deadline: float, topic_id: int | None = None) -> Change:
         """Delete a topic, and wait until this broker has stopped serving its partitions."""
-        topic = await self._changeable(name, deadline)
+        topic = await self._changeable_topic(name, deadline)
         if topic_id not in (None, topic.topic_id):
             raise UnknownTopicId(f"there is no topic with id {topic_id}")
         await self._proposer.propose(DeleteTopic(topic.topic_id, self._context.wall_ms()), deadline=deadline)
         ids = [p.id for p in topic.partitions]
-        await self._partitions.wait_until_gone(ids, _left(deadline))
+        await self._partitions.wait_until_gone(ids, _remaining_seconds(deadline))
         self._context.metrics.forget_topic(name)
         return Change(topic.topic_id, len(ids))
 
-    async def alter(self, wanted: TopicAlteration, deadline: float, *, dry_run: bool = False) -> Change:
+    async def alter(self, spec: TopicAlteration, deadline: float, *, dry_run: bool = False) -> Change:
         """Change a topic's configuration and partition count.
 
         Both commands are validated before either is proposed. Partitions are added first, because the configuration
         change can then fail only if the topic is deleted in between.
         """
-        topic = await self._changeable(wanted.name, deadline)
-        if RESTORED_FROM in wanted.remove_configs or RESTORE_INCOMPLETE in wanted.remove_configs:
+        topic = await self._changeable_topic(spec.name, deadline)
+        if RESTORED_FROM in spec.remove_configs or RESTORE_INCOMPLETE in spec.remove_configs:
             raise InvalidConfig("restore markers cannot be removed; complete the restore or delete the topic")
-        count = wanted.partitions or len(topic.partitions)
-        configs, replicas = _checked(wanted, wanted.set_configs)
+        count = spec.partitions or len(topic.partitions)
+        configs, replicas = _configs_and_assignment(spec, spec.set_configs)
         check_strategies(configs, count)
         commands: list[Command] = []
-        if wanted.set_configs or wanted.remove_configs:
+        if spec.set_configs or spec.remove_configs:
             # A key that needs a higher feature level cannot be set yet, and the command would reject its removal.
-            removed = [key for key in wanted.remove_configs if is_storable(key, self._context.image().feature_level)]
+            removed = [key for key in spec.remove_configs if is_storable(key, self._context.image().feature_level)]
             commands.append(AlterTopicConfigs(topic.topic_id, configs, removed))
-        if not commands and not wanted.partitions:
-            raise InvalidRequest(f"nothing to change for topic {wanted.name!r}")
+        if not commands and not spec.partitions:
+            raise InvalidRequest(f"nothing to change for topic {spec.name!r}")
         with ExitStack() as stack:
-            if wanted.partitions:
-                add = AddPartitions(topic.topic_id, wanted.partitions, len(topic.partitions), replicas or UNSET)
+            if spec.partitions:
+                add = AddPartitions(topic.topic_id, spec.partitions, len(topic.partitions), replicas or UNSET)
                 add = stack.enter_context(self._placer.placed(add))
                 commands.insert(0, add)
                 replicas = add.replicas or []
-            level = self._missing_level(configs, replicas)
+            level = self._feature_level_command(configs, replicas)
             for command in commands:
-                self._proposer.try_out(command, after=level)
+                self._proposer.validate(command, after=level)
             if dry_run:
                 return Change(topic.topic_id, count)
             if level:
                 await self._proposer.raise_level(level.level, deadline)
             for command in commands:
                 await self._proposer.propose(command, deadline=deadline)
-        await self._partitions.wait_applied(_left(deadline))
+        await self._partitions.wait_applied(_remaining_seconds(deadline))
         await self._serving.wait(topic.topic_id, count, deadline)
         return Change(topic.topic_id, count)
 
     # -- helpers ------------------------------------------------------------------------------------------
 
-    def _missing_level(
+    def _feature_level_command(
         self, configs: Mapping[str, str], replicas: list[list[int]], level: int = 1
     ) -> SetFeatureLevel | None:
         level = max(level, needed_level(configs), KAFKA_LEVEL if replicas else 1)
         return SetFeatureLevel(level) if self._context.image().feature_level < level else None
 
-    async def _changeable(self, name: str, deadline: float) -> TopicState:
+    async def _changeable_topic(self, name: str, deadline: float) -> TopicState:
         """Return a topic that clients may change, even if it has only just been created through another broker."""
         check_topic_name(name)
         check_changeable(name)
@@ -272,13 +272,15 @@ class TopicController:
         return topic
 
 
-def _checked(wanted: NewTopic | TopicAlteration, configs: Mapping[str, str]) -> tuple[dict[str, str], list[list[int]]]:
+def _configs_and_assignment(
+    spec: NewTopic | TopicAlteration, configs: Mapping[str, str]
+) -> tuple[dict[str, str], list[list[int]]]:
     """Return the canonical configuration and the replica assignment, if any."""
-    if not isinstance(wanted, KafkaNewTopic | KafkaAlteration):
+    if not isinstance(spec, KafkaNewTopic | KafkaAlteration):
         return normalize_config(configs), []
-    own, kafka_only = split_kafka_only(configs)
-    return normalize_config(own) | kafka_only, wanted.replicas
+    native, kafka_only = split_kafka_only(configs)
+    return normalize_config(native) | kafka_only, spec.replicas
 
 
-def _left(deadline: float) -> float:
+def _remaining_seconds(deadline: float) -> float:
     return max(0.0, deadline - asyncio.get_running_loop().time())
