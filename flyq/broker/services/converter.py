@@ -233,7 +233,7 @@ class Converter:
             self._waiting_bytes -= size
 
     async def _run(self, work: Callable[[], _T]) -> _T | budget.Share:
-        """Run `work` in a thread. If it needs `budget.LARGE` of memory, return that instead; the caller reruns it."""
+        """Run `work` in a thread. Returns `budget.LARGE` if the caller must rerun it with that memory share."""
         try:
             future = asyncio.get_running_loop().run_in_executor(self._threads, budget.attempt, work)
         except RuntimeError as error:  # after `join`, or if no thread can be started

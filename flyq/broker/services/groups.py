@@ -162,7 +162,7 @@ class GroupHandlers:
     async def remove_members(self, request: ServiceRequest[RemoveMembersRequest]) -> Reply[RemoveMembersResponse]:
         """Fence the named members, or all if none are named. Raises `NotCoordinator`.
 
-        It does not wait: members find out at their next heartbeat, and are gone within one session.
+        Returns immediately: members are notified at their next heartbeat, and removed within one session timeout.
         """
         message = request.message
         partition = (await self._directory.groups()).partition_of(message.group)

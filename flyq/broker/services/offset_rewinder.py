@@ -37,7 +37,7 @@ class OffsetRewinder:
         self._recovered_partitions: dict[PartitionKey, PartitionState] = {}
         """The partitions that this broker leads and that have ever had an unclean recovery."""
         self._recovered_at: dict[tuple[PartitionKey, int], int] = {}
-        """By partition and recovery epoch, the metadata index at which this broker first saw that it leads."""
+        """By partition and recovery epoch, the metadata index at which this broker first saw itself as the leader."""
         self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-offset-rewinder")
 
     async def stop(self) -> None:
@@ -109,7 +109,7 @@ class OffsetRewinder:
         return False
 
     async def _propose(self, state: PartitionState, rewinds: list[Rewind]) -> list[Rewind]:
-        """Propose the rewinds and return those that were applied. None are until all brokers support the command."""
+        """Propose the rewinds and return the applied ones. Does nothing until all brokers support the command."""
         deadline = asyncio.get_running_loop().time() + _TIMEOUT_SECONDS
         await self._proposer.raise_level(DATA_LOSS_LEVEL, deadline)
         if self._context.image().feature_level < DATA_LOSS_LEVEL:

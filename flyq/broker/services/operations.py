@@ -60,7 +60,7 @@ class Routing(Enum):
     """Which broker executes an operation, in a protocol that forwards requests."""
 
     LOCAL = auto()
-    """The broker that received it."""
+    """The broker that received the request."""
     LEADER = auto()
     """The leader of each partition. The response has one result per partition in `partitions`."""
     NAMED_BROKER = auto()

@@ -1,7 +1,7 @@
 """Prepares partition errors for clients.
 
 `NotLeader` names the leader or says why there is none. Corruption and disk failures become retriable if another replica
-can take over.
+can become leader.
 """
 
 from __future__ import annotations

@@ -94,7 +94,7 @@ def partition_problems(
 def reassignment_problems(
     image: MetadataImage, state: PartitionState, new_replica_problems: Mapping[int, str]
 ) -> list[Problem]:
-    """Return why a reassignment cannot complete. `new_replica_problems` is the leader's diagnosis of each new replica."""
+    """Return why a reassignment cannot complete. `new_replica_problems` is the leader's report, by broker id."""
     awaited = set(state.adding) - set(state.isr) or set(state.target) - set(state.isr)
     reasons = []
     for broker in sorted(awaited):

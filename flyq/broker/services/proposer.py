@@ -53,7 +53,7 @@ class Proposer:
     ) -> dict[str, Any]:
         """Commit a command, and return its result once this broker has applied it.
 
-        Raises `RequestTimedOut` after `timeout_ms`; the outcome is then unknown (R6). In a cluster, consensus gives up
+        Raises `RequestTimedOut` after `timeout_ms`; the outcome is then unknown (R6). In a cluster, consensus times out
         at `deadline` (event loop time, by default just before the timeout), with `NotAvailable` if the command was
         certainly not proposed.
         """
@@ -95,7 +95,7 @@ class Proposer:
     async def refresh(self, deadline: float) -> None:
         """Wait until this broker has applied all commands committed so far. Raises `NotAvailable`.
 
-        In a cluster, this broker may lag behind another one through which the client has just made a change.
+        In a cluster, this broker may lag behind the broker through which the client has just made a change.
         """
         if self._context.bounded is not None:
             await self._context.within(deadline).barrier()

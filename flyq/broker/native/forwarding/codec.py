@@ -1,8 +1,8 @@
 """Encodes and decodes forwarded requests.
 
 The body of a FORWARD call is the strict CBOR array `[version, api key, api version, principal, client id, remote
-address, number, instead of, flags, message]`, where `message` is the request's metadata as a byte string. The call
-carries the request's payload and returns the response's metadata and payload. For acks=0 it returns an empty body.
+address, fetch id, fetch id to cancel, flags, message]`, where `message` is the request's metadata as a byte string.
+The call carries the request's payload and returns the response's metadata and payload, or an empty body for acks=0.
 """
 
 from __future__ import annotations

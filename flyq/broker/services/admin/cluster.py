@@ -137,7 +137,7 @@ def describe_raft(context: ClusterContext, request: ServiceRequest[DescribeRaftR
 async def describe_quorum(
     context: ClusterContext, request: ServiceRequest[DescribeQuorumRequest]
 ) -> Reply[DescribeQuorumResponse]:
-    """Describe the quorum as the Raft leader sees it. Raises as `RaftView.quorum`."""
+    """Describe the quorum as the Raft leader sees it. Raises the errors of `RaftView.quorum`."""
     quorum = await raft_view_of(context).quorum()
     quorum.time_ms = context.wall_ms()
     return Reply(quorum)
@@ -146,7 +146,7 @@ async def describe_quorum(
 async def transfer_raft(
     context: ClusterContext, request: ServiceRequest[TransferRaftRequest]
 ) -> Reply[TransferRaftResponse]:
-    """Transfer Raft leadership, and wait for the election. Raises as `RaftView.transfer`."""
+    """Transfer Raft leadership, and wait for the election. Raises the errors of `RaftView.transfer`."""
     message, raft = request.message, raft_view_of(context)
     previous_leader = context.broker_id
     heir = raft.heir(message.target)
@@ -170,7 +170,7 @@ async def alter_configs(
 ) -> Reply[AlterConfigsResponse]:
     """Change the cluster-wide topic defaults, and respond once the change is in effect on this broker.
 
-    Raises as `ClusterController.alter_configs`.
+    Raises the errors of `ClusterController.alter_configs`.
     """
     message = request.message
     deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000

@@ -145,7 +145,7 @@ async def elect_leaders(
 async def recover_partition(
     controller: ClusterController, request: ServiceRequest[RecoverPartitionRequest]
 ) -> Reply[RecoverPartitionResponse]:
-    """Perform an unclean recovery (M5). Raises as `ClusterController.recover`."""
+    """Perform an unclean recovery (M5). Raises the errors of `ClusterController.recover`."""
     message = request.message
     epoch = await controller.recover(message, request.peer.principal)
     return Reply(RecoverPartitionResponse(message.broker_id, epoch))
@@ -154,6 +154,6 @@ async def recover_partition(
 async def acknowledge_loss(
     controller: ClusterController, request: ServiceRequest[AcknowledgeLossRequest]
 ) -> Reply[AcknowledgeLossResponse]:
-    """Clear a partition's `data_loss_possible`. Raises as `ClusterController.acknowledge_loss`."""
+    """Clear a partition's `data_loss_possible`. Raises the errors of `ClusterController.acknowledge_loss`."""
     message = request.message
     return Reply(AcknowledgeLossResponse(await controller.acknowledge_loss(message)))

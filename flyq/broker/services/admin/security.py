@@ -150,7 +150,7 @@ class SecurityHandlers:
         return Reply(s.DescribeAclsResponse(view.enabled, [_info(acl) for acl in page], start + PAGE_SIZE < len(acls)))
 
     async def alter_acls(self, request: ServiceRequest[s.AlterAclsRequest]) -> Reply[s.AlterAclsResponse]:
-        """Raises as `SecurityController.change_acls`."""
+        """Change ACLs. Raises the errors of `SecurityController.change_acls`."""
         message = request.message
         deadline = _deadline(message.timeout_ms)
         return Reply(await self._controller.change_acls(message, request.peer.principal, deadline))
@@ -174,7 +174,7 @@ class SecurityHandlers:
         return Reply(s.DescribeQuotasResponse([s.QuotaInfo(q.subject, dict(q.limits)) for q in page], next_page))
 
     async def alter_quota(self, request: ServiceRequest[s.AlterQuotaRequest]) -> Reply[s.AlterQuotaResponse]:
-        """Raises as `SecurityController.change_quota`."""
+        """Change a quota. Raises the errors of `SecurityController.change_quota`."""
         message = request.message
         return Reply(s.AlterQuotaResponse(await self._controller.change_quota(message, _deadline(message.timeout_ms))))
 
