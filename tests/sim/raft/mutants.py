@@ -167,7 +167,7 @@ EDITS = {
     ),
     "ObserverForgottenByNewLeader": Edit(Leader, "__init__", "in peers.observers", "in ()"),
 }
-# Random seeds do not find these two; scripted scenarios in tests/unit/raft/test_cluster_stories.py do.
+# Random seeds do not find these two; scripted scenarios in tests/unit/raft/test_cluster_scenarios.py do.
 OLD_REPLIES_COUNT = Edit(Leader, "on_reply", "response.term != self._state.term", "False")
 REJOIN_ASKS_ONE_PEER = Edit(Rejoin, "on_term_reply", "if len(self._responses)", "if members or len(self._responses)")
 STORES = {

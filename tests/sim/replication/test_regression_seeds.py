@@ -17,7 +17,7 @@ without_late_acks = partial(run_seed, late_acks=False)
 
 FOUND = {
     # The log start lies within a batch: the follower began at that batch, was behind the start still, and began again
-    # for ever. `unit/replica/test_follower.py::test_f6_a_start_within_a_batch`.
+    # for ever. `unit/replica/core/test_follower.py::test_f6_a_start_within_a_batch`.
     "a start within a batch restarts for ever": 55,
     # A flush failed; the next process under the same boot read the page cache, joined the ISR with records that no disk
     # had, and an acknowledgement counted them. `replica/disk_failure.py`.
@@ -25,22 +25,22 @@ FOUND = {
     # A copy was to be set aside on a full disk; the follower forgot that it was, and waited for ever.
     "a full disk while a copy is set aside": 1006,
     # A follower whose disk hung, at the high watermark but behind the end, joined and left the ISR as fast as metadata
-    # went. `unit/replica/test_leader.py::test_l7_who_lags_does_not_join_though_it_has_the_high_watermark`.
+    # went. `unit/replica/core/test_leader.py::test_l7_a_lagging_follower_does_not_join_despite_the_high_watermark`.
     "in and out of the ISR": 200_104,
     # A bit of a batch header turned, so that a cut above HW seemed to go below it, and the process ended.
-    # `unit/replica/test_follower.py::test_f5_a_damaged_header_is_no_reason_to_end`.
+    # `unit/replica/core/test_follower.py::test_f5_a_damaged_header_is_not_fatal`.
     "a damaged header ends the process": 200_536,
     # A follower that began anew was told what the leader's newest windows still had of producers, not what stood at the
-    # start: cut back, it knew less than its log. `unit/replica/test_leader.py::test_f6_a_push_from_the_start_says_...`.
+    # start: cut back, it knew less than its log. `unit/replica/core/test_leader.py::test_f6_a_push_from_the_log_...`.
     "a new copy forgets its producers": 20_422,
     "a new copy forgets its producers, again": 20_524,
     # The log start lies within a batch: a new copy was told of that batch before it came.
     "a new copy knows its first batch beforehand": 50_268,
     # M was raised between commit and answer: a copy of the request was acknowledged with fewer than M holders.
-    # `unit/replica/test_leader.py::test_l6_a_copy_is_answered_only_while_m_are_in_sync`.
+    # `unit/replica/core/test_leader.py::test_l6_a_duplicate_is_acknowledged_only_while_m_are_in_sync`.
     "a copy is acknowledged by fewer than M": 40_781,
     # A push that asked nothing began a copy anew, without the producers before its start.
-    # `unit/replica/test_leader.py::test_f6_every_push_from_the_start_says_which_producers_stood_there`.
+    # `unit/replica/core/test_leader.py::test_f6_every_push_from_the_log_start_carries_producer_state`.
     "a copy begun by an ordinary push knows no producers": 300_000_137,
     # The leader's copy was damaged, and the oracle took what was committed from a copy with an older epoch there (the
     # oracle's mistake, I5).

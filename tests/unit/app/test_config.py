@@ -46,7 +46,7 @@ def test_flag_beats_environment_beats_file_beats_default(tmp_path: Path) -> None
     assert origins["broker.data_dir"] == "default"
 
 
-def test_durations_and_sizes_are_read_as_people_write_them(tmp_path: Path) -> None:
+def test_durations_and_sizes_accept_units(tmp_path: Path) -> None:
     file = write(
         tmp_path,
         '[log]\nretention_ms = "7d"\nsegment_bytes = "1GiB"\nretention_bytes = "unlimited"\n'
@@ -61,7 +61,7 @@ def test_durations_and_sizes_are_read_as_people_write_them(tmp_path: Path) -> No
     assert config.limits.connection_byte_budget == 1 << 20
 
 
-def test_topic_defaults_are_canonical_and_only_what_was_changed() -> None:
+def test_topic_defaults_are_canonical_and_hold_only_overrides() -> None:
     config, _ = load_config(None, {"FLYQ_LOG__SEGMENT_BYTES": "1MiB", "FLYQ_LOG__FLUSH_POLICY": "os"}, {})
     assert config.topic_defaults() == {"segment.bytes": "1048576", "flush.policy": "os"}
     assert canonical_config(config.topic_defaults()) == config.topic_defaults()
@@ -97,7 +97,7 @@ def test_there_is_a_broker_wide_default_for_every_topic_configuration() -> None:
         ("a" * 30 + "\x00", "is not valid TOML"),
     ],
 )
-def test_a_wrong_file_is_refused_with_what_to_do(tmp_path: Path, text: str, told: str | None) -> None:
+def test_an_invalid_file_is_refused_with_advice(tmp_path: Path, text: str, told: str | None) -> None:
     file = write(tmp_path, text)
     if told is None:
         load_config(file, {}, {})
@@ -128,7 +128,7 @@ def test_booleans_in_the_environment(text: str) -> None:
     assert load_config(None, {"FLYQ_LISTEN__INSECURE": text}, {})[0].listen.insecure is True
 
 
-def test_plain_text_on_a_reachable_address_needs_to_be_asked_for() -> None:
+def test_plaintext_on_a_reachable_address_must_be_enabled_explicitly() -> None:
     with pytest.raises(ConfigError, match=r"0\.0\.0\.0, which other machines can reach.*--insecure"):
         load_config(None, {}, {"listen.host": "0.0.0.0"})
     load_config(None, {}, {"listen.host": "0.0.0.0", "listen.insecure": True})
@@ -144,7 +144,7 @@ def test_loopback(host: str, expected: bool) -> None:
     assert is_loopback(host) is expected
 
 
-def test_every_setting_is_used_by_somebody() -> None:
+def test_every_setting_is_used() -> None:
     """A setting that does nothing would be a lie."""
     root = Path(config_module.__file__).parents[1]
     users = (

@@ -38,14 +38,14 @@ def test_members_are_read_from_a_list_and_from_text(tmp_path: Path) -> None:
     assert load_config(None, env, {})[0].cluster == config.cluster
 
 
-def test_a_broker_alone_needs_nothing_of_it() -> None:
+def test_a_standalone_broker_needs_no_cluster_settings() -> None:
     config, _ = load_config(None, {"FLYQ_PEER__HOST": "10.0.0.1"}, {})
     assert config.cluster.members() == {}
 
 
 @pytest.mark.parametrize("text", ["1", "1@h", "1@h:1", "x@h:1:2", "01@h:1:2", "1@h:0:2", "1@h:1:65536", "1@h:1:2:3",
                                   "99999999999@h:1:2", "4294967296@h:1:2", "1@::1:1:2", "1@h :1:2", ""])  # fmt: skip
-def test_what_is_no_member_is_refused(text: str) -> None:
+def test_an_invalid_member_is_refused(text: str) -> None:
     with pytest.raises(ConfigError):
         parse_member(text)
 
@@ -69,13 +69,13 @@ def test_what_is_no_member_is_refused(text: str) -> None:
         ("[cluster]\nbrokers = ['1@h']\n", "use id@host:peer_port:raft_port"),
     ],
 )
-def test_a_cluster_that_cannot_be_is_refused(tmp_path: Path, text: str, told: str) -> None:
+def test_an_invalid_cluster_is_refused(tmp_path: Path, text: str, told: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, text)
     assert told in caught.value.message
 
 
-def test_plain_text_elsewhere_has_to_be_asked_for(tmp_path: Path) -> None:
+def test_plaintext_beyond_loopback_must_be_enabled_explicitly(tmp_path: Path) -> None:
     assert load(tmp_path, cluster(THREE, host="10.0.0.1", insecure=True)).peer.insecure
     assert load(tmp_path, cluster(THREE, tls=True, authority="a", certificate="c", key="/k")).peer.tls
 

@@ -37,7 +37,7 @@ def test_ports_have_defaults() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "1", "@h", "1@", "x@h", "1@h:0", "1@h:70000", "1@h:1:2:3:4", "1@h:1:0", "1@[::1"])
-def test_what_is_no_broker_is_refused(text: str) -> None:
+def test_an_invalid_broker_is_refused(text: str) -> None:
     with pytest.raises(UsageError):
         parse_broker(text)
 
@@ -54,19 +54,19 @@ def test_what_is_no_broker_is_refused(text: str) -> None:
         (LOCAL, "a b", "cannot be used"),
     ],
 )
-def test_what_is_no_cluster_is_refused(brokers: list[str], cluster_id: str, told: str) -> None:
+def test_an_invalid_cluster_is_refused(brokers: list[str], cluster_id: str, told: str) -> None:
     with pytest.raises((UsageError, ConfigError)) as caught:
         make_plan(brokers, cluster_id)
     assert told in caught.value.message
 
 
-def test_who_wants_no_security_where_others_can_reach_it_has_to_say_so() -> None:
+def test_disabling_security_on_a_reachable_address_must_be_explicit() -> None:
     with pytest.raises(UsageError, match="pass --insecure"):
         make_plan(["1@example.org"], security=False)
     assert not make_plan(["1@example.org"], security=False, insecure=True).security
 
 
-def test_each_broker_gets_all_that_it_needs_and_nothing_more(tmp_path: Path) -> None:
+def test_each_broker_gets_only_its_own_files(tmp_path: Path) -> None:
     plan = make_plan(LOCAL, "blue")
     directory = made(tmp_path, plan)
     assert sorted(p.name for p in directory.iterdir()) == [
@@ -111,7 +111,7 @@ def test_the_directory_of_a_broker_can_be_moved(tmp_path: Path) -> None:
     assert config.broker.data_dir == str(moved / "data")
 
 
-def test_plain_text_is_written_where_it_was_asked_for(tmp_path: Path) -> None:
+def test_plaintext_is_configured_on_request(tmp_path: Path) -> None:
     brokers = [f"{n}@10.0.0.{n}" for n in (1, 2, 3)]
     directory = made(tmp_path, make_plan(brokers, peer_tls=False, security=False, insecure=True))
     config, _ = load_config(str(directory / "1/flyq.toml"), {}, {})
@@ -124,9 +124,7 @@ def test_plain_text_is_written_where_it_was_asked_for(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("host", "peer_tls", "told"), [("10.0.0", False, 1), ("127.0.0", False, 0), ("10.0.0", True, 0)]
 )
-async def test_health_pages_say_where_anybody_can_be_a_broker(
-    tmp_path: Path, host: str, peer_tls: bool, told: int
-) -> None:
+async def test_health_pages_warn_of_unauthenticated_peers(tmp_path: Path, host: str, peer_tls: bool, told: int) -> None:
     """Clients that must log in are no use where the peer ports believe everybody."""
     directory = made(tmp_path, make_plan([f"{n}@{host}.{n}" for n in (1, 2, 3)], peer_tls=peer_tls))
     config, _ = load_config(str(directory / "1/flyq.toml"), {}, {})
@@ -159,7 +157,7 @@ class FailingFileSystem(OsFileSystem):
 
 
 @pytest.mark.parametrize("after", [1, 4, 10, 14, 16, 18, 20, 22])
-def test_what_an_attempt_leaves_is_no_cluster_and_no_obstacle_unless_it_shows(tmp_path: Path, after: int) -> None:
+def test_a_failed_attempt_leaves_no_cluster_and_a_retry_names_any_leftovers(tmp_path: Path, after: int) -> None:
     directory = tmp_path / "cluster"
     with pytest.raises(StorageFailed, match="the cluster was not created"):
         write_cluster(FailingFileSystem(after), str(directory), make_plan(LOCAL), NOW)

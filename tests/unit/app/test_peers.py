@@ -29,7 +29,7 @@ def config(tmp_path: Path, *, certificate_of: int = 1, cluster_id: str = "cluste
     )
 
 
-def test_addresses_and_contexts(tmp_path: Path) -> None:
+def test_addresses_and_tls_contexts(tmp_path: Path) -> None:
     setup = peer_setup(config(tmp_path), OsFileSystem(), SystemClock())
     assert setup is not None and setup.tls is not None
     assert setup.peers == {2: Address("127.0.0.2", 71), 3: Address("127.0.0.3", 71)}
@@ -38,7 +38,7 @@ def test_addresses_and_contexts(tmp_path: Path) -> None:
     assert setup.voters == (1, 2, 3)
 
 
-def test_a_broker_alone_has_none() -> None:
+def test_a_standalone_broker_has_no_peers() -> None:
     assert peer_setup(BrokerConfig(), OsFileSystem(), SystemClock()) is None
 
 
@@ -49,7 +49,9 @@ def test_a_broker_alone_has_none() -> None:
         (1, "other", "is for flyq://other/node/1"),
     ],
 )
-def test_another_ones_certificate_is_refused(tmp_path: Path, certificate_of: int, cluster_id: str, told: str) -> None:
+def test_another_brokers_certificate_is_refused(
+    tmp_path: Path, certificate_of: int, cluster_id: str, told: str
+) -> None:
     wrong = config(tmp_path, certificate_of=certificate_of, cluster_id=cluster_id)
     with pytest.raises(ConfigError) as caught:
         peer_setup(wrong, OsFileSystem(), SystemClock())
@@ -58,13 +60,13 @@ def test_another_ones_certificate_is_refused(tmp_path: Path, certificate_of: int
 
 
 @pytest.mark.parametrize(("days", "told"), [(11 * 365, "expired on"), (-400, "is not valid before")])
-def test_a_certificate_out_of_its_time_is_refused(tmp_path: Path, days: int, told: str) -> None:
+def test_a_certificate_outside_its_validity_period_is_refused(tmp_path: Path, days: int, told: str) -> None:
     clock = ManualClock(wall_ms=SystemClock().wall_ms() + days * DAY)
     with pytest.raises(ConfigError, match=told):
         peer_setup(config(tmp_path), OsFileSystem(), clock)
 
 
-def test_a_certificate_that_ends_soon_is_told(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_certificate_that_expires_soon_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     clock = ManualClock(wall_ms=SystemClock().wall_ms() + (3650 - 20) * DAY)
     peer_setup(config(tmp_path), OsFileSystem(), clock)
     assert "expires in 19 days" in caplog.text or "expires in 20 days" in caplog.text

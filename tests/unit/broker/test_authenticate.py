@@ -48,7 +48,7 @@ class Rig:
         self.view = msgspec.structs.replace(self.view, users={"anna": changed}, index=10)
 
 
-def test_a_login_that_was_begun_with_the_old_password_comes_to_nothing() -> None:
+def test_a_login_begun_with_the_old_password_fails() -> None:
     """Its session counted as one by the new password: a thief stayed in for another hour."""
     rig = Rig()
     peer, final = rig.begin("pencil")
@@ -58,7 +58,7 @@ def test_a_login_that_was_begun_with_the_old_password_comes_to_nothing() -> None
     assert peer.session is None
 
 
-def test_logins_that_are_begun_side_by_side_are_no_free_guesses() -> None:
+def test_concurrent_logins_do_not_bypass_the_failure_delay() -> None:
     rig = Rig()
     begun = [rig.begin(f"guess {number}") for number in range(3 * FREE)]
     outcomes = []
@@ -69,14 +69,14 @@ def test_logins_that_are_begun_side_by_side_are_no_free_guesses() -> None:
     assert outcomes == [AuthenticationFailed] * FREE + [BrokerBusy] * 2 * FREE
 
 
-async def test_guesses_on_the_page_made_side_by_side_are_not_free() -> None:
+async def test_concurrent_web_logins_do_not_bypass_the_failure_delay() -> None:
     page = LoginPage(Rig().logins, "/")
     guesses = (page._cookie(HERE, "anna", f"guess {number}") for number in range(3 * FREE))
     outcomes = [type(outcome) for outcome in await asyncio.gather(*guesses, return_exceptions=True)]
     assert outcomes == [AuthenticationFailed] * FREE + [BrokerBusy] * 2 * FREE
 
 
-async def test_the_page_lets_in_who_knows_the_password() -> None:
+async def test_web_login_accepts_the_right_password() -> None:
     rig = Rig()
     session = rig.logins.by_cookie(await LoginPage(rig.logins, "/")._cookie(HERE, "anna", "pencil"))
     assert session is not None

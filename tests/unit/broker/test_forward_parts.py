@@ -32,7 +32,7 @@ leaders = st.lists(st.tuples(st.integers(1, 4), st.integers(0, 40)), min_size=1,
 
 @given(leaders)
 @settings(deadline=None)
-def test_a_produce_is_cut_and_its_answer_joined_without_losing_a_byte(partitions: list[tuple[int, int]]) -> None:
+def test_a_produce_is_split_and_its_response_merged_losslessly(partitions: list[tuple[int, int]]) -> None:
     data = b"".join(bytes([at]) * size for at, (_, size) in enumerate(partitions))
     message = m.ProduceRequest([m.ProducePartition(7, at, size) for at, (_, size) in enumerate(partitions)])
     check_sizes(message, memoryview(data))
@@ -87,19 +87,19 @@ def test_buffers_stay_whole_where_they_can() -> None:
         PartialResponse([m.FetchResult(topic_id=8, partition=0), m.FetchResult(topic_id=7, partition=1)]),
     ],
 )
-def test_an_answer_that_does_not_fit_is_none(answer: PartialResponse) -> None:
+def test_a_mismatched_response_is_rejected(answer: PartialResponse) -> None:
     message = m.FetchRequest([m.FetchPartition(7, 0), m.FetchPartition(7, 1)])
     told = fitting(apis.FETCH, message, [0, 1], answer, 3)
     assert [(r.partition, r.error) for r in told.results] == [(0, NotAvailable.code), (1, NotAvailable.code)]
     assert "broker 3" in told.results[0].message
 
 
-def test_sizes_that_disagree_are_told() -> None:
+def test_sizes_that_disagree_are_reported() -> None:
     with pytest.raises(InvalidRequest, match="add up to 5"):
         check_sizes(m.ProduceRequest([m.ProducePartition(1, 0, 5)]), memoryview(b"1234"))
 
 
-def test_a_failure_is_one_of_each_partition() -> None:
+def test_a_failure_applies_to_each_partition() -> None:
     message = lm.DeleteRecordsRequest([lm.DeleteRecordsPartition(1, n) for n in range(3)])
     told = failed(apis.DELETE_RECORDS, message, [0, 2], NotAvailable("gone"))
     assert [(r.topic_id, r.partition, r.message) for r in told.results] == [(1, 0, "gone"), (1, 2, "gone")]
@@ -112,7 +112,7 @@ def request(message: m.Message, peer: Peer | None = None) -> Request:
     return Request(apis.PRODUCE, 1, 9, message, memoryview(b""), peer or Peer("1.2.3.4:5", "h", 1, "scram:ann", "shop"))
 
 
-def test_a_request_keeps_who_asks_and_is_not_passed_on_again() -> None:
+def test_a_forwarded_request_keeps_its_principal_and_is_not_forwarded_again() -> None:
     message = m.ProduceRequest([m.ProducePartition(1, 2, 3, 4)], 1, 500)
     found = decode_forwarded(encode_forwarded(request(message), message, number=5, instead_of=6, wait_only=True))
     assert found.message == message and found.api is apis.PRODUCE
@@ -156,7 +156,7 @@ def test_a_damaged_request_is_a_typed_error(kind: int, at: int, value: int) -> N
         {"version": VERSION},
     ],
 )
-def test_what_is_no_request(wire: Any) -> None:
+def test_invalid_requests(wire: Any) -> None:
     with pytest.raises(FlyqError):
         decode_forwarded(cbor.encode(wire))
 

@@ -80,7 +80,7 @@ async def test_connections_look_for_quotas_only_while_there_are_some(rig: Rig) -
     await rig.guards.stop()
 
 
-async def test_damage_is_noted_once(rig: Rig) -> None:
+async def test_corruption_is_recorded_once(rig: Rig) -> None:
     rig.damaged = ["orders-0: a batch fails its checksum"]
     for _ in range(3):
         rig.guards._look()
@@ -110,7 +110,7 @@ async def test_refusals_and_an_unclean_recovery(rig: Rig) -> None:
     ]
 
 
-async def test_who_may_not_see_metrics_is_noted(rig: Rig) -> None:
+async def test_denied_access_to_metrics_is_recorded(rig: Rig) -> None:
     rig.guards.logins.kept_out("10.0.0.1:5", None)
     assert await rig.events() == [
         ("denied", "anonymous", "metrics", "metrics require the describe permission on the cluster")

@@ -33,7 +33,9 @@ def test_list(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert (event["n"], event["remote"], event["outcome"]) == (2, "10.0.0.1:5", "done")
 
 
-def test_a_strangers_long_name_does_not_push_the_rest_away(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_long_unknown_user_name_does_not_displace_other_columns(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     log = AuditLog(OsFileSystem(), str(tmp_path), lambda: 1_000_000_000_000)
     log.note(Event(LOGIN, "x" * 5_000, "10.0.0.1:5", outcome="refused"))
     log.stop()
@@ -62,7 +64,7 @@ def test_verify(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert f"{directory}/audit, line 0: the log is empty" in capsys.readouterr().out
 
 
-def test_a_directory_without_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_directory_without_an_audit_log(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for verb in ("list", "verify"):
         assert run(["admin", "audit", verb, str(tmp_path)]) == 2
         assert "has no readable audit log" in capsys.readouterr().err

@@ -41,7 +41,7 @@ def test_other_directories_are_left_alone(tmp_path: Path) -> None:
         empty_data_directory(OsFileSystem(), str(tmp_path / "thesis.txt"))
 
 
-def test_foreign_entries_in_a_data_directory_are_named_and_nothing_is_removed(tmp_path: Path) -> None:
+def test_unknown_entries_are_named_and_nothing_is_removed(tmp_path: Path) -> None:
     (tmp_path / META_FILE).write_text("x")
     (tmp_path / "orders-0").mkdir()
     (tmp_path / "orders-0" / "partition.meta").write_text("x")
@@ -62,7 +62,7 @@ def test_names_are_those_of_the_storage() -> None:
     assert written == dev._FILES
 
 
-def test_nothing_there_is_fine(tmp_path: Path) -> None:
+def test_a_missing_directory_is_fine(tmp_path: Path) -> None:
     empty_data_directory(OsFileSystem(), str(tmp_path / "new"))
     empty_data_directory(OsFileSystem(), str(tmp_path))
     (tmp_path / "raft").mkdir()

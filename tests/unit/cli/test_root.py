@@ -36,7 +36,7 @@ def flyq(*arguments: str, **options: Any) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("arguments", [["--version"], ["--help"], ["completion", "--help"], []])
-def test_little_is_imported_for_little(arguments: list[str]) -> None:
+def test_simple_commands_import_few_modules(arguments: list[str]) -> None:
     """`flyq --version` is to take under 150 ms of CPU: counting modules holds on any machine."""
     code = (
         "import sys; from flyq.cli.root import run; run(sys.argv[1:]);"
@@ -142,7 +142,7 @@ def test_errors_are_one_clear_line(arguments: list[str], code: int, told: str) -
     assert code == 0 or line.startswith("flyq: error: ")
 
 
-def test_a_mistyped_environment_setting_is_told() -> None:
+def test_a_mistyped_environment_setting_is_reported() -> None:
     done = flyq("config", "show", env=os.environ | {"FLYQ_LISTEN__PROT": "1"})
     assert done.returncode == 2
     assert "did you mean 'port'?" in done.stderr
@@ -194,7 +194,7 @@ def test_a_reader_that_goes_away_ends_the_command_quietly() -> None:
     assert (process.returncode, err) == (0, "")
 
 
-def test_a_defect_shows_where_on_demand(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_traceback_is_shown_on_demand(monkeypatch: pytest.MonkeyPatch) -> None:
     failing(monkeypatch, KeyError("x"))
     monkeypatch.setenv("FLYQ_DEBUG", "1")
     with pytest.raises(KeyError):
@@ -227,7 +227,7 @@ def test_completion_completes() -> None:
     assert set(flyq(env=env).stdout.split()) == {"plain,consume", "plain,config"}
 
 
-def test_whatever_changes_something_has_a_dry_run() -> None:
+def test_every_modifying_command_has_a_dry_run() -> None:
     """As README.md and docs/reference/cli.md promise of `flyq admin`."""
     looking = {
         "list",

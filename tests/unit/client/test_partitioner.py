@@ -56,7 +56,7 @@ def test_hash_spreads() -> None:
         assert 800 < min(hits) <= max(hits) < 1200
 
 
-def test_sticky_stays_until_the_batch_is_over_and_visits_everybody() -> None:
+def test_sticky_switches_after_each_batch_and_visits_every_partition() -> None:
     chosen = PARTITIONERS.get("sticky-key-hash")(Random(1))
     first = chosen.for_keyless(6)
     assert {chosen.for_keyless(6) for _ in range(10)} == {first}
@@ -95,7 +95,7 @@ def test_the_start_is_random_but_repeatable() -> None:
     assert again(Random(3)).for_keyless(100) == again(Random(3)).for_keyless(100)
 
 
-def test_an_unknown_name_is_told_the_nearest() -> None:
+def test_an_unknown_name_suggests_the_nearest() -> None:
     with pytest.raises(InvalidConfig, match="round-robin"):
         PARTITIONERS.get("roundrobin")
     assert PARTITIONERS.names() == ["kafka-crc32", "kafka-murmur2", "key-hash", "round-robin", "sticky-key-hash"]

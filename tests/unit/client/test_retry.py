@@ -19,7 +19,7 @@ def test_pauses_double_up_to_the_longest() -> None:
     assert Retry(backoff="250ms").bounds() == (0.25, 0.25)
 
 
-def test_what_is_worth_another_attempt() -> None:
+def test_retriable_errors() -> None:
     retry = Retry(attempts=2, on=(OSError, ValueError))
     assert retry.may_follow(1, ConnectionError())
     assert not retry.may_follow(2, ConnectionError())

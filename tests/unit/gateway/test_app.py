@@ -114,7 +114,7 @@ async def test_bad_query_values_are_named(door: Any, query: str) -> None:
     ],
 )
 @pytest.mark.parametrize("path", ["/v1/topics", "/v1/binary", "/metrics", "/nothing"])
-async def test_web_pages_of_others_are_refused(door: Any, host: str, headers: str, path: str) -> None:
+async def test_cross_origin_pages_are_refused(door: Any, host: str, headers: str, path: str) -> None:
     status, body = await door.get(path, headers, host)
     assert (status, json.loads(body)["error"]["name"]) == (403, "NotAuthorized")
     assert not door.requests
@@ -153,7 +153,7 @@ async def test_a_closed_gateway_is_not_kept() -> None:
         b"GET / HTTP/1.1\r\nHost: localhost\r\nA: " + b"b" * 20_000 + b"\r\n\r\n",
     ],
 )
-async def test_what_is_not_http_gets_400_in_json(door: Any, garbage: bytes) -> None:
+async def test_non_http_input_gets_400_in_json(door: Any, garbage: bytes) -> None:
     received = await door.send(garbage)
     head, _, body = received.partition(b"\r\n\r\n")
     assert head.split(b" ")[1] == b"400"
@@ -170,11 +170,11 @@ async def test_frames_without_the_upgrade_get_an_error_frame(door: Any) -> None:
 
 
 @pytest.mark.parametrize("start", [b"", b"GET /v1/topics HTTP/1.1\r\nHost: loc"])
-async def test_a_silent_or_slow_stranger_is_closed(door: Any, start: bytes) -> None:
+async def test_a_silent_or_slow_unauthenticated_client_is_closed(door: Any, start: bytes) -> None:
     assert await door.send(start) == b""
 
 
-async def test_connections_beyond_the_limit_are_told_so(door: Any) -> None:
+async def test_connections_beyond_the_limit_get_an_error(door: Any) -> None:
     door.counts.limit = 1
     _, first = await door.connect()
     received = await door.send(b"")

@@ -21,7 +21,7 @@ async def answer(door: Any, path: str, headers: str = "") -> tuple[int, dict[str
     return int(first.split()[1]), {k.lower(): v for k, v in (line.split(": ", 1) for line in lines)}, body
 
 
-async def test_the_page_may_load_only_what_is_here(door: Any) -> None:
+async def test_the_page_may_load_only_local_resources(door: Any) -> None:
     status, headers, body = await answer(door, "/ui/")
     assert (status, headers["content-type"]) == (200, "text/html; charset=utf-8")
     policy = headers["content-security-policy"]
@@ -33,7 +33,7 @@ async def test_the_page_may_load_only_what_is_here(door: Any) -> None:
         assert (await answer(door, f"/ui/{name}"))[0] == 200, name
 
 
-async def test_what_is_known_is_not_sent_again(door: Any) -> None:
+async def test_cached_assets_are_not_sent_again(door: Any) -> None:
     _, headers, _ = await answer(door, "/ui/app.js")
     status, _, body = await answer(door, "/ui/app.js", f"If-None-Match: {headers['etag']}\r\n")
     assert (status, body) == (304, b"")

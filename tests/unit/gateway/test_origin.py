@@ -69,13 +69,13 @@ def test_a_page_of_our_own_is_served() -> None:
 
 
 @pytest.mark.parametrize("site", ["cross-site", "same-site", "x"])
-def test_the_browser_says_that_another_site_asks(site: str) -> None:
+def test_the_browser_marks_a_cross_site_request(site: str) -> None:
     assert refusal("localhost:7171", None, site, ALLOWED, "127.0.0.1")
 
 
 @settings(max_examples=300, deadline=None)
 @given(st.text(max_size=40), st.none() | st.text(max_size=40))
-def test_any_header_is_judged_and_nothing_strange_is_served(host: str, origin: str | None) -> None:
+def test_any_header_is_validated_and_no_unknown_host_is_served(host: str, origin: str | None) -> None:
     reason = refusal(host, origin, None, ALLOWED, "127.0.0.1")
     if reason is None:
         parsed = split_host(host)

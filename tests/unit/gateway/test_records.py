@@ -92,7 +92,7 @@ async def test_pages_are_the_whole_log_in_order(door: Any, backwards: int, limit
         assert offsets == sorted(offsets, reverse=bool(backwards))
 
 
-async def test_where_to_begin(door: Any) -> None:
+async def test_start_positions(door: Any) -> None:
     log = Log(door, 2, 4, 5)
 
     async def first(**query: Any) -> list[int]:
@@ -110,7 +110,7 @@ async def test_where_to_begin(door: Any) -> None:
     assert await read_all(door, partition=0, backwards=1) == [(0, offset) for offset in range(19, 2, -1)]
 
 
-async def test_what_is_looked_for(door: Any) -> None:
+async def test_search_conditions(door: Any) -> None:
     Log(door, 2, 30, 5)
     assert await read_all(door, key="k77") == [(0, 77), (1, 77)]
     assert await read_all(door, value="p1-12", backwards=1) == [(1, n) for n in (*range(129, 119, -1), 12)]
@@ -122,7 +122,7 @@ async def test_what_is_looked_for(door: Any) -> None:
     ["limit=0", "limit=501", "limit=x", "from=-1", "from=x", "from=@x", "partition=x", "partition=0,-1", "cursor=x",
      "cursor=9:1", "cursor=0:x", "cut=99999999", "from=" + "9" * 30],
 )  # fmt: skip
-async def test_bad_questions_are_named(door: Any, query: str) -> None:
+async def test_invalid_queries_are_named(door: Any, query: str) -> None:
     Log(door, 2, 1, 1)
     status, body = await door.get(f"/v1/topics/t/records?{query}")
     assert (status, json.loads(body)["error"]["name"]) == (400, "InvalidRequest")
@@ -155,7 +155,7 @@ async def test_an_offset_that_is_not_there_counts_as_the_nearest(door: Any) -> N
     assert behind["partitions"][0] == {"partition": 0, "low": 2, "high": 5}
 
 
-async def test_what_retention_deletes_while_it_is_read_is_out_of_range(door: Any) -> None:
+async def test_records_deleted_by_retention_during_a_read_are_out_of_range(door: Any) -> None:
     log = Log(door, 1, 1, 5)
 
     def answer(request: Request) -> Reply:
@@ -168,7 +168,7 @@ async def test_what_retention_deletes_while_it_is_read_is_out_of_range(door: Any
     assert (status, json.loads(body)["error"]["name"]) == (416, "OffsetOutOfRange")
 
 
-async def test_long_values_are_cut_and_say_so(door: Any) -> None:
+async def test_long_values_are_truncated_and_say_so(door: Any) -> None:
     log = Log(door, 1, 1, 1)
     log.batches[0] = [batch(0, ["é".encode() * 50])]
     [record] = (await read(door, cut=7))["records"]
@@ -233,7 +233,7 @@ def test_a_page_of_the_newest_skips_nothing_that_it_had_no_room_for() -> None:
 
 
 @given(st.binary(max_size=12), st.integers(0, 12))
-def test_cut_text_stays_text(value: bytes, cut: int) -> None:
+def test_truncated_text_stays_text(value: bytes, cut: int) -> None:
     found = browsing.document(StoredRecord(1, 2, None, value), cut)["value"]
     if isinstance(found, str):
         assert value.startswith(found.encode())

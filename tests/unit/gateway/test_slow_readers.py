@@ -37,7 +37,7 @@ async def settled(door: Any) -> None:
             await asyncio.sleep(0.001)
 
 
-async def test_what_waits_is_counted_until_it_is_taken_or_the_client_is_gone(door: Any) -> None:
+async def test_unsent_bytes_count_until_they_are_read_or_the_client_is_gone(door: Any) -> None:
     door.answer = much
     reader, taker = await door.connect()
     taker.transport.pause_reading()
@@ -54,7 +54,7 @@ async def test_what_waits_is_counted_until_it_is_taken_or_the_client_is_gone(doo
     taker.close()
 
 
-async def test_nobody_else_gets_much_while_too_much_waits(door: Any) -> None:
+async def test_large_responses_are_limited_while_too_much_is_unsent(door: Any) -> None:
     door.answer = much
     waiting = [await slow_reader(door)]
     while door.registry.unsent < UNSENT_BYTE_BUDGET:

@@ -153,7 +153,7 @@ async def test_a_bad_frame_gets_an_error_frame_then_the_end(door: Any) -> None:
     writer.close()
 
 
-async def test_nothing_stays_behind(door: Any) -> None:
+async def test_no_connection_state_is_left_behind(door: Any) -> None:
     """Neither tasks, nor aiohttp's protocol objects, nor counts, whoever closes the connection."""
     tasks = len(asyncio.all_tasks())
     for how in ("close", "abort", "bad frame", "server"):

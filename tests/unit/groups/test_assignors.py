@@ -49,7 +49,7 @@ def check_complete(found: Assignment, members: list[Candidate], topics: dict[int
 @pytest.mark.parametrize("name", NAMES)
 @settings(deadline=None, max_examples=80)
 @given(situations(), st.randoms())
-def test_everything_goes_to_one_who_wants_it_whatever_the_order(
+def test_every_partition_goes_to_a_subscriber_in_any_order(
     name: str, situation: tuple[list[Candidate], dict[int, int]], rng: random.Random
 ) -> None:
     members, topics = situation
@@ -92,14 +92,14 @@ def test_equal_subscriptions_differ_by_one_at_most_and_keep_what_they_can(
 
 @settings(deadline=None, max_examples=100)
 @given(situations())
-def test_sticky_rests(situation: tuple[list[Candidate], dict[int, int]]) -> None:
+def test_sticky_is_stable(situation: tuple[list[Candidate], dict[int, int]]) -> None:
     members, topics = situation
     found = assign_sticky(members, topics)
     again = [c._replace(assigned=frozenset(found[c.member])) for c in members]
     assert assign_sticky(again, topics) == found
 
 
-def test_sticky_one_who_comes_takes_its_share_and_one_who_goes_leaves_it() -> None:
+def test_sticky_moves_only_the_share_of_a_joining_or_leaving_member() -> None:
     topics = {1: 12}
     five = [member(n, frozenset(topics)) for n in range(5)]
     before = assign_sticky(five[:4], topics)
@@ -132,7 +132,7 @@ def test_a_large_group_is_assigned_in_reasonable_time() -> None:
     assert max(map(len, found.values())) - min(map(len, found.values())) <= 1
 
 
-def test_unknown_names_are_told() -> None:
+def test_unknown_names_are_refused() -> None:
     assert ASSIGNORS.names() == NAMES
     with pytest.raises(InvalidConfig, match="sticky"):
         ASSIGNORS.get("stiky")

@@ -19,7 +19,7 @@ def commit(entries: int = 1, metadata: bytes = b"") -> Commit:
     return Commit(b"g", b"m", 5, 1, 9, [CommittedOffset(4, n, 1, metadata=metadata) for n in range(entries)])
 
 
-def test_what_comes_within_the_linger_shares_a_command() -> None:
+def test_commits_within_the_linger_share_a_command() -> None:
     committing = CommitQueue()
     committing.add("a", commit(), 10.0)
     committing.add("b", commit(2), 10.001)
@@ -34,7 +34,7 @@ def test_what_comes_within_the_linger_shares_a_command() -> None:
     assert second.outcomes[1].entry_index == 3
 
 
-def test_what_comes_while_a_command_is_under_way_shares_the_next() -> None:
+def test_commits_during_a_command_in_flight_share_the_next() -> None:
     committing = CommitQueue()
     committing.add("a", commit(), 1.0)
     [first] = committing.take(1.0 + LINGER_SECONDS)
@@ -82,7 +82,7 @@ def test_bounds() -> None:
         CommittedOffset(4, 0, 1, previous=2**62 + 1),
     ],
 )
-def test_a_commit_that_no_command_takes_is_refused_alone(bad: CommittedOffset) -> None:
+def test_an_oversized_commit_is_refused_alone(bad: CommittedOffset) -> None:
     """The protocol allows these values. In a shared command they would be everybody's refusal."""
     committing = CommitQueue()
     committing.add("good", commit(), 1.0)
@@ -92,7 +92,7 @@ def test_a_commit_that_no_command_takes_is_refused_alone(bad: CommittedOffset) -
     assert decode_command(encode_command(batch.command)) == CommitOffsets([commit()])
 
 
-def test_who_waits_when_the_broker_stops_is_told() -> None:
+def test_waiters_are_notified_when_the_broker_stops() -> None:
     committing = CommitQueue()
     committing.add("under way", commit(), 1.0)
     committing.take(2.0)
@@ -107,7 +107,7 @@ def entry(time_ms: int, log_offset: int) -> OffsetEntry:
     return OffsetEntry(1, 1, b"", time_ms, b"", 0, 1, log_offset)
 
 
-def test_expiry_names_what_is_old_and_alone() -> None:
+def test_expiry_selects_old_offsets_of_empty_groups() -> None:
     groups = {
         b"old": GroupState(offsets=PersistentMap([((4, 0), entry(100, 0)), ((4, 1), entry(900, 1))])),
         b"left lately": GroupState(offsets=PersistentMap([((4, 0), entry(100, 2))]), emptied_ms=950),

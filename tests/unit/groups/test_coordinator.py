@@ -185,7 +185,7 @@ def test_o4_a_partition_changes_hands_only_after_its_release() -> None:
     assert bench.has(b"m2") == {0, 1, 2, 3} - set(kept)
 
 
-def test_o4_what_is_owned_counts_in_the_current_epoch_only() -> None:
+def test_o4_ownership_counts_only_in_the_current_epoch() -> None:
     bench = Bench()
     first = bench.joined(b"m1").epoch
     before = bench.state(b"m1").epoch
@@ -212,7 +212,7 @@ def test_o4_silence_for_a_session_removes() -> None:
     assert bench.has(b"m2") == {0, 1, 2, 3}
 
 
-def test_o4_a_release_that_takes_too_long_is_answered_fenced_and_removed_a_session_later() -> None:
+def test_o4_a_slow_release_is_fenced_and_removed_a_session_later() -> None:
     bench = Bench()
     bench.joined(b"m1", rebalance_timeout_ms=10_000)
     bench.well(b"m1", 0, 1, 2, 3)
@@ -230,7 +230,7 @@ def test_o4_a_release_that_takes_too_long_is_answered_fenced_and_removed_a_sessi
     assert bench.has(b"m2") == {0, 1, 2, 3}
 
 
-def test_partitions_that_are_shared_out_anew_are_counted() -> None:
+def test_reassigned_partitions_are_counted() -> None:
     bench = Bench()
     assert bench.coordinator is not None
     counted = bench.coordinator.rebalances
@@ -261,7 +261,7 @@ def test_operators_fence() -> None:
     assert bench.coordinator.active_groups == 0
 
 
-def test_leaving_is_answered_when_it_is_true_and_proposed_again_when_it_is_lost() -> None:
+def test_leave_completes_when_applied_and_is_proposed_again_when_lost() -> None:
     bench = Bench()
     bench.joined(b"m1")
     bench.joined(b"m2")
@@ -277,7 +277,7 @@ def test_leaving_is_answered_when_it_is_true_and_proposed_again_when_it_is_lost(
     assert bench.error(b"m1", -1) is UnknownMember
 
 
-def test_static_members_come_back_to_what_they_had() -> None:
+def test_static_members_regain_their_partitions() -> None:
     bench = Bench()
     bench.joined(b"m1", instance=b"i")
     bench.joined(b"m2")
@@ -325,7 +325,7 @@ def test_l9_nothing_is_promised_without_a_lease() -> None:
     assert bench.answers[token].error == LeaseExpired.code
 
 
-def test_others_are_sent_on() -> None:
+def test_a_former_or_lagging_coordinator_refuses_heartbeats() -> None:
     bench = Bench()
     bench.joined(b"m1")
     assert bench.error(b"m1", bench.state(b"m1").epoch, leader_epoch=2) is NotReady
@@ -355,7 +355,7 @@ def test_o4_a_new_coordinator_waits_longer_than_a_session() -> None:
     assert bench.machine.image.groups.group(G) is None  # type: ignore[union-attr]
 
 
-def test_o4_a_new_coordinator_goes_on_where_the_other_was() -> None:
+def test_o4_a_new_coordinator_resumes_from_the_previous_state() -> None:
     bench = Bench()
     bench.joined(b"m1")
     bench.well(b"m1", 0, 1, 2, 3)
@@ -370,7 +370,7 @@ def test_o4_a_new_coordinator_goes_on_where_the_other_was() -> None:
     assert len(bench.has(b"m2")) == 2
 
 
-def test_a_snapshot_takes_the_place_of_what_was_known() -> None:
+def test_a_snapshot_replaces_the_known_state() -> None:
     bench = Bench()
     bench.joined(b"m1")
     coordinator, before = bench.coordinator, bench.machine.image
@@ -399,7 +399,7 @@ def test_topics_that_grow_and_subscriptions_that_change() -> None:
     assert len(bench.state(b"m1").assigned) == 7
 
 
-def test_proposals_that_are_lost_or_refused_are_made_again() -> None:
+def test_lost_or_refused_proposals_are_repeated() -> None:
     bench = Bench()
     bench.beat(b"m1")
     bench.proposed.clear()
@@ -422,7 +422,7 @@ def test_proposals_that_are_lost_or_refused_are_made_again() -> None:
     assert bench.has(b"m1") == {0, 1, 2, 3}
 
 
-def test_bad_input_is_told() -> None:
+def test_bad_input_is_refused() -> None:
     bench = Bench()
     assert bench.error(b"m1", assignor="no-such") is InvalidConfig
     assert bench.error(b"m1", topics=["a b"]) is InvalidName
@@ -487,7 +487,7 @@ def test_idle_groups_add_no_work_to_a_tick(with_member: bool) -> None:
     assert len(bench.machine.image.groups.partitions[0].groups) == 201
 
 
-def test_storms_cost_their_own_group_only() -> None:
+def test_request_storms_affect_only_their_own_group() -> None:
     limiter = JoinRateLimiter()
     assert sum(limiter.may_join(b"stormy", 10 + n / 1000) for n in range(5000)) == pytest.approx(
         JOIN_BURST + 5 * JOINS_PER_SECOND, abs=1

@@ -68,7 +68,7 @@ def partitions(draw: st.DrawFn) -> OffsetsPartition:
 
 @settings(deadline=None, max_examples=80)
 @given(partitions(), st.sampled_from([2, 1000]), st.sampled_from([150, 10**6]), st.sampled_from([7, 2**30]))
-def test_a_rebuilt_log_is_dense_and_says_what_the_state_says(
+def test_a_rebuilt_log_is_dense_and_matches_the_state(
     partition: OffsetsPartition, records: int, size: int, longest: int
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
@@ -92,7 +92,7 @@ def test_a_rebuilt_log_is_dense_and_says_what_the_state_says(
     assert {at: (f.group, f.topic_id, f.partition, f.entry) for at, f in found.items()} == live | dead
 
 
-def test_records_for_people() -> None:
+def test_readable_form_of_records() -> None:
     shown = decode_offset_record(encode_key(b"a\xff", 4, 1), encode_value(entry(9, 3))).as_dict("orders")
     assert shown == {
         "group": "a\\xff", "topic": "orders", "topic_id": 4, "partition": 1, "offset": 9, "leader_epoch": 3,

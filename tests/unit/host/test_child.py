@@ -12,7 +12,7 @@ from flyq.host.child import Child, last_lines
 SAY = "import os, sys; print(os.environ.get('NAME'), os.getsid(0) == os.getpid(), repr(sys.stdin.read())); sys.exit(3)"
 
 
-async def test_its_words_and_its_end(tmp_path: Path) -> None:
+async def test_output_and_exit_status(tmp_path: Path) -> None:
     words = tmp_path / "words"
     for _ in range(2):
         child = await Child.start([sys.executable, "-c", SAY], str(words), {"NAME": "value"})

@@ -64,13 +64,13 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[NameServer]:
     made.answer.set()
 
 
-async def test_an_address_is_no_name(server: NameServer) -> None:
+async def test_an_address_is_not_resolved(server: NameServer) -> None:
     assert await look_up("127.0.0.1", 7171) == [(socket.AF_INET, ("127.0.0.1", 7171))]
     assert await look_up("::1", 7171) == [(socket.AF_INET6, ("::1", 7171, 0, 0))]
     assert server.asked == []
 
 
-async def test_a_name_without_an_answer_has_one_thread_and_delays_no_other(server: NameServer) -> None:
+async def test_a_hung_lookup_uses_one_thread_and_delays_no_other(server: NameServer) -> None:
     for _ in range(40):  # more than any event loop has threads for this
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.001):
@@ -80,7 +80,7 @@ async def test_a_name_without_an_answer_has_one_thread_and_delays_no_other(serve
         assert await look_up("there", 7172) == [(socket.AF_INET, ("127.0.0.1", 7172))]
 
 
-async def test_all_who_wait_hear_the_outcome_and_the_next_asks_anew(server: NameServer) -> None:
+async def test_waiters_share_a_lookup_and_the_next_call_starts_a_new_one(server: NameServer) -> None:
     waiting = [asyncio.ensure_future(look_up("gone", 1)) for _ in range(3)]
     await asyncio.sleep(0)
     server.answer.set()
@@ -91,12 +91,12 @@ async def test_all_who_wait_hear_the_outcome_and_the_next_asks_anew(server: Name
     assert server.asked == ["gone", "gone"]
 
 
-async def test_what_can_be_no_name_is_an_error_of_names() -> None:
+async def test_an_invalid_name_is_a_resolution_error() -> None:
     with pytest.raises(socket.gaierror, match="invalid host name"):
         await look_up("a" * 70 + ".example", 1)
 
 
-def test_a_process_does_not_wait_for_an_answer_at_its_end() -> None:
+def test_exit_does_not_wait_for_a_lookup() -> None:
     """Event loops do, for all that were asked for: a broker's clean stop took more than a minute."""
     done = subprocess.run(
         [sys.executable, "-c", HANGS], env=environment(), capture_output=True, text=True, timeout=30, check=False

@@ -61,7 +61,7 @@ def test_a_locking_error_is_not_blamed_on_another_broker(tmp_path: Path, monkeyp
         os.fstat(flock.call_args.args[0])
 
 
-def test_cached_reads_give_way_when_the_kernel_would_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_reads_return_early_when_the_kernel_would_block(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "f"
     path.write_bytes(b"x" * 100)
     file = OsFileSystem().open_read(str(path))
@@ -147,7 +147,7 @@ def test_new_directories_are_made_durable_in_their_parents(tmp_path: Path, monke
     assert len(synced) == 2
 
 
-def test_a_failing_sync_of_everything_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failing_sync_of_everything_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     class Libc:
         @staticmethod
         def syncfs(fd: int) -> int:

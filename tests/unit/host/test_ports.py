@@ -10,7 +10,7 @@ from flyq.host import ports
 from flyq.host.ports import HIGHEST, LOWEST, free_ports
 
 
-def test_they_differ_and_can_be_had() -> None:
+def test_ports_differ_and_can_be_bound() -> None:
     found = free_ports(9)
     assert len(set(found)) == 9
     for port in found:

@@ -41,7 +41,7 @@ def test_memory_that_was_freed_and_is_kept() -> None:
     assert last
 
 
-def test_the_python() -> None:
+def test_python_runtime_information() -> None:
     assert process.python_version().split()[1].startswith("3.")
 
 

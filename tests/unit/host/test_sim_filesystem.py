@@ -131,7 +131,7 @@ def test_a_rename_between_directories_is_one_step() -> None:
     assert set(outcomes(fs, lambda t: (t.exists("/d/f"), t.exists("/aside/f")))) == {(False, True)}
 
 
-def test_syncing_one_directory_brings_what_had_to_come_before() -> None:
+def test_syncing_a_directory_persists_earlier_dependent_changes() -> None:
     fs = disk()
     fs.make_dirs("/e")
     fs.open_append("/d/f")
@@ -242,7 +242,7 @@ def test_faults_can_be_taken_back() -> None:
     assert fs.open_append("/d/f").append([b"fine"]) == 4
 
 
-def test_after_a_failed_sync_a_second_one_lies() -> None:
+def test_after_a_failed_sync_a_second_one_falsely_succeeds() -> None:
     """The reason for S3: the kernel forgets the pages that it could not write."""
     fs = disk()
     durable_file(fs, b"safe")
@@ -256,7 +256,7 @@ def test_after_a_failed_sync_a_second_one_lies() -> None:
     assert set(outcomes(fs, lambda twin: twin.read_bytes("/d/f"))) == {b"safe\0\0\0\0"}
 
 
-def test_a_failed_sync_all_loses_what_it_was_to_keep() -> None:
+def test_a_failed_sync_all_loses_the_unsynced_data() -> None:
     fs = disk()
     durable_file(fs, b"safe")
     fs.open_append("/d/f").append([b"lost"])
@@ -286,7 +286,7 @@ def test_a_read_only_disk_is_read_only() -> None:
 
 
 @pytest.mark.parametrize("synced", [True, False])
-def test_damage_changes_only_what_it_hits(synced: bool) -> None:
+def test_corruption_changes_only_the_targeted_bytes(synced: bool) -> None:
     fs = disk()
     durable_file(fs, bytes(10))
     if not synced:
@@ -306,7 +306,7 @@ def test_damage_changes_only_what_it_hits(synced: bool) -> None:
     assert fs.read_bytes("/d/f") != live
 
 
-def test_cutting_a_mapped_file_is_caught() -> None:
+def test_truncating_a_mapped_file_is_caught() -> None:
     fs = disk()
     durable_file(fs, b"0123456789")
     map_ = fs.map_read("/d/f")
@@ -319,7 +319,7 @@ def test_cutting_a_mapped_file_is_caught() -> None:
     file.truncate(9)
 
 
-def test_a_cold_cache_answers_now_and_then() -> None:
+def test_a_cold_cache_sometimes_has_the_data() -> None:
     fs = SimFileSystem(1, cold_chance=0.5)
     fs.open_append("/f").append([b"x"])
     file = fs.open_read("/f")

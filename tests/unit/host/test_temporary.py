@@ -7,7 +7,7 @@ from pathlib import Path
 from flyq.host.temporary import temporary_directory
 
 
-def test_it_goes_with_all_that_is_in_it() -> None:
+def test_it_is_removed_with_its_contents() -> None:
     with temporary_directory("flyq-test-") as name:
         directory = Path(name)
         assert directory.name.startswith("flyq-test-") and not [*directory.iterdir()]

@@ -158,7 +158,7 @@ def test_journal() -> None:
     assert rewritten.entries == found.entries[4:]
 
 
-def test_the_small_files() -> None:
+def test_marker_and_hints_files() -> None:
     snapshot = decode_snapshot(golden("raft_snapshot"), "raft_snapshot.bin")
     assert (snapshot.cluster_id, snapshot.index, snapshot.term) == ("golden-cluster", 4, 2)
     assert snapshot.body == golden("metadata_snapshot")
@@ -167,7 +167,7 @@ def test_the_small_files() -> None:
 
 
 @pytest.mark.parametrize("journal", ["raft_journal", "raft_journal_rewritten"])
-async def test_a_node_starts_from_them(tmp_path: Path, journal: str) -> None:
+async def test_a_node_starts_from_the_golden_files(tmp_path: Path, journal: str) -> None:
     directory = tmp_path / "raft"
     directory.mkdir()
     for name, source in (("journal", journal), ("marker", "raft_marker"), ("hints", "raft_hints")):

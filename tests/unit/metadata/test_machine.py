@@ -44,7 +44,7 @@ def machine(*commands: Command) -> MetadataMachine:
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda c: type(c).__name__)
-def test_commands_come_back(command: Command) -> None:
+def test_commands_round_trip(command: Command) -> None:
     assert decode_command(encode_command(command)) == command
 
 
@@ -150,7 +150,7 @@ def test_a_command_over_the_limit_is_not_encoded() -> None:
         encode_command(AlterTopicConfigs(1, configs))
 
 
-def test_a_broker_without_memory_does_not_refuse_what_the_others_apply(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_running_out_of_memory_does_not_reject_a_command(monkeypatch: pytest.MonkeyPatch) -> None:
     """It raises, which ends the broker (R6); a refusal would let it go on in another state than theirs."""
 
     class Starved:

@@ -112,7 +112,7 @@ def test_trailing_bytes_are_counted() -> None:
 
 
 @pytest.mark.parametrize("lack", [MemoryError, RecursionError])
-def test_what_this_process_lacks_is_not_said_of_the_bytes(lack: type[Exception]) -> None:
+def test_a_local_resource_error_is_not_a_decode_error(lack: type[Exception]) -> None:
     class Starved(io.BytesIO):
         def read(self, size: int | None = -1) -> bytes:
             raise lack

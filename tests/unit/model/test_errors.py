@@ -27,7 +27,7 @@ def test_no_number_has_changed_its_meaning() -> None:
     assert now == golden
 
 
-def test_every_error_that_is_raised_has_a_number_and_a_sentence() -> None:
+def test_every_raised_error_has_a_code_and_a_default_message() -> None:
     families = {"FlyqError", "ProtocolError", "DeserializeError", "EngineError", "MetadataError", "ClientError"}
     classes = {n: c for n, c in vars(errors_module).items() if isinstance(c, type) and issubclass(c, FlyqError)}
     for name, cls in classes.items():
@@ -45,7 +45,7 @@ def test_an_error_travels_by_its_code() -> None:
     assert error.details == {"start": 0, "end": 5}
 
 
-def test_without_a_message_the_sentence_speaks() -> None:
+def test_an_empty_message_uses_the_default() -> None:
     assert str(ConnectionLost()) == ConnectionLost.sentence
     assert ConnectionLost().details == {}
 

@@ -13,5 +13,5 @@ def test_without_a_near_one_all_are_listed() -> None:
     assert did_you_mean("xyz", ["beta", "alpha"]) == "; choose from alpha, beta"
 
 
-def test_without_any_there_is_nothing_to_say() -> None:
+def test_no_candidates_give_no_suggestion() -> None:
     assert did_you_mean("xyz", []) == ""

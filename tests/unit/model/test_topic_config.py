@@ -87,7 +87,7 @@ def test_description_says_where_a_value_comes_from() -> None:
     assert list(described) == list(TOPIC_CONFIG_KEYS)
 
 
-def test_every_key_says_what_it_means() -> None:
+def test_every_key_has_a_description() -> None:
     assert all(key.meaning for key in TOPIC_CONFIG_KEYS.values())
     assert len(msgspec.structs.fields(TopicConfig)) == len(TOPIC_CONFIG_KEYS)
 

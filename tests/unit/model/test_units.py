@@ -40,7 +40,7 @@ def test_sizes(text: str | int, size: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "d", "7 years", "1..5s", "1e3", "0x10", "5s5s", "7d\n8", "٣d", "1,5s", "--1s"])
-def test_what_is_no_duration_says_how_to_write_one(text: str) -> None:
+def test_an_invalid_duration_explains_the_format(text: str) -> None:
     with pytest.raises(ConfigError, match="is not a duration; write for example 7d"):
         parse_duration_ms(text)
 
@@ -67,7 +67,7 @@ def test_any_text_parses_or_raises_the_typed_error(text: str) -> None:
             assert isinstance(parse(text), int)
 
 
-def test_formats_for_people() -> None:
+def test_readable_formats() -> None:
     assert format_size(100) == "100 B"
     assert format_size(1536) == "1.5 KiB"
     assert format_size(3 << 40) == "3.0 TiB"

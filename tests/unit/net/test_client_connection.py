@@ -49,7 +49,7 @@ OPEN = b"HTTP/1.1 101 Switching Protocols\r\n\r\n"
 GREETING = pack_frame(Kind.RESPONSE, 0, 1, 1, HELLO)
 
 
-async def test_nobody_there() -> None:
+async def test_connection_refused() -> None:
     with pytest.raises(BrokerUnreachable, match=CLOSED_ADDRESS):
         await ClientConnection.open("127.0.0.1", CLOSED_PORT)
 
@@ -59,13 +59,13 @@ async def test_nobody_there() -> None:
     [(b"HTTP/1.1 404 Not Found\r\n\r\n", "404"), (b"SSH-2.0-OpenSSH_9\r\n", "response is not HTTP"),
      (OPEN + b"surprise", "unsolicited frames"), (b"HTTP/1.1 200 " + b"x" * 10_000, "response is not HTTP")],
 )  # fmt: skip
-async def test_somebody_else_there(answer: bytes, message: str) -> None:
+async def test_a_server_that_is_not_a_broker(answer: bytes, message: str) -> None:
     async with server(answer) as port:
         with pytest.raises(NotUpgraded, match=message):
             await ClientConnection.open("127.0.0.1", port)
 
 
-async def test_a_broker_that_cannot_take_clients_yet_is_asked_again() -> None:
+async def test_a_broker_that_cannot_take_clients_yet_is_retried() -> None:
     """It may not know the client's token while it starts."""
     async with server(b"HTTP/1.1 503 Service Unavailable\r\n\r\n") as port:
         with pytest.raises(NotReady) as caught:
@@ -97,7 +97,7 @@ async def test_a_server_that_hangs_up_during_the_handshake_is_named_with_the_rea
             )
 
 
-async def test_a_lost_connection_fails_every_call_under_way() -> None:
+async def test_a_lost_connection_fails_every_call_in_flight() -> None:
     async with server(OPEN, [GREETING]) as port:
         client = await ClientConnection.open("127.0.0.1", port)
         assert client.hello.cluster_id == "c"
@@ -110,7 +110,7 @@ async def test_a_lost_connection_fails_every_call_under_way() -> None:
             await client.start_call(apis.METADATA, MetadataRequest())
 
 
-async def test_a_call_without_an_answer_times_out_and_its_late_answer_is_ignored() -> None:
+async def test_a_call_without_a_response_times_out_and_its_late_response_is_ignored() -> None:
     late = pack_frame(Kind.RESPONSE, 1, 1, 2, encode_message(MetadataResponse("c", 1, None, [], [])))
     fresh = pack_frame(Kind.RESPONSE, 1, 1, 3, encode_message(MetadataResponse("c", 2, None, [], [])))
     async with server(OPEN, [GREETING, b"", late + fresh]) as port:
@@ -132,7 +132,7 @@ async def test_garbage_from_the_server_ends_the_connection(garbage: bytes) -> No
             await client.start_call(apis.METADATA, MetadataRequest())
 
 
-async def test_an_answer_that_does_not_fit_fails_its_call_only() -> None:
+async def test_a_mismatched_response_fails_only_its_call() -> None:
     wrong = pack_frame(Kind.RESPONSE, 1, 1, 2, b"\x05")
     right = pack_frame(Kind.RESPONSE, 1, 1, 3, encode_message(MetadataResponse("c", 2, None, [], [])))
     async with server(OPEN, [GREETING, wrong, right]) as port:

@@ -25,7 +25,7 @@ def deadlines() -> Deadlines:
     return deadlines
 
 
-def test_an_idle_peer_has_all_the_time(deadlines: Deadlines) -> None:
+def test_an_idle_peer_has_no_deadline(deadlines: Deadlines) -> None:
     assert broken(deadlines, 1e9) is None
     assert not deadlines.is_stuck(1e9)
 
@@ -36,7 +36,7 @@ def test_the_first_frame() -> None:
     assert isinstance(broken(deadlines, 101 + limits.HELLO_TIMEOUT_MS / 1000), RequestTimedOut)
 
 
-def test_a_frame_may_pause_for_the_patience_and_take_the_frame_timeout(deadlines: Deadlines) -> None:
+def test_a_frame_has_a_stall_timeout_and_a_total_timeout(deadlines: Deadlines) -> None:
     deadlines.frame_began = 100.0
     assert broken(deadlines, 100 + PATIENCE) is None
     assert "the rest of a frame" in broken(deadlines, 101 + PATIENCE).message
@@ -46,7 +46,7 @@ def test_a_frame_may_pause_for_the_patience_and_take_the_frame_timeout(deadlines
     assert "too long" in broken(deadlines, end + 1, last_received=end).message
 
 
-def test_who_waits_for_memory_is_not_slow_but_is_told_in_the_end(deadlines: Deadlines) -> None:
+def test_a_peer_waiting_for_memory_is_not_slow_but_times_out(deadlines: Deadlines) -> None:
     deadlines.frame_began, deadlines.waits_since = 10.0, 100.0
     end = 100 + limits.MEMORY_TIMEOUT_MS / 1000
     assert broken(deadlines, end) is None
@@ -54,7 +54,7 @@ def test_who_waits_for_memory_is_not_slow_but_is_told_in_the_end(deadlines: Dead
     assert deadlines.broken(end + 1, 100.0, False, PATIENCE, unacknowledged=True) is None
 
 
-def test_who_takes_no_answers_is_stuck_and_told_nothing(deadlines: Deadlines) -> None:
+def test_a_peer_that_reads_no_responses_is_closed_without_an_error_frame(deadlines: Deadlines) -> None:
     deadlines.frame_began, deadlines.paused_at = 10.0, 100.0
     end = 100 + 6 * limits.STALL_TIMEOUT_MS / 1000
     assert not deadlines.is_stuck(end)
@@ -62,7 +62,7 @@ def test_who_takes_no_answers_is_stuck_and_told_nothing(deadlines: Deadlines) ->
     assert broken(deadlines, end + 1) is None
 
 
-def test_who_was_told_the_reason_has_one_stall_timeout_to_read_it(deadlines: Deadlines) -> None:
+def test_a_peer_has_one_stall_timeout_to_read_the_error(deadlines: Deadlines) -> None:
     deadlines.frame_began, deadlines.ends_at = 10.0, 100.0
     end = 100 + limits.STALL_TIMEOUT_MS / 1000
     assert not deadlines.is_stuck(end)

@@ -10,7 +10,7 @@ import pytest
 from flyq.net.eager_future import EagerFuture
 
 
-async def test_the_listener_hears_at_once_and_others_as_ever() -> None:
+async def test_the_listener_runs_at_once_and_callbacks_run_as_usual() -> None:
     heard: list[str] = []
     for end in ("settle", "fail", "cancel"):
         prompt: EagerFuture[int] = EagerFuture()
@@ -31,7 +31,7 @@ async def test_the_listener_hears_at_once_and_others_as_ever() -> None:
     assert heard == ["settle", "fail", "cancel"]
 
 
-async def test_who_comes_late_is_told_in_the_next_pass() -> None:
+async def test_a_late_listener_runs_in_the_next_iteration() -> None:
     prompt: EagerFuture[int] = EagerFuture()
     prompt.settle(1)
     heard: list[int] = []
@@ -41,7 +41,7 @@ async def test_who_comes_late_is_told_in_the_next_pass() -> None:
     assert heard == [1]
 
 
-async def test_a_listener_that_fails_does_not_hurt_who_settles() -> None:
+async def test_a_failing_listener_does_not_affect_the_caller() -> None:
     met: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: met.append(context))
     prompt: EagerFuture[int] = EagerFuture()

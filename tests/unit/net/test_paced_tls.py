@@ -50,7 +50,7 @@ def connected(room: int) -> tuple[Loops, PacedTls]:
     return loops, paced
 
 
-def test_a_large_answer_goes_out_piece_by_piece() -> None:
+def test_a_large_response_goes_out_piece_by_piece() -> None:
     loops, paced = connected(room=3 * PIECE)
     answer = bytes(range(256)) * (10 * PIECE // 256)
     paced.writelines([b"head", answer])
@@ -64,7 +64,7 @@ def test_a_large_answer_goes_out_piece_by_piece() -> None:
     assert b"".join(loops.taken) == b"head" + answer + b"the next one"
 
 
-def test_small_answers_pass_while_there_is_room() -> None:
+def test_small_responses_pass_while_there_is_room() -> None:
     loops, paced = connected(room=PIECE)
     for _ in range(3):
         paced.write(b"small")

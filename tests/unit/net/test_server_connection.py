@@ -90,7 +90,7 @@ async def read_error(reader: asyncio.StreamReader) -> Exception:
     return decode_error(await reader.readexactly(header.metadata_size))
 
 
-async def test_calls_are_pipelined_and_answers_find_their_caller() -> None:
+async def test_calls_are_pipelined_and_responses_find_their_caller() -> None:
     async with served() as (broker, client, _):
         gates = [asyncio.Event() for _ in range(3)]
 
@@ -125,7 +125,7 @@ async def test_payloads_of_all_sizes_arrive_whole_and_in_order() -> None:
         assert payload == broker.fetched
 
 
-async def test_typed_errors_reach_the_caller_and_the_connection_lives_on() -> None:
+async def test_typed_errors_reach_the_caller_and_the_connection_stays_open() -> None:
     async with served() as (broker, client, _):
 
         def refuse(_: Request) -> Reply:
@@ -153,7 +153,7 @@ async def test_a_bug_in_a_handler_is_an_error_for_its_caller_only(caplog: pytest
     [(999, 1, b"\xa0", UnknownApi), (1, 99, b"\xa0", UnsupportedVersion), (1, 1, b"\xa1", InvalidRequest),
      (1, 1, b"\xd8\x23\x61a", InvalidRequest), (1, 1, b"\xa1\x66topics\x05", InvalidRequest)],
 )  # fmt: skip
-async def test_bad_requests_are_answered_and_the_connection_lives_on(
+async def test_bad_requests_get_a_response_and_the_connection_stays_open(
     key: int, version: int, metadata: bytes, error: type[Exception]
 ) -> None:
     async with served() as (_, _, port):
@@ -233,7 +233,7 @@ async def test_slow_peers_are_closed_by_the_sweep() -> None:
         partial_writer.close()
 
 
-async def test_shutdown_answers_what_is_under_way() -> None:
+async def test_shutdown_completes_requests_in_flight() -> None:
     async with served() as (broker, client, _):
         gate = asyncio.Event()
         started = asyncio.Event()
@@ -291,7 +291,7 @@ async def greeted(port: int, data: bytes) -> tuple[asyncio.StreamReader, asyncio
     return reader, writer
 
 
-async def test_a_herd_of_large_requests_is_answered_whole() -> None:
+async def test_many_large_requests_are_all_served() -> None:
     """What the waiting connections hold of their frames must never be what they wait for."""
     async with served() as (broker, _, port):
         broker.registry.budget.limit = 4 * MIB
@@ -334,7 +334,7 @@ async def test_requests_are_served_beside_large_frames_that_stall() -> None:
             writer.close()
 
 
-async def test_who_waits_too_long_for_memory_is_told_that_the_broker_is_busy() -> None:
+async def test_a_long_wait_for_memory_gives_a_busy_error() -> None:
     async with served() as (broker, _, port):
         budget = broker.registry.budget
         for _ in range(budget.limit // MIB):
@@ -394,7 +394,7 @@ async def test_a_frame_with_memory_is_read_to_its_end_beyond_the_pipeline_bound(
             await asyncio.gather(*calls)
 
 
-async def test_nobody_is_read_while_the_budget_is_over_and_all_are_when_it_is_not() -> None:
+async def test_reading_pauses_while_the_budget_is_exceeded() -> None:
     async with served() as (broker, client, port):
         budget = broker.registry.budget
         budget.take(2 * budget.limit)
@@ -448,7 +448,7 @@ async def test_bytes_that_came_early_wait_for_memory_too() -> None:
         assert budget.used == budget.limit - MIB
 
 
-async def test_a_request_is_counted_until_what_it_left_behind_is_settled() -> None:
+async def test_a_request_is_counted_until_its_background_work_ends() -> None:
     """An answer in time does not mean that the request's bytes are free."""
     async with served() as (broker, client, _):
         settled = asyncio.get_running_loop().create_future()
@@ -466,7 +466,7 @@ async def test_a_request_is_counted_until_what_it_left_behind_is_settled() -> No
 # -- the end ----------------------------------------------------------------------------------------------------
 
 
-async def test_shutdown_answers_what_waits_behind_the_pipeline_bound() -> None:
+async def test_shutdown_completes_requests_queued_behind_the_pipeline_bound() -> None:
     """B4: nobody waits for the whole shutdown time, and what was taken from the socket is answered."""
     async with served() as (broker, _, port):
         gate = asyncio.get_running_loop().create_future()

@@ -82,7 +82,7 @@ def send(client: ClientConnection, size: int) -> None:
     )
 
 
-async def test_the_answer_says_how_long_to_wait_and_what_comes_earlier_is_held() -> None:
+async def test_the_response_gives_the_throttle_time_and_earlier_requests_are_held() -> None:
     broker = Broker(bytes_in_per_second=100 * KIB)
     async with connected(broker) as (client,):
         began = asyncio.get_running_loop().time()
@@ -92,7 +92,7 @@ async def test_the_answer_says_how_long_to_wait_and_what_comes_earlier_is_held()
         assert asyncio.get_running_loop().time() - began >= 0.15  # 20 KiB too much are a fifth of a second
 
 
-async def test_nobody_waits_without_a_quota() -> None:
+async def test_no_throttling_without_a_quota() -> None:
     broker = Broker()
     async with connected(broker) as (client,):
         await produce(client, MIB)
@@ -113,7 +113,7 @@ async def test_connections_of_one_sender_wait_together_and_heartbeats_pass() -> 
         await held
 
 
-async def test_what_cannot_be_held_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_requests_that_cannot_be_held_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.net.throttle.HELD_SECONDS", 0.2)
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):
@@ -151,7 +151,7 @@ async def test_connections_beyond_the_quota_are_closed() -> None:
             await client.aclose()
 
 
-async def test_a_stop_does_not_wait_for_those_who_are_held(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stop_does_not_wait_for_held_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     is_held = asyncio.Event()
     real = ConnectionThrottle.holds
 

@@ -41,7 +41,7 @@ def feed(assembler: FrameAssembler, budget: ByteBudget, stream: bytes, steps: li
     st.lists(st.tuples(SIZES.filter(lambda size: size < 100 * KIB), SIZES), min_size=1, max_size=6),
     st.lists(st.integers(1, 400 * KIB), min_size=1, max_size=5),
 )
-def test_any_cutting_of_the_stream_gives_the_same_frames(sizes: list[tuple[int, int]], steps: list[int]) -> None:
+def test_any_split_of_the_stream_gives_the_same_frames(sizes: list[tuple[int, int]], steps: list[int]) -> None:
     frames = [(bytes([i]) * meta, bytes([i + 100]) * payload) for i, (meta, payload) in enumerate(sizes)]
     stream = b"".join(frame_bytes(*frame) for frame in frames)
     budget = ByteBudget()

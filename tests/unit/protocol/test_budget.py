@@ -66,7 +66,7 @@ def test_every_request_is_served_and_memory_stays_bounded(sizes: list[int], turn
     assert budget.used == budget.waiting == 0
 
 
-def test_starts_of_frames_do_not_keep_their_own_memory_away() -> None:
+def test_partial_frames_do_not_block_their_own_reservation() -> None:
     budget = ByteBudget(100)
     budget.take(60)
     got: list[str] = []
@@ -82,7 +82,7 @@ def test_starts_of_frames_do_not_keep_their_own_memory_away() -> None:
     assert got == ["a", "b"]
 
 
-def test_who_leaves_the_line_no_longer_holds_up_others() -> None:
+def test_a_cancelled_waiter_no_longer_blocks_others() -> None:
     budget = ByteBudget(100)
     budget.take(50)
     got: list[str] = []

@@ -71,7 +71,7 @@ async def bench() -> Bench:
     return Bench()
 
 
-async def test_slices_leave_the_loop_to_others_every_5_ms(bench: Bench) -> None:
+async def test_applying_yields_to_the_loop_every_5_ms(bench: Bench) -> None:
     lengths: list[int] = []
 
     def other() -> None:
@@ -88,7 +88,7 @@ async def test_slices_leave_the_loop_to_others_every_5_ms(bench: Bench) -> None:
     assert bench.machine.applied == list(range(1, 100, 2))
 
 
-async def test_each_entry_is_answered_in_order_and_subscribers_hear_of_commands(bench: Bench) -> None:
+async def test_entries_complete_in_order_and_subscribers_are_notified(bench: Bench) -> None:
     heard: list[tuple[int, Any]] = []
     bench.applier.subscribe(lambda *told: heard.append(told), None)
     bench.applier.commit(Log(), 3)
@@ -118,7 +118,7 @@ async def test_a_snapshot_replaces_what_is_missing_and_never_moves_back(bench: B
 
 
 @pytest.mark.parametrize("who", ["machine", "subscriber"])
-async def test_a_broken_promise_is_the_end(bench: Bench, who: str) -> None:
+async def test_a_broken_invariant_is_fatal(bench: Bench, who: str) -> None:
     def subscriber(index: int, result: Any) -> None:
         if who == "subscriber" and index == 5:
             raise KeyError("a subscriber")
@@ -135,7 +135,7 @@ async def test_a_broken_promise_is_the_end(bench: Bench, who: str) -> None:
     assert bench.machine.applied == ([1, 3] if who == "machine" else [1, 3, 5])
 
 
-async def test_a_snapshot_that_raises_is_the_end(bench: Bench) -> None:
+async def test_a_snapshot_that_raises_is_fatal(bench: Bench) -> None:
     assert bench.applier.capture() == b"state"
     bench.machine.poison = 0
     with pytest.raises(FlyqError, match="poison"):

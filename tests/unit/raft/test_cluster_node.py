@@ -146,7 +146,7 @@ async def test_a_follower_refuses_and_names_the_leader(group: Group) -> None:
     assert group.machines[leader.node_id].applied == []
 
 
-async def test_ten_thousand_proposals_without_a_leader_are_all_answered_at_once(group: Group) -> None:
+async def test_ten_thousand_proposals_without_a_leader_fail_at_once(group: Group) -> None:
     await group.start(0)
     calls = [asyncio.ensure_future(group.nodes[0].propose(b"x")) for _ in range(10_000)]
     for _ in range(10):
@@ -157,7 +157,7 @@ async def test_ten_thousand_proposals_without_a_leader_are_all_answered_at_once(
     assert {tuple(answer.details) for answer in answers if isinstance(answer, NotLeader)} == {()}
 
 
-async def test_proposals_of_a_leader_that_is_cut_off_end_as_unknown_and_never_twice(group: Group) -> None:
+async def test_proposals_of_an_isolated_leader_end_once_as_unknown(group: Group) -> None:
     """RF13: on step-down each is answered; the room that they took is free again."""
     await group.start()
     old = await group.leader()
@@ -200,7 +200,7 @@ async def test_too_much_at_once_is_busy(group: Group) -> None:
 # -- catching up ------------------------------------------------------------------------------------------
 
 
-async def test_a_node_that_was_away_gets_a_snapshot_and_subscribers_hear(group: Group) -> None:
+async def test_a_lagging_node_gets_a_snapshot_and_notifies_subscribers(group: Group) -> None:
     await group.start(0, 1, times={"tail_bytes": 1000}, snapshot_bytes=20_000)
     leader = await group.leader()
     for n in range(10):
@@ -233,7 +233,7 @@ async def test_a_wiped_disk_rejoins_and_counts_again(group: Group) -> None:
     await leader.propose(b"of two")
 
 
-async def test_one_copy_is_enough_to_go_on_with_when_an_operator_accepts_the_loss(
+async def test_one_copy_suffices_when_an_operator_accepts_the_loss(
     group: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """RF19: one of three is gone for good, another has lost its disk."""
@@ -255,7 +255,7 @@ async def test_one_copy_is_enough_to_go_on_with_when_an_operator_accepts_the_los
     assert group.nodes[wiped].status().full
 
 
-async def test_the_same_incarnation_in_another_life_must_rejoin(group: Group) -> None:
+async def test_the_same_incarnation_with_another_process_id_must_rejoin(group: Group) -> None:
     """RF19: a folder that was restored or copied."""
     await group.start()
     leader = await group.leader()
@@ -307,7 +307,7 @@ async def test_malformed_messages_are_refused_and_change_nothing(group: Group) -
 
 
 @pytest.mark.parametrize("where", ["receive", "tick", "handle"])
-async def test_whatever_raises_in_raft_ends_the_node_once(
+async def test_any_exception_in_raft_stops_the_node_once(
     group: Group, where: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """RF2; the others go on, and nobody takes it for alive."""
@@ -350,7 +350,7 @@ async def test_a_disk_that_fails_under_a_follower_ends_it_alone(group: Group) ->
 
 
 @pytest.mark.parametrize("trouble", ["append", "sync", "power"])
-async def test_what_the_others_confirmed_stays_when_the_leaders_disk_never_had_it(group: Group, trouble: str) -> None:
+async def test_entries_confirmed_by_followers_survive_without_the_leaders_disk(group: Group, trouble: str) -> None:
     """RF1: a majority is enough, the leader's own disk need not be part of it. The leader's process cannot ask a dead
     machine for room, and what it answers then is no confirmation."""
     await group.start(times={"writer_stall_ms": 60_000})
@@ -400,7 +400,7 @@ async def test_a_follower_with_a_full_disk_waits_for_room(group: Group) -> None:
     assert group.failures[victim] == []
 
 
-async def test_a_disk_without_a_single_byte_left_ends_nobody_and_starts_again(group: Group) -> None:
+async def test_a_completely_full_disk_neither_stops_a_node_nor_blocks_a_restart(group: Group) -> None:
     """Others fill it behind the margin: what is not worth a node's end is left out, the rest waits."""
     await group.start()
     leader = await group.leader()
@@ -420,7 +420,7 @@ async def test_a_disk_without_a_single_byte_left_ends_nobody_and_starts_again(gr
     assert group.failures[victim] == []
 
 
-async def test_lives_that_are_too_short_for_a_snapshot_do_not_let_the_journal_grow_for_ever() -> None:
+async def test_frequent_restarts_do_not_let_the_journal_grow_without_bound() -> None:
     """What a life has written counts in the next: else no life would see a snapshot due, until no node could start."""
     group = Group(size=1)
     times = {"tail_bytes": 1_000, "election_min_ms": 100, "election_max_ms": 120, "lease_ms": 80}
@@ -434,7 +434,7 @@ async def test_lives_that_are_too_short_for_a_snapshot_do_not_let_the_journal_gr
     assert size < 20_000 + 2 * 11_000, size  # a snapshot when it is due, and at most one life behind it
 
 
-async def test_a_snapshot_that_finds_the_disk_full_is_given_up(group: Group) -> None:
+async def test_a_snapshot_that_finds_the_disk_full_is_abandoned(group: Group) -> None:
     """The check beforehand saw room; the writer saw none. The node goes on, and the next one succeeds."""
     await group.start()
     leader = await group.leader()
@@ -475,7 +475,7 @@ async def an_append_that_waits_for_room(group: Group, leader: ClusterNode) -> as
     return proposal
 
 
-async def test_a_snapshot_behind_an_append_that_waits_for_room_is_given_up(group: Group) -> None:
+async def test_a_snapshot_behind_an_append_that_waits_for_room_is_abandoned(group: Group) -> None:
     """Steps keep their order, so the writer cannot come to the snapshot: its caller hears at once all the same."""
     await group.start(times={"writer_stall_ms": 60_000})
     leader = await group.leader()
@@ -569,7 +569,7 @@ async def test_a_loop_stall_is_reported_once_and_causes_no_election(
 
 
 @pytest.mark.parametrize("first", ["turn", "completion", "message", "event"])
-async def test_whatever_comes_first_after_a_stall_the_stall_is_told_before_it(
+async def test_a_stall_is_reported_before_the_next_event(
     group: Group, first: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await group.start()
@@ -620,7 +620,7 @@ async def test_another_library_is_refused_at_start(group: Group, monkeypatch: py
         await group.make(0).start()
 
 
-async def test_a_foreign_directory_is_refused_and_the_port_is_free_again(group: Group) -> None:
+async def test_another_clusters_directory_is_refused_and_the_port_is_released(group: Group) -> None:
     group.disks[0] = group.disks[1]
     with pytest.raises(ForeignFolder):
         await group.make(0).start()
@@ -646,7 +646,7 @@ async def test_a_stopping_leader_stays_until_its_vote_has_elected_the_successor(
     group.hub.heal()
 
 
-async def test_a_group_of_five_lives_with_two_away() -> None:
+async def test_a_group_of_five_survives_two_failures() -> None:
     group = Group(5)
     await group.start()
     leader = await group.leader()

@@ -34,7 +34,7 @@ def journal(*groups: list[Entry], header: JournalHeader = HEADER) -> bytes:
     return data
 
 
-def test_groups_come_back() -> None:
+def test_groups_round_trip() -> None:
     groups = [[entry(11), entry(12, b"")], [], [entry(13, b"x" * 1000, 3, KIND_NOOP)]]
     data = journal(*groups)
     found = scan(data, "journal")
@@ -45,7 +45,7 @@ def test_groups_come_back() -> None:
         assert data[at:].startswith(encode_record(HEADER.salt, record))
 
 
-def test_every_cut_of_the_last_group_is_a_torn_tail() -> None:
+def test_every_truncation_of_the_last_group_is_a_torn_tail() -> None:
     start = len(journal([entry(11), entry(12)]))
     data = journal([entry(11), entry(12)], [entry(13), entry(14)])
     for end in range(start, len(data)):
@@ -55,7 +55,7 @@ def test_every_cut_of_the_last_group_is_a_torn_tail() -> None:
 
 
 @pytest.mark.parametrize("filler", [b"\0", b"\xff", b"\xf1GRP"])
-def test_a_tail_of_rubbish_is_cut(filler: bytes) -> None:
+def test_a_garbage_tail_is_truncated(filler: bytes) -> None:
     data = journal([entry(11)])
     found = scan(data + filler * 300, "journal")
     assert found.end == len(data)
@@ -72,7 +72,7 @@ def test_every_bit_flip_before_the_last_group_is_refused() -> None:
                 scan(bytes(bad), "the journal")
 
 
-def test_every_bit_flip_in_the_last_group_cuts_it_or_is_refused() -> None:
+def test_every_bit_flip_in_the_last_group_truncates_it_or_is_refused() -> None:
     data = journal([entry(11), entry(12)], [entry(13), entry(14)])
     start = len(journal([entry(11), entry(12)]))
     for at in range(start, len(data)):
@@ -102,7 +102,7 @@ def test_a_command_cannot_pass_for_a_group() -> None:
     assert scan(data[:-1], "journal").entries == []
 
 
-def test_a_group_of_another_place_does_not_count() -> None:
+def test_a_group_at_the_wrong_position_is_ignored() -> None:
     data = journal([entry(11)], [entry(12)])
     group = encode_group(HEADER.salt, HEADER.size, 12)
     assert scan(data + group, "journal").end == len(data)
@@ -122,7 +122,7 @@ def test_header_damage_is_refused() -> None:
 
 @settings(deadline=None, max_examples=150)
 @given(st.binary(max_size=300), st.booleans())
-def test_any_bytes_are_refused_or_cut(junk: bytes, after_journal: bool) -> None:
+def test_any_bytes_are_refused_or_truncated(junk: bytes, after_journal: bool) -> None:
     data = journal([entry(11)])
     try:
         found = scan((data if after_journal else b"") + junk, "journal")

@@ -48,7 +48,7 @@ EXAMPLES: list[Message] = [
 
 
 @pytest.mark.parametrize("message", EXAMPLES, ids=lambda m: type(m).__name__)
-def test_a_message_comes_back(message: Message) -> None:
+def test_a_message_round_trips(message: Message) -> None:
     assert decode(encode(message)) == message
 
 

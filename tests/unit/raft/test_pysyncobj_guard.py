@@ -30,7 +30,7 @@ def test_the_installed_library_is_the_right_one() -> None:
     guard.check_library()
 
 
-def test_an_exact_copy_passes_and_is_what_was_looked_at(copy: Path) -> None:
+def test_an_exact_copy_of_the_library_passes(copy: Path) -> None:
     guard.check_library()
     assert importlib.util.find_spec("pysyncobj").origin == str(copy / "__init__.py")  # type: ignore[union-attr]
 

@@ -18,7 +18,7 @@ async def table() -> TicketTable:
     return TicketTable(10 * (PROPOSAL_OVERHEAD + 100))
 
 
-async def test_a_committed_ticket_is_answered_when_its_index_is_applied(table: TicketTable) -> None:
+async def test_a_committed_proposal_completes_when_its_index_is_applied(table: TicketTable) -> None:
     ticket, answer = table.take(b"x")
     table.applied(5, "somebody else's")
     table.outcome(Outcome(ticket, Result.COMMITTED, 6))
@@ -60,7 +60,7 @@ async def test_room_is_bounded_by_bytes_and_comes_back(table: TicketTable) -> No
             table.applied(at + 1, None)
 
 
-async def test_a_snapshot_ends_what_it_covers_as_unknown(table: TicketTable) -> None:
+async def test_proposals_covered_by_a_snapshot_end_as_unknown(table: TicketTable) -> None:
     below, above = table.take(b""), table.take(b"")
     table.outcome(Outcome(below[0], Result.COMMITTED, 5))
     table.outcome(Outcome(above[0], Result.COMMITTED, 6))
@@ -70,7 +70,7 @@ async def test_a_snapshot_ends_what_it_covers_as_unknown(table: TicketTable) -> 
     assert above[1].result() == Applied(6, 1)
 
 
-async def test_giving_up_answers_all_with_errors_of_their_own(table: TicketTable) -> None:
+async def test_abandoning_fails_each_proposal_with_its_own_error(table: TicketTable) -> None:
     taken = [table.take(b"") for _ in range(3)]
     table.outcome(Outcome(taken[0][0], Result.COMMITTED, 1))
     emptied = asyncio.ensure_future(table.emptied())

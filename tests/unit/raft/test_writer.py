@@ -100,7 +100,7 @@ def indexes(step: Step) -> list[int]:
     return [entry.index for entry in step.entries]
 
 
-async def test_steps_run_in_order_and_each_end_is_told(bench: Bench) -> None:
+async def test_steps_run_in_order_and_each_completion_is_reported(bench: Bench) -> None:
     steps: list[Step] = [StoreTerm(1, 0, 1, 0), Truncate(2, 1, 5), StoreTerm(3, 1, 2, None)]
     bench.writer.put(steps)
     await bench.drain()
@@ -118,7 +118,7 @@ async def test_appends_that_wait_become_one_group_with_the_newest_hint(bench: Be
     assert bench.done[1:] == [StepDone(5, 0)]
 
 
-async def test_a_hint_alone_is_told_as_one(bench: Bench) -> None:
+async def test_a_lone_hint_is_reported_as_a_hint(bench: Bench) -> None:
     bench.writer.put([append(1, 1)])
     await bench.drain()
     bench.writer.put([NoteCommit(2, 0, 1)])
@@ -143,7 +143,7 @@ async def test_a_group_is_bounded(bench: Bench, monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("error", [OSError(errno.EIO, "no"), StorageFailed("bad"), ValueError("defect")])
-async def test_after_a_failure_nothing_is_written_and_it_is_told_once(bench: Bench, error: Exception) -> None:
+async def test_after_a_failure_nothing_is_written_and_it_is_reported_once(bench: Bench, error: Exception) -> None:
     await bench.hold()
     bench.disk.errors = [error]
     bench.writer.put([append(1, 1), StoreTerm(2, 0, 2, None), append(3, 2)])
@@ -169,7 +169,7 @@ async def test_a_full_disk_is_waited_for(
     assert len([r for r in caplog.records if "disk space" in r.getMessage()]) == 1
 
 
-async def test_a_snapshot_does_without_room(bench: Bench) -> None:
+async def test_a_snapshot_does_not_wait_for_disk_space(bench: Bench) -> None:
     bench.disk.errors = [StorageFull("full")]
     bench.writer.put([SaveSnapshot(1, 0, SnapshotData(1, 1, b"")), append(2, 1)])
     await bench.drain()
@@ -179,7 +179,7 @@ async def test_a_snapshot_does_without_room(bench: Bench) -> None:
     assert bench.full_after == []
 
 
-async def test_a_call_behind_a_step_that_waits_for_room_comes_once_that_is_given_up(bench: Bench) -> None:
+async def test_a_call_behind_a_blocked_step_runs_once_it_is_abandoned(bench: Bench) -> None:
     bench.disk.errors = [StorageFull("full")] * 1000
     bench.writer.put([append(1, 1), append(2, 2)])
     call = asyncio.ensure_future(bench.writer.call(lambda: list(bench.disk.steps)))
@@ -200,7 +200,7 @@ async def test_a_stop_does_not_wait_for_room(bench: Bench) -> None:
     bench.writer = ClusterWriter(bench.disk.execute, bench._done, bench._failed, bench._full, SystemClock())
 
 
-async def test_a_call_comes_behind_what_was_queued_and_raises_here(bench: Bench) -> None:
+async def test_a_call_runs_after_queued_steps_and_raises_in_the_caller(bench: Bench) -> None:
     bench.writer.put([append(1, 1)])
     assert await bench.writer.call(lambda: len(bench.disk.steps)) == 1
     with pytest.raises(StorageFailed, match="ZeroDivisionError"):

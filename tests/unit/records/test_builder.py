@@ -30,7 +30,7 @@ messages = st.builds(
 
 @given(batch=st.lists(messages, min_size=1, max_size=20), codec=st.sampled_from(CODEC_NAMES))
 @settings(deadline=None, max_examples=150)
-def test_what_goes_in_comes_out(batch: list[Message], codec: str) -> None:
+def test_round_trip(batch: list[Message], codec: str) -> None:
     now = 1_700_000_000_000
     data = build_batch(batch, now_ms=now, codec=codec_number(codec))
     assert checked_records(data) == data
@@ -110,7 +110,7 @@ def test_a_batch_has_records_but_not_too_many() -> None:
         encode_batch([0], None, [b""] * (MAX_RECORDS_PER_BATCH + 1))
 
 
-def test_a_hole_is_clipped_to_where_the_reader_asks() -> None:
+def test_a_hole_is_clipped_to_the_requested_offset() -> None:
     """F3: a leader clips a hole, so that a follower's log stays dense."""
     hole = parse_header(hole_batch(10, 19, 4, 777))
     for start, base in ((15, 15), (19, 19), (3, 10)):

@@ -75,7 +75,7 @@ def test_a_body_that_is_not_as_long_as_it_says_is_corrupt(codec: str, claimed: i
 @pytest.mark.parametrize(
     "stored", [b"", b"\x00\x00", b"\xff\xff\xff\xff", b"\xff\xff\xff\xffabc", b"\x00\x00\x00\x05hello"]
 )
-def test_short_and_boasting_bodies_are_corrupt(codec: str, stored: bytes) -> None:
+def test_short_bodies_and_overstated_sizes_are_corrupt(codec: str, stored: bytes) -> None:
     with pytest.raises(CorruptBatch):
         decompress(codec_number(codec), stored)
 

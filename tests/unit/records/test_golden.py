@@ -81,7 +81,7 @@ def test_all_codecs_hold_the_same_records() -> None:
         assert records_of(f"all_columns_{codec}") == plain
 
 
-def test_batches_behind_each_other_are_read_in_one_go() -> None:
+def test_consecutive_batches_are_read_together() -> None:
     names = sorted(GOLDEN)
     data = b"".join(stored(name) for name in names)
     assert list(read_records(data)) == [record for name in names for record in records_of(name)]

@@ -140,7 +140,7 @@ def test_iteration_stops_before_an_incomplete_batch() -> None:
     assert list(iter_headers(data[: HEADER_SIZE - 1])) == []
 
 
-def test_iteration_refuses_lengths_that_cannot_be() -> None:
+def test_iteration_refuses_impossible_lengths() -> None:
     data = small_batch() + changed(small_batch(), ">i", 8, 0, seal=False)
     headers = iter_headers(data)
     next(headers)

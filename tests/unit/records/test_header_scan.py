@@ -62,7 +62,7 @@ COLUMN = st.none() | st.lists(st.none() | st.lists(PAIR, max_size=5), max_size=5
 
 @settings(deadline=None)
 @given(COLUMN)
-def test_the_scan_takes_what_is_written(column: list[object] | None) -> None:
+def test_the_scan_accepts_encoder_output(column: list[object] | None) -> None:
     check_header_column(encode(column), 0, len(column or []))
 
 

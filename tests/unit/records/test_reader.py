@@ -33,7 +33,7 @@ def deltas(code: str, *values: int) -> bytes:
 GOOD = [None, None, [b"a", b"b"], None, None]
 
 
-def test_the_good_one_is_good() -> None:
+def test_a_valid_batch_decodes() -> None:
     batch = batch_of(encode(GOOD))
     assert [record.offset for record in decode_records(batch, check_batch(batch, 0, len(batch)))] == [40, 41]
 

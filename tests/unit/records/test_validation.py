@@ -82,7 +82,7 @@ def test_a_wrong_checksum_names_the_offsets() -> None:
         check_produced(data)
 
 
-def test_the_topics_limit() -> None:
+def test_the_topics_size_limit() -> None:
     data = batch()
     check_produced(data, len(data))
     with pytest.raises(RecordTooLarge, match=f"max.message.bytes={len(data) - 1}") as caught:
@@ -90,7 +90,7 @@ def test_the_topics_limit() -> None:
     assert caught.value.details == {"size": len(data), "limit": len(data) - 1}
 
 
-def test_unknown_codecs_and_lying_sizes() -> None:
+def test_unknown_codecs_and_false_sizes() -> None:
     with pytest.raises(UnsupportedCodec):
         check_produced(changed(">h", 21, 6))
     with pytest.raises(InvalidBatch, match="would decompress to"):
@@ -99,7 +99,7 @@ def test_unknown_codecs_and_lying_sizes() -> None:
         check_produced(changed(">I", 61, 2, batch(codec=3)))
 
 
-def test_bodies_are_only_decoded_when_asked() -> None:
+def test_bodies_are_only_decoded_when_requested() -> None:
     body = b"\xff" * 20
     bad = bytearray(HEADER.pack(0, 49 + len(body), 0, 3, 0, 0, 2, 0, 0, -1, -1, -1, 3) + body)
     bad[17:21] = computed_crc(bad, 0, len(bad)).to_bytes(4, "big")

@@ -9,7 +9,7 @@ from tests.support.sim_filesystem import SimFileSystem
 from tests.unit.replica.conftest import Bench
 
 
-async def test_the_ballast_is_not_recreated_while_a_job_needs_its_space(bench: Bench) -> None:
+async def test_the_disk_reserve_is_not_recreated_while_a_job_needs_its_space(bench: Bench) -> None:
     fs = SimFileSystem(1)
     fs.make_dirs("/d")
     fs.limit_space(4 * MIB)

@@ -150,7 +150,7 @@ async def test_everything_is_there_after_a_restart(tmp_path: Path, clean: bool) 
         assert (await append(manager.get(PartitionId(topic, 0)), b"y")).base_offset == 1
 
 
-async def test_what_changed_while_the_broker_was_away(tmp_path: Path) -> None:
+async def test_changes_made_while_the_broker_was_down(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     async with cluster.running() as manager:
         gone, kept = cluster.create("gone"), cluster.create("kept")
@@ -167,7 +167,7 @@ async def test_what_changed_while_the_broker_was_away(tmp_path: Path) -> None:
         assert not [name for name in OsFileSystem().list_dir(str(tmp_path)) if name.startswith("gone")]
 
 
-async def test_logs_of_topics_that_the_metadata_of_the_start_does_not_know_yet(tmp_path: Path) -> None:
+async def test_logs_of_topics_missing_from_the_startup_metadata(tmp_path: Path) -> None:
     """R7, B1: a broker may start with older metadata than it had when it was killed; its logs are no less its own."""
     cluster = Cluster(tmp_path)
     older = cluster.image
@@ -232,7 +232,7 @@ async def test_a_lost_directory_is_damage_and_never_a_new_empty_log(tmp_path: Pa
         assert manager.get(PartitionId(topic, 1)).log_end_offset == 0
 
 
-async def test_no_room_to_create_is_tried_again(tmp_path: Path) -> None:
+async def test_creation_is_retried_after_a_full_disk(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     async with cluster.running() as manager:
         logs = manager._logs
@@ -330,7 +330,7 @@ def put_unflushed(log: Log) -> None:
     log.append(data, list(iter_headers(data)), 1, NOW)
 
 
-async def test_a_copy_that_a_failed_flush_has_told_of_is_fetched_anew(of_two: tuple[Cluster, PartitionId]) -> None:
+async def test_a_replica_marked_by_a_failed_flush_is_fetched_again(of_two: tuple[Cluster, PartitionId]) -> None:
     """It opens as if nothing were wrong: the page cache still has what the disk may not."""
     cluster, partition = of_two
     async with cluster.running(clean=False) as manager:
@@ -345,7 +345,7 @@ async def test_a_copy_that_a_failed_flush_has_told_of_is_fetched_anew(of_two: tu
     assert not (cluster.directory / "damaged").exists()
 
 
-async def test_an_only_copy_with_damage_waits_for_an_operator_once(tmp_path: Path) -> None:
+async def test_a_corrupt_sole_replica_waits_for_an_operator_once(tmp_path: Path) -> None:
     """The damage lies where opening a log does not look."""
     cluster = Cluster(tmp_path)
     partition = PartitionId(cluster.create("orders", 1), 0)

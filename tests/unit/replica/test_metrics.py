@@ -15,19 +15,19 @@ def moved(before: tuple[int, ...], after: tuple[int, ...], leader: int | None = 
     return Moved(TOPIC, old, new)
 
 
-def test_the_leader_counts_who_came_and_went() -> None:
+def test_the_leader_counts_isr_expansions_and_shrinks() -> None:
     changes = IsrChanges(1)
     changes.moved([moved((1, 2, 3), (1,)), moved((1, 2), (1, 3)), moved((1, 2), (1, 2))])
     assert (changes.shrinks, changes.expands) == (3, 1)
 
 
-def test_what_others_lead_is_theirs() -> None:
+def test_partitions_led_elsewhere_are_skipped() -> None:
     changes = IsrChanges(1)
     changes.moved([moved((1, 2, 3), (2,), leader=2), moved((1, 2), (), leader=None)])
     assert (changes.shrinks, changes.expands) == (0, 0)
 
 
-def test_a_flush_is_told_to_those_whom_it_covers() -> None:
+def test_a_flush_is_reported_to_the_appends_that_it_covers() -> None:
     watch, heard = FlushWatch(), []
     one, other = PartitionId(1, 0), PartitionId(1, 1)
     watch.add(one, 10, lambda: heard.append("ten"))

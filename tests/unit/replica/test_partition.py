@@ -57,7 +57,7 @@ async def read_values(partition: Partition, offset: int = 0, max_bytes: int = MI
     return [record.value for record in read_records(result.data)]
 
 
-async def test_group_acknowledges_only_what_is_on_the_disk(bench: Bench) -> None:
+async def test_group_acknowledges_only_flushed_records(bench: Bench) -> None:
     partition = await bench.partition()
     await outcome(produce(partition, [b"first"]))
     bench.flusher.holding = True
@@ -94,7 +94,7 @@ async def test_many_appends_share_a_flush(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("policy", ["os", "interval"])
-async def test_other_policies_acknowledge_what_is_written(bench: Bench, policy: str) -> None:
+async def test_other_policies_acknowledge_written_records(bench: Bench, policy: str) -> None:
     bench.flusher.holding = True
     partition = await bench.partition(flush_policy=policy, flush_ms=3_600_000)
     assert places(await outcome(produce(partition, [b"a"]))) == (0, 1)  # opens the file in a worker
@@ -275,7 +275,7 @@ async def test_flush_policy_changes_while_running(bench: Bench) -> None:
     assert places(await pending) == (2, 3)
 
 
-async def test_closing_answers_everybody(bench: Bench) -> None:
+async def test_closing_completes_all_pending_requests(bench: Bench) -> None:
     partition = await bench.partition()
     await outcome(produce(partition, [b"a"]))
     bench.flusher.holding = True
@@ -291,7 +291,7 @@ async def test_closing_answers_everybody(bench: Bench) -> None:
         partition.read(0, 10, -1, -1)
 
 
-async def test_a_failed_write_is_fatal_and_told_to_the_producer(bench: Bench) -> None:
+async def test_a_failed_write_is_fatal_and_reported_to_the_producer(bench: Bench) -> None:
     partition = await bench.partition()
     await outcome(produce(partition, [b"a"]))
 

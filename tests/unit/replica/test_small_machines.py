@@ -48,7 +48,7 @@ def test_the_lease_counts_from_when_the_heartbeat_was_sent() -> None:
     assert lease.held(10.99) and not lease.held(11.0)
 
 
-def test_an_old_answer_does_not_shorten_the_lease() -> None:
+def test_an_old_response_does_not_shorten_the_lease() -> None:
     lease = Lease(1)
     lease.beat(1.0, 0)
     lease.beat(1.5, 0)
@@ -83,7 +83,7 @@ def test_a_peer_that_is_many_frames_behind_is_reached_all_the_same(behind: int, 
     assert link.has_seen(now - UNREACHED_SECONDS)
 
 
-def test_frames_that_leave_together_are_not_seen_together() -> None:
+def test_frames_sent_together_are_confirmed_separately() -> None:
     link = Link(1, 1, 0.0)
     first, second = link.frames([PartitionPush(*[0] * 11, data=bytes(FRAME_BYTES))] * 2, [], 1.0)
     assert link.heard(PeerFrame(3, 1, 1, first.seq))
@@ -92,7 +92,7 @@ def test_frames_that_leave_together_are_not_seen_together() -> None:
     assert link.has_seen(1.0) and link.reached_at == 1.0
 
 
-def test_news_of_a_peer_outlast_its_older_echoes() -> None:
+def test_an_older_echo_does_not_shorten_the_reachability_deadline() -> None:
     """L8: it has the whole time to be reached, whatever was under way before."""
     link = Link(1, 1, 0.0)
     [frame] = link.frames([], [], 1.0)
@@ -101,14 +101,14 @@ def test_news_of_a_peer_outlast_its_older_echoes() -> None:
     assert link.is_reached(4.0 + UNREACHED_SECONDS - 0.1)
 
 
-def test_frames_of_an_older_life_are_dropped() -> None:
+def test_frames_of_an_older_incarnation_are_dropped() -> None:
     link = Link(1, 1, 0.0)
     assert link.heard(PeerFrame(2, 3, 1, 0))
     assert not link.heard(PeerFrame(2, 2, 9, 0))
     assert link.heard(PeerFrame(2, 3, 2, 0))
 
 
-def test_an_echo_of_the_own_life_before_says_nothing() -> None:
+def test_an_echo_of_a_previous_incarnation_is_ignored() -> None:
     link = Link(1, 2, 0.0)
     [frame] = link.frames([], [], 1.0)
     assert link.heard(PeerFrame(3, 1, 9, 50_000)) and not link.has_seen(1.0)
@@ -122,7 +122,7 @@ def test_many_entries_take_several_frames() -> None:
     assert [frame.seq for frame in frames] == [1, 2, 3]
 
 
-def test_a_peer_never_deals_with_much_in_one_go() -> None:
+def test_the_work_per_frame_is_bounded() -> None:
     pushes = [PartitionPush(*[0] * 11, data=bytes(FRAME_BYTES // 2))] * 6
     assert [len(frame.pushes) for frame in Link(1, 1, 0.0).frames(pushes, [], 1.0)] == [2, 2, 2]
 
@@ -168,7 +168,7 @@ def test_silence_for_a_session_fences() -> None:
     assert FenceBroker(2, 1) in judged(sessions, image, 1.9, 1.0 + SESSION_SECONDS + 0.3)
 
 
-def test_a_late_judge_extends_every_session() -> None:
+def test_a_stalled_controller_extends_every_session() -> None:
     image, sessions = metadata().image, Sessions(1, 0.0)
     sessions.heard(2, BrokerHeartbeat(1, 1, 3), 0.1)
     sessions.heard(3, BrokerHeartbeat(1, 1, 3), 0.1)
@@ -178,14 +178,14 @@ def test_a_late_judge_extends_every_session() -> None:
     assert judged(sessions, image, 61.2, 61.8) == [FenceBroker(2, 1), FenceBroker(3, 1)]
 
 
-def test_a_refused_connection_is_quick() -> None:
+def test_a_refused_connection_fences_quickly() -> None:
     image, sessions = metadata().image, Sessions(1, 0.0)
     sessions.refused(2, 0.1)
     assert judged(sessions, image, 0.1, 0.35) == []
     assert judged(sessions, image, 0.4, 0.6) == [FenceBroker(2, 1)]
 
 
-def test_who_is_heard_in_its_present_life_is_unfenced_once_it_knows_that_it_was() -> None:
+def test_a_broker_is_unfenced_once_it_knows_that_it_was_fenced() -> None:
     machine = metadata()
     image = apply(machine, 4, FenceBroker(2, 1))
     sessions = Sessions(1, 0.0)
@@ -198,7 +198,7 @@ def test_who_is_heard_in_its_present_life_is_unfenced_once_it_knows_that_it_was(
     assert sessions.tick(image, 0.71) == [UnfenceBroker(2, 1)]
 
 
-def test_who_has_just_registered_is_not_fenced_for_its_life_before() -> None:
+def test_a_new_registration_is_not_fenced_for_its_previous_incarnation() -> None:
     machine = metadata()
     sessions = Sessions(1, 0.0)
     image = machine.image
@@ -261,7 +261,7 @@ def test_leadership_goes_back_when_things_have_settled() -> None:
     st.sets(st.integers(1, 5)),
     st.integers(1, 3),
 )
-def test_the_high_watermark_against_a_dumb_one(
+def test_the_high_watermark_matches_a_naive_model(
     own: int, match: dict[int, int], isr: set[int], proposed: set[int], m: int
 ) -> None:
     me = min(isr)
@@ -272,7 +272,7 @@ def test_the_high_watermark_against_a_dumb_one(
     assert found == expected
 
 
-def test_joining_needs_watermark_leso_and_log_start() -> None:
+def test_joining_the_isr_needs_high_watermark_leso_and_log_start() -> None:
     progress = Progress(1, 10, 0.0)
     progress.acknowledged(8, 8, 3, 5)
 
@@ -287,7 +287,7 @@ def test_joining_needs_watermark_leso_and_log_start() -> None:
     assert not joins(start=4)
 
 
-def test_leaving_needs_five_seconds_behind() -> None:
+def test_leaving_the_isr_needs_five_seconds_of_lag() -> None:
     progress = Progress(1, 10, 0.0)
     progress.acknowledged(9, 9, 0, 0)
     progress.note_caught_up(10, 1.0)

@@ -18,7 +18,7 @@ def test_readers_are_woken_once_and_in_the_order_of_offsets() -> None:
     assert woken == [1, 3, 5]
 
 
-def test_readers_who_leave_do_not_pile_up() -> None:
+def test_cancelled_readers_do_not_pile_up() -> None:
     waiters = ReadWaiters()
     for _ in range(10_000):
         waiters.add(10, lambda: None)()

@@ -86,7 +86,7 @@ def test_cbor_byte_strings_are_terms() -> None:
         b'{"a": NaN}',
     ],
 )
-def test_what_cannot_be_read_as_json_is_counted(value: bytes) -> None:
+def test_invalid_json_is_counted(value: bytes) -> None:
     assert terms("json:a", value) == ([], 1)
 
 
@@ -104,17 +104,17 @@ def test_what_cannot_be_read_as_json_is_counted(value: bytes) -> None:
         cbor2.dumps({"a": "x" * MAX_DOCUMENT}),
     ],
 )
-def test_what_cannot_be_read_as_cbor_is_counted(value: bytes) -> None:
+def test_invalid_cbor_is_counted(value: bytes) -> None:
     assert terms("cbor:a", value) == ([], 1)
 
 
-def test_json_may_be_as_deep_as_is_said() -> None:
+def test_json_may_nest_to_the_documented_depth() -> None:
     """Also a short document, which is not looked through."""
     for depth in (1, 63, 65, MAX_JSON_DEPTH - 1):
         assert terms("json:a", b'{"a":"x","b":' + b"[" * depth + b"]" * depth + b"}") == ([b"x"], 0)
 
 
-def test_of_a_name_that_comes_twice_the_last_counts() -> None:
+def test_the_last_duplicate_name_wins() -> None:
     assert terms("json:a", b'{"a":1,"a":{"b":1},"a":"x"}') == ([b"x"], 0)
     assert terms("cbor:a", b"\xa2" + b"\x61a\x01" * 2) == ([], 1), "strict CBOR has each once"
 
@@ -164,7 +164,7 @@ def test_any_bytes_are_extracted_or_counted(value: bytes) -> None:
     "text",
     ["", "keys", "header:", "json:", "json:a..b", "cbor:.", "json", "header:a\nb", "json:a" + ".a" * 16, "x" * 300],
 )
-def test_what_is_no_field(text: str) -> None:
+def test_invalid_fields(text: str) -> None:
     with pytest.raises(ConfigError):
         parse_index_field(text)
 

@@ -41,7 +41,7 @@ _batches = st.lists(
 
 @given(_batches, st.binary(max_size=3), st.booleans(), st.integers(100, 5_000), st.integers(0, 5_000))
 @settings(max_examples=120, deadline=None)
-def test_file_and_memory_find_what_was_put_in(
+def test_file_and_memory_indexes_find_added_terms(
     batches: list[tuple[int, list[bytes]]], term: bytes, prefix: bool, low: int, width: int
 ) -> None:
     batches = sorted(batches, key=lambda batch: batch[0])
@@ -60,7 +60,7 @@ def test_file_and_memory_find_what_was_put_in(
 
 @given(st.integers(0, 10**9), st.integers(1, 255))
 @settings(max_examples=60, deadline=None)
-def test_every_flipped_byte_is_met(at: int, flip: int) -> None:
+def test_every_flipped_byte_is_detected(at: int, flip: int) -> None:
     batches = [(i, [b"term-%d" % (i * 7919 % 900), b"x" * (i % 300)]) for i in range(900)]
     fs, file = written(part_of(batches, 0, 900))
     data = bytearray(fs.read_bytes(PATH))
@@ -77,7 +77,7 @@ def test_every_flipped_byte_is_met(at: int, flip: int) -> None:
 
 @given(st.integers(0, 10**9))
 @settings(max_examples=30, deadline=None)
-def test_a_cut_file_is_no_index(size: int) -> None:
+def test_a_truncated_file_is_no_index(size: int) -> None:
     fs, file = written(part_of([(i, [b"%d" % i]) for i in range(300)], 0, 300))
     data = fs.read_bytes(PATH)
     damaged = SimFileSystem(2)
@@ -110,7 +110,7 @@ def test_a_part_without_terms_has_a_file_too() -> None:
     assert list(file.lots()) == []
 
 
-def test_a_term_with_many_places_lies_in_many_blocks() -> None:
+def test_a_term_with_many_positions_spans_blocks() -> None:
     batches = [(i, [b"a", b"b", b"c"]) for i in range(5_000)]
     _, file = written(part_of(batches, 0, 5_000))
     for term in (b"a", b"b", b"c"):
@@ -119,7 +119,7 @@ def test_a_term_with_many_places_lies_in_many_blocks() -> None:
     assert file.find(b"bb", prefix=False, low=0, high=5_000) == []
 
 
-def test_a_look_up_for_everything_gives_up() -> None:
+def test_an_unselective_lookup_is_abandoned() -> None:
     part = MemoryPart(0)
     for i in range(120_000):
         part.add([b"term-%06d" % i], i)
@@ -129,7 +129,7 @@ def test_a_look_up_for_everything_gives_up() -> None:
     assert file.find(b"term-11111", prefix=True, low=0, high=120_000) == list(range(111_110, 111_120))
 
 
-def test_long_terms_are_cut() -> None:
+def test_long_terms_are_truncated() -> None:
     part = part_of([(1, [b"x" * 1_000_000]), (2, [b"x" * MAX_TERM])], 0, 3)
     assert len(part) == 1 and part.size < 1_000
     _, file = written(part)

@@ -27,7 +27,7 @@ def test_many_neighbours_are_put_together() -> None:
 
 @given(st.lists(st.integers(1, 200 * MIB), max_size=40))
 @settings(max_examples=200, deadline=None)
-def test_a_choice_is_a_run_that_is_worth_it(sizes: list[int]) -> None:
+def test_a_chosen_run_is_worth_merging(sizes: list[int]) -> None:
     chosen = files_to_merge(sizes)
     if chosen is not None:
         run = sizes[slice(*chosen)]

@@ -90,7 +90,7 @@ def test_a_look_up_for_everything_is_bounded(log: Log) -> None:
     assert found.scanned == sum(map(len, found.batches)) < 50_000
 
 
-def test_one_that_is_to_be_built_anew_is_read_from_the_log_meanwhile(log: Log) -> None:
+def test_lookups_scan_the_log_while_the_index_is_rebuilt(log: Log) -> None:
     append(log, [b"a", b"b", None])
     index = index_of(log)
     assert index.step(no_pace)

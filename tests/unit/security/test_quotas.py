@@ -22,7 +22,7 @@ def made(limits: Mapping[str, Mapping[str, int]]) -> tuple[Quotas, list[tuple[st
     return quotas, told
 
 
-def test_a_bucket_holds_its_rate_whatever_the_portions() -> None:
+def test_a_bucket_holds_its_rate_for_any_request_size() -> None:
     for portion in (1, 7, 250, 4000):
         bucket, now, passed = TokenBucket(100, 100, 0.0), 0.0, 0
         while now < 1000:
@@ -32,7 +32,7 @@ def test_a_bucket_holds_its_rate_whatever_the_portions() -> None:
         assert 100 * 1000 <= passed <= 100 * 1000 + 100 + 2 * portion
 
 
-def test_a_bucket_of_nothing_never_opens() -> None:
+def test_a_zero_rate_bucket_admits_nothing() -> None:
     bucket = TokenBucket(0, 0, 0.0)
     assert bucket.wait(0.0) == bucket.wait(1e9) == LONGEST
     assert not bucket.has(1, 1e9)
@@ -44,7 +44,7 @@ def test_a_clock_that_stands_still_fills_nothing() -> None:
     assert bucket.wait(5.0) == bucket.wait(4.0) == 2.0
 
 
-def test_who_takes_too_much_waits_until_the_average_is_right() -> None:
+def test_an_overdraft_waits_until_the_average_rate_is_met() -> None:
     quotas, told = made({"User:batch": {"bytes_in_per_second": 1000}})
     payer = quotas.payer(BATCH)
     payer.received(1000, 0.0)
@@ -90,7 +90,7 @@ def test_the_smallest_network_counts(remote: str, wait: float) -> None:
     assert payer.wait(0.0) == wait
 
 
-def test_a_quota_that_changes_counts_at_once_and_others_go_on() -> None:
+def test_a_quota_that_changes_takes_effect_at_once_and_others_go_on() -> None:
     quotas, _ = made({"User:batch": {"requests_per_second": 1}, "address:*": {"bytes_in_per_second": 10}})
     payer = quotas.payer(BATCH)
     payer.received(40, 0.0)
@@ -104,7 +104,7 @@ def test_a_quota_that_changes_counts_at_once_and_others_go_on() -> None:
     assert not quotas.is_set
 
 
-def test_what_is_counted_by_number_is_refused() -> None:
+def test_count_quotas_refuse_the_excess() -> None:
     quotas, _ = made({"User:batch": {"partitions": 10}})
     quotas.check(BATCH, "partitions", 10, 0.0)
     quotas.took(BATCH, "partitions", 8, 0.0)
@@ -115,7 +115,7 @@ def test_what_is_counted_by_number_is_refused() -> None:
     quotas.check(BATCH, "producer_ids", 1000, 0.0)
 
 
-def test_groups_count_while_their_members_are_heard_of() -> None:
+def test_groups_count_while_their_members_are_active() -> None:
     quotas, _ = made({"User:batch": {"groups": 2}})
     quotas.joins(BATCH, b"a", 0.0)
     quotas.joins(BATCH, b"b", 0.0)

@@ -60,7 +60,7 @@ def test_interval_is_due_at_half_of_the_bound_and_when_a_writer_waits() -> None:
     assert log.due(2.0)
 
 
-def test_os_is_never_due_and_nobody_waits() -> None:
+def test_os_is_never_due_and_no_writer_waits() -> None:
     log = policy("os", flush_max_unflushed_bytes=MIB)
     log.appended(200, 100 * MIB, now=0.0)
     log.hurry()

@@ -77,7 +77,7 @@ def make(
         flusher.close()
 
 
-def test_what_comes_during_a_sync_shares_the_next_one(make: Callable[[int], Flusher], gate: threading.Event) -> None:
+def test_requests_during_a_sync_share_the_next_one(make: Callable[[int], Flusher], gate: threading.Event) -> None:
     flusher, log = make(2), Log(gate)
     ends: SimpleQueue[tuple[str, int]] = SimpleQueue()
     log.log_end_offset = 10
@@ -92,7 +92,7 @@ def test_what_comes_during_a_sync_shares_the_next_one(make: Callable[[int], Flus
     assert log.syncs == 2
 
 
-def test_two_logs_are_synced_side_by_side(make: Callable[[int], Flusher], gate: threading.Event) -> None:
+def test_two_logs_are_synced_concurrently(make: Callable[[int], Flusher], gate: threading.Event) -> None:
     flusher, logs = make(2), [Log(gate), Log(gate)]
     ends: SimpleQueue[int] = SimpleQueue()
     for log in logs:
@@ -215,7 +215,7 @@ def test_a_few_dirty_logs_are_synced_alone(
 
 
 @pytest.mark.parametrize("error", [StorageFailed("the disk is gone"), OSError(5, "I/O error")])
-def test_a_failed_sync_is_told_once_and_ends_everything(
+def test_a_failed_sync_is_reported_once_and_ends_everything(
     make: Callable[[int], Flusher], gate: threading.Event, failures: SimpleQueue[StorageFailed], error: Exception
 ) -> None:
     """S3."""
@@ -277,7 +277,7 @@ def test_an_unexpected_error_is_a_failure_too(
     assert "a bug" in failures.get(timeout=WAIT).message
 
 
-def test_closing_serves_what_was_submitted(make: Callable[[int], Flusher], gate: threading.Event) -> None:
+def test_closing_completes_submitted_requests(make: Callable[[int], Flusher], gate: threading.Event) -> None:
     flusher, log = make(2), Log(gate)
     ends: SimpleQueue[int] = SimpleQueue()
     flusher.submit(log, ends.put)
@@ -291,7 +291,7 @@ def test_closing_serves_what_was_submitted(make: Callable[[int], Flusher], gate:
         flusher.submit(log, ends.put)
 
 
-def test_a_storm_of_submits_is_answered_in_full(make: Callable[[int], Flusher], gate: threading.Event) -> None:
+def test_a_burst_of_submits_all_complete(make: Callable[[int], Flusher], gate: threading.Event) -> None:
     """Every callback runs once, with an end at or beyond what its log held when it was submitted."""
     gate.set()
     flusher, logs = make(4), [Log(gate) for _ in range(40)]

@@ -107,7 +107,7 @@ def test_every_offset_is_found_after_reopening(log: Log) -> None:
         assert found.start_offset == max(base for base in forward if base <= offset)
 
 
-def test_stream_ends_where_asked(log: Log) -> None:
+def test_stream_ends_where_requested(log: Log) -> None:
     forward = bases(log)
     pieces = list(log.stream_from_offset(forward[3], up_to=forward[50], chunk_bytes=700))
     assert parse_header(pieces[0]).base_offset == forward[3]

@@ -130,7 +130,7 @@ def test_locking_again_changes_nothing_and_nothing_works_unlocked() -> None:
     assert logs.lock() is first
 
 
-def test_a_directory_of_another_cluster_or_broker_is_refused_and_given_free() -> None:
+def test_another_clusters_or_brokers_directory_is_refused_and_unlocked() -> None:
     fs = SimFileSystem()
     with_two_logs(fs).close_all(clean=True)
     stranger = LogManager(fs, "/data", "c2", ManualClock(), FileCache())
@@ -149,7 +149,7 @@ def test_a_read_only_directory_is_named() -> None:
         manager(fs).lock()
 
 
-def test_a_full_disk_at_start_is_named_and_the_lock_given_free() -> None:
+def test_a_full_disk_at_start_is_named_and_the_lock_released() -> None:
     fs = SimFileSystem()
     with_two_logs(fs).close_all(clean=True)
     fs.fail("create", error=errno.ENOSPC)
@@ -169,7 +169,7 @@ def test_a_stop_that_cannot_flush_is_no_clean_stop() -> None:
     assert not started(fs)[0].life.was_clean  # and the lock is free
 
 
-def test_a_crash_at_any_step_of_start_and_stop_keeps_what_was_flushed() -> None:
+def test_a_crash_at_any_step_of_start_and_stop_keeps_flushed_records() -> None:
     base = SimFileSystem()
     with_two_logs(base)
     base.crash("lose")
@@ -275,7 +275,7 @@ def test_a_crash_at_any_step_of_removing_leaves_all_or_nothing_that_is_wanted() 
             assert logs.owned == (OTHER,)
 
 
-def test_a_topic_made_again_is_another_topic() -> None:
+def test_a_recreated_topic_is_a_different_topic() -> None:
     fs = SimFileSystem()
     logs = with_two_logs(fs)
     logs.remove(ORDERS)
@@ -289,7 +289,7 @@ def test_a_topic_made_again_is_another_topic() -> None:
     assert set(report.logs) == {again, OTHER} and logs.owned == (OTHER, again)
 
 
-def test_a_topic_made_again_while_the_old_directory_is_there_gets_an_empty_log() -> None:
+def test_a_recreated_topic_gets_an_empty_log_despite_the_old_directory() -> None:
     fs = SimFileSystem()
     with_two_logs(fs)
     fs.crash("lose")
@@ -306,7 +306,7 @@ def test_a_topic_made_again_while_the_old_directory_is_there_gets_an_empty_log()
     assert fs.exists("/data/orders-0")
 
 
-def test_a_log_in_the_way_is_closed_before_it_is_put_aside() -> None:
+def test_a_conflicting_log_is_closed_before_it_is_quarantined() -> None:
     fs = SimFileSystem()
     logs = with_two_logs(fs)
     old = logs.logs[ORDERS]
@@ -329,7 +329,7 @@ def test_removing_forgets_the_markers_and_works_twice() -> None:
         logs.logs[ORDERS]
 
 
-def test_no_room_for_a_log_is_told_and_can_be_tried_again() -> None:
+def test_no_room_for_a_log_is_reported_and_can_be_retried() -> None:
     fs = SimFileSystem()
     logs, _ = started(fs)
     fs.limit_space(40)
@@ -359,7 +359,7 @@ def test_an_owned_partition_without_its_directory_is_missing_never_new() -> None
     assert logs.create(identity("orders", 5), CONFIG).log_end_offset == 0
 
 
-def test_a_damaged_log_is_told_and_left_alone_until_set_aside() -> None:
+def test_a_damaged_log_is_reported_and_left_alone_until_quarantined() -> None:
     fs = SimFileSystem()
     with_two_logs(fs).close_all(clean=True)
     path = next(path for path in fs.all_files() if "/orders-0/" in path and path.endswith(".log"))
@@ -391,7 +391,7 @@ def test_damage_stays_damage_however_often_the_broker_starts(clean: bool) -> Non
             fs.kill()
 
 
-def test_what_is_whole_of_a_damaged_log_is_served_once_the_loss_is_accepted() -> None:
+def test_the_intact_part_of_a_damaged_log_is_served_once_the_loss_is_accepted() -> None:
     """M5."""
     fs = SimFileSystem()
     with_two_logs(fs).close_all(clean=True)
@@ -435,7 +435,7 @@ def after_accepted_loss(fs: SimFileSystem) -> Log:
     return log
 
 
-def test_an_accepted_loss_begins_at_the_damage_also_where_the_log_itself_says_that_more_was_flushed() -> None:
+def test_an_accepted_loss_begins_at_the_damage_even_below_the_recovery_point() -> None:
     """Deleting records, retention and compaction save the log's own recovery point in the middle of a segment: nothing
     of the log was served then, and an empty one took its place."""
     fs = SimFileSystem()
@@ -449,7 +449,7 @@ def test_an_accepted_loss_begins_at_the_damage_also_where_the_log_itself_says_th
     ("lost", "served"),
     [("part", (0, 7)), ("deleted part", (10, 12)), ("first", (5, 12)), ("middle", (0, 5)), ("last", (0, 10))],
 )
-def test_an_accepted_loss_of_other_segments_leaves_what_is_whole(lost: str, served: tuple[int, int]) -> None:
+def test_an_accepted_loss_keeps_intact_segments(lost: str, served: tuple[int, int]) -> None:
     fs = SimFileSystem()
     last = damaged_and_closed(fs, start=9 if lost == "deleted part" else 0)
     middle = f"/data/orders-0/{5:020d}"
@@ -464,7 +464,7 @@ def test_an_accepted_loss_of_other_segments_leaves_what_is_whole(lost: str, serv
     assert kept is None or fs.exists(f"/data/orders-0/{kept:020d}.cut-at-{kept}")
 
 
-def test_a_crash_while_a_loss_is_accepted_leaves_what_can_be_accepted_again() -> None:
+def test_a_crash_while_accepting_a_loss_allows_a_retry() -> None:
     base = SimFileSystem()
     damaged_and_closed(base, start=1)
     base.unlink(f"/data/orders-0/{5:020d}.log")
@@ -486,7 +486,7 @@ def test_a_crash_while_a_loss_is_accepted_leaves_what_can_be_accepted_again() ->
     assert outcomes == {True, False}
 
 
-def test_where_nothing_is_whole_an_accepted_loss_is_refused() -> None:
+def test_accepting_a_loss_is_refused_if_nothing_is_intact() -> None:
     fs = SimFileSystem()
     with_two_logs(fs).close_all(clean=True)
     fs.unlink(f"/data/orders-0/{0:020d}.log")
@@ -512,7 +512,7 @@ def copied_directory(fs: SimFileSystem) -> None:
 
 
 @pytest.mark.parametrize("change", [damage_identity, lose_identity, other_cluster, copied_directory])
-def test_a_directory_that_cannot_be_ours_is_set_aside_and_reported(change: Callable[[SimFileSystem], None]) -> None:
+def test_an_unknown_directory_is_quarantined_and_reported(change: Callable[[SimFileSystem], None]) -> None:
     fs = SimFileSystem()
     with_two_logs(fs)
     fs.crash("keep")
@@ -537,7 +537,7 @@ def test_other_things_in_the_data_directory_are_left_alone() -> None:
 
 
 @pytest.mark.parametrize("name", ["manifest", "flyq.meta"])
-def test_damage_to_what_is_needed_is_refused_with_advice(name: str) -> None:
+def test_damage_to_required_files_is_refused_with_advice(name: str) -> None:
     fs = SimFileSystem()
     with_two_logs(fs).close_all(clean=True)
     fs.flip_bit(f"/data/{name}")
@@ -549,7 +549,7 @@ def test_damage_to_what_is_needed_is_refused_with_advice(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["checkpoint", "incarnation", "clean-shutdown"])
-def test_damage_to_what_only_helps_is_told_and_survived(name: str) -> None:
+def test_damage_to_optional_files_is_reported_and_survived(name: str) -> None:
     fs = SimFileSystem()
     logs = with_two_logs(fs)
     logs.logs[ORDERS].high_watermark = 3
@@ -560,7 +560,7 @@ def test_damage_to_what_only_helps_is_told_and_survived(name: str) -> None:
     assert any(f"/data/{name}" in note for note in report.notes)
 
 
-def test_a_manifest_is_rebuilt_only_when_an_operator_asks() -> None:
+def test_a_manifest_is_rebuilt_only_on_operator_request() -> None:
     fs = SimFileSystem()
     with_two_logs(fs).close_all(clean=True)
     fs.flip_bit("/data/manifest")
@@ -582,7 +582,7 @@ def test_the_checkpoint_is_written_while_running() -> None:
     assert started(fs)[1].logs[ORDERS].high_watermark == 3
 
 
-def test_markers_are_durable_when_told() -> None:
+def test_markers_are_durable_on_return() -> None:
     fs = SimFileSystem()
     logs = with_two_logs(fs)
     logs.mark_unflushed([ORDERS])
@@ -653,7 +653,9 @@ def test_an_error_of_the_disk_while_opening_is_raised() -> None:
 
 
 @pytest.mark.parametrize("gone", [LogManager.set_aside, LogManager.remove])
-def test_a_copy_made_anew_is_not_judged_by_the_one_before(gone: Callable[[LogManager, PartitionId], object]) -> None:
+def test_a_recreated_replica_ignores_the_state_of_the_old_one(
+    gone: Callable[[LogManager, PartitionId], object],
+) -> None:
     """The checkpoint knows more records of the old one than the new one has."""
     fs = SimFileSystem()
     logs = with_two_logs(fs)
@@ -666,7 +668,7 @@ def test_a_copy_made_anew_is_not_judged_by_the_one_before(gone: Callable[[LogMan
     assert [report.logs[p].log_end_offset for p in (ORDERS, OTHER)] == [1, 3]
 
 
-def test_what_a_full_disk_keeps_from_being_removed_goes_with_the_next_try() -> None:
+def test_a_removal_blocked_by_a_full_disk_succeeds_on_retry() -> None:
     fs = SimFileSystem()
     logs = with_two_logs(fs)
     fs.fail("rename", path="/data/orders-0", error=errno.ENOSPC)
@@ -678,7 +680,7 @@ def test_what_a_full_disk_keeps_from_being_removed_goes_with_the_next_try() -> N
 
 
 @pytest.mark.parametrize(("call", "path"), [("sync_all", ""), ("sync_dir", "orders-0")])
-def test_a_flush_that_fails_after_a_crash_is_told_apart(call: str, path: str) -> None:
+def test_a_failed_flush_after_a_crash_is_reported_separately(call: str, path: str) -> None:
     """S3: also one that a full disk has failed, which else is a reason to make room and go on."""
     fs = SimFileSystem()
     with_two_logs(fs)

@@ -81,7 +81,7 @@ def test_a_write_that_another_one_replaced_is_lost_wherever_it_was() -> None:
     assert found([*sent(0, "info"), poll("b0")]) == {"lost-write": 1, "inconsistent-offsets": 1}
 
 
-def test_a_write_behind_all_that_was_read_of_its_partition_only_is_unseen() -> None:
+def test_a_write_beyond_the_last_read_of_its_partition_is_unseen() -> None:
     events = [*sent(0), Invoke(1, "p", "t", "b"), Ok(1, 1, 0), poll("a0")]
     assert found(events) == {"unseen": 1}
     assert found([*events, Poll("r", "t", 1, [(0, "b")])]) == {}
@@ -105,7 +105,7 @@ def test_a_value_in_two_partitions_is_there_twice() -> None:
     assert found([*sent(0), poll("a0"), Poll("r", "t", 1, [(0, "a")])]) == {"duplicate": 1}
 
 
-def test_a_value_read_before_anybody_sent_it() -> None:
+def test_a_value_read_before_it_was_sent() -> None:
     assert found([poll("a0"), *sent(0)])["never-written"] == 1
 
 
@@ -126,7 +126,7 @@ def test_a_refused_write_that_is_nowhere() -> None:
     assert found([*sent(0, "fail", 1), poll("a0", "c1")]) == {}
 
 
-def test_offsets_that_nobody_knows_of_may_be_passed_over() -> None:
+def test_unknown_offsets_may_be_skipped() -> None:
     """Compaction leaves holes."""
     assert found([*sent(0, 5), poll("a0", "b5")]) == {}
 
@@ -147,7 +147,7 @@ def test_a_seek_moves_a_position() -> None:
     assert found([*begin, Seek("s", "t", 0, 2), poll("b1", process="s")]) == {"nonmonotonic-poll": 1}
 
 
-def test_only_a_group_may_move_a_reader_without_its_asking() -> None:
+def test_only_a_group_may_move_a_reader_without_a_seek() -> None:
     begin = [*sent(0, 1, 2), Assign("r", [("t", 0)]), poll("a0", "b1", "c2")]
     again = poll("a0", "b1", "c2")
     assert found([*begin, Assign("r", [("t", 0), ("t", 1)]), again]) == {"nonmonotonic-poll": 1}
@@ -171,7 +171,7 @@ def test_only_a_group_may_move_a_reader_without_its_asking() -> None:
         [Invoke(0, "p", "t", "a"), Invoke(1, "p", "t", "a")],
     ],
 )
-def test_an_impossible_order_of_events_is_not_judged(events: list[AnyEvent]) -> None:
+def test_an_impossible_order_of_events_is_not_checked(events: list[AnyEvent]) -> None:
     with pytest.raises(BadHistory):
         check(events)
 
@@ -261,7 +261,7 @@ def without(events: list[AnyEvent], partition: int, gone: Callable[[int], bool])
 
 @MADE
 @given(SEEDS, st.data())
-def test_a_record_that_nobody_was_given_is_missed(seed: int, data: st.DataObject) -> None:
+def test_an_undelivered_record_is_missed(seed: int, data: st.DataObject) -> None:
     events = whole(seed, 60)
     victim = data.draw(st.sampled_from(acknowledged(events)))
     report = check(without(events, victim.partition, lambda offset: offset == victim.offset))
@@ -338,7 +338,7 @@ def test_two_records_that_changed_places_are_found(seed: int, data: st.DataObjec
 # -- the recorder -----------------------------------------------------------------------------------------
 
 
-def test_events_come_back_as_they_were(tmp_path: Path) -> None:
+def test_events_round_trip(tmp_path: Path) -> None:
     with History(tmp_path / "h.jsonl") as history:
         for event in whole(7, 200):
             history.event(event)
@@ -386,7 +386,7 @@ def test_threads_share_a_history(tmp_path: Path) -> None:
     assert len(report.examples["unseen"]) == 20
 
 
-def test_a_line_cut_short_ends_the_history_and_a_damaged_one_is_told(tmp_path: Path) -> None:
+def test_a_truncated_line_ends_the_history_and_a_damaged_one_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "h.jsonl"
     with History(path) as history:
         history.ok(history.invoke("p", "t", "a"), 0, 0)

@@ -38,7 +38,7 @@ def test_results_and_errors(loop_thread: Background) -> None:
         loop_thread.run(fail)
 
 
-def test_a_call_that_is_over_is_cancelled(loop_thread: Background) -> None:
+def test_a_timed_out_call_is_cancelled(loop_thread: Background) -> None:
     ended: list[str] = []
 
     async def wait() -> None:
@@ -53,7 +53,7 @@ def test_a_call_that_is_over_is_cancelled(loop_thread: Background) -> None:
     assert ended == ["cancelled"]
 
 
-def test_what_was_done_in_the_last_moment_counts(loop_thread: Background) -> None:
+def test_a_result_at_the_deadline_counts(loop_thread: Background) -> None:
     """The cancellation comes while the call ends well."""
 
     async def stubborn() -> str:
@@ -136,5 +136,5 @@ def test_the_loop_thread_itself_may_not_wait(loop_thread: Background) -> None:
         loop_thread.do(wait)
 
 
-def test_one_for_the_process() -> None:
+def test_one_loop_per_process() -> None:
     assert background.current() is background.current()

@@ -19,7 +19,7 @@ def values(family: Any) -> dict[tuple[str, ...], float]:
     return {(sample.name, *sample.labels.values()): sample.value for sample in family.samples}
 
 
-def test_what_is_written_is_read() -> None:
+def test_round_trip() -> None:
     found = read_back(
         Snapshot("a_total", 'A \\ "b"\nc', "counter", ("x", "a"), [(("1", "2"), 3), (("2", "2"), 0.5)]),
         Snapshot("b", "B", "gauge", (), [((), -math.inf)]),

@@ -35,7 +35,7 @@ def test_text_has_one_line_per_event_with_fields() -> None:
 
 
 @pytest.mark.parametrize("form", ["text", "json"])
-def test_a_stranger_cannot_write_lines(form: str) -> None:
+def test_untrusted_input_cannot_inject_lines(form: str) -> None:
     logger, stream = logged(form)
     logger.info("name %s", "a\n2026 INFO forged \x1b[31m\u2028\x85")
     text = stream.getvalue()

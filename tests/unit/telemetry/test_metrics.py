@@ -64,7 +64,7 @@ def test_a_name_is_taken_once() -> None:
         metrics.histogram("a", "A")
 
 
-async def test_a_reading_lets_others_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_scrape_yields_to_other_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
     """However much there is to tell: the loop has its turn whenever a slice of time is used up."""
     now = 0.0
 
@@ -96,7 +96,7 @@ async def test_a_reading_lets_others_go_on(monkeypatch: pytest.MonkeyPatch) -> N
     assert turns >= 25
 
 
-async def test_readers_that_come_together_cost_one_reading() -> None:
+async def test_concurrent_scrapes_share_one_collection() -> None:
     metrics, asked = Metrics(), []
     metrics.source(lambda: [asked.append(1)])  # type: ignore[func-returns-value]
     first, second = await asyncio.gather(metrics.text(), metrics.text())

@@ -147,7 +147,7 @@ async def test_the_leader_proposes_itself() -> None:
     assert (node.commands, calls.asked) == ([b"x"], [])
 
 
-async def test_others_ask_the_leader_and_wait_until_it_is_applied_here() -> None:
+async def test_followers_forward_to_the_leader_and_wait_for_the_local_apply() -> None:
     pair = Pair()
     task = asyncio.ensure_future(pair.consensus.propose(b"x", soon()))
     await asyncio.wait([task], timeout=0.05)
@@ -167,7 +167,7 @@ async def test_a_snapshot_counts_as_applied() -> None:
     assert (await task).index == 1
 
 
-async def test_a_refusal_comes_back_as_it_is() -> None:
+async def test_a_refusal_is_passed_on_unchanged() -> None:
     pair = Pair()
     pair.node.index = 1
     with pytest.raises(TopicExists, match="there"):
@@ -175,7 +175,7 @@ async def test_a_refusal_comes_back_as_it_is() -> None:
 
 
 @pytest.mark.parametrize("error", [NotLeader(), NotReady(), BrokerShuttingDown(), BrokerUnreachable()])
-async def test_what_was_not_proposed_is_tried_again(error: FlyqError) -> None:
+async def test_an_unproposed_command_is_retried(error: FlyqError) -> None:
     pair = Pair()
     pair.calls.script = [error, error]
     pair.node.index = 1
@@ -184,7 +184,7 @@ async def test_what_was_not_proposed_is_tried_again(error: FlyqError) -> None:
     assert len(pair.calls.asked) == 3
 
 
-async def test_the_new_leader_is_asked_and_that_may_be_this_broker() -> None:
+async def test_a_retry_goes_to_the_new_leader_even_if_it_is_local() -> None:
     pair = Pair()
     pair.calls.script = [NotLeader()]
     pair.calls.after = lambda: setattr(pair.node, "leads", 1)
@@ -193,7 +193,7 @@ async def test_the_new_leader_is_asked_and_that_may_be_this_broker() -> None:
 
 
 @pytest.mark.parametrize("error", [OutcomeUnknown(), RequestTimedOut(), ConnectionLost(), b"\xff", cbor.encode([1])])
-async def test_an_unknown_outcome_is_told_and_never_repeated(error: FlyqError | bytes) -> None:
+async def test_an_unknown_outcome_is_reported_and_never_repeated(error: FlyqError | bytes) -> None:
     pair = Pair()
     pair.calls.script = [error]
     with pytest.raises(OutcomeUnknown, match="not known whether the command took effect"):
@@ -209,7 +209,7 @@ async def test_an_own_proposal_that_takes_too_long_has_an_unknown_outcome() -> N
 
 
 @pytest.mark.parametrize("error", [BrokerBusy("full"), InvalidRequest("no")])
-async def test_other_errors_are_the_callers(error: FlyqError) -> None:
+async def test_other_errors_reach_the_caller(error: FlyqError) -> None:
     pair = Pair()
     pair.calls.script = [error]
     with pytest.raises(type(error), match=error.message):
@@ -217,7 +217,7 @@ async def test_other_errors_are_the_callers(error: FlyqError) -> None:
     assert pair.other.commands == []
 
 
-async def test_nobody_leads_until_the_deadline() -> None:
+async def test_no_leader_until_the_deadline() -> None:
     pair = Pair()
     pair.node.known.clear()
     with pytest.raises(NotAvailable, match=r"none has been elected.*nothing was done"):
@@ -226,7 +226,7 @@ async def test_nobody_leads_until_the_deadline() -> None:
         await pair.consensus.barrier(soon(0.02))
 
 
-async def test_patience_ends_before_a_far_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_retries_stop_before_a_distant_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster_consensus, "PATIENCE_SECONDS", 0.05)
     pair = Pair()
     pair.calls.script = [NotLeader("nobody leads")] * 100
@@ -235,13 +235,13 @@ async def test_patience_ends_before_a_far_deadline(monkeypatch: pytest.MonkeyPat
     assert pair.other.commands == []
 
 
-async def test_applied_elsewhere_and_not_here_is_a_time_out() -> None:
+async def test_a_command_not_applied_locally_times_out() -> None:
     pair = Pair()
     with pytest.raises(RequestTimedOut, match="committed, but not applied on this broker yet"):
         await pair.consensus.propose(b"x", soon(0.02))
 
 
-async def test_a_barrier_is_asked_for_again_whatever_happened() -> None:
+async def test_a_barrier_is_retried_after_any_failure() -> None:
     pair = Pair()
     pair.calls.script = [OutcomeUnknown(), RequestTimedOut(), NotLeader()]
     pair.other.index = 5
@@ -255,7 +255,7 @@ async def test_a_barrier_is_asked_for_again_whatever_happened() -> None:
     assert await task == 6
 
 
-async def test_the_end_of_the_node_ends_every_wait() -> None:
+async def test_stopping_the_node_ends_every_wait() -> None:
     pair = Pair()
     task = asyncio.ensure_future(pair.consensus.propose(b"x", soon()))
     await asyncio.wait([task], timeout=0.02)
@@ -279,7 +279,7 @@ async def test_a_request_may_have_its_own_deadline() -> None:
     assert await pair.consensus.within(soon()).barrier() == 9
 
 
-async def test_only_well_formed_questions_are_answered() -> None:
+async def test_malformed_requests_are_refused() -> None:
     pair = Pair()
     for body in (b"", b"\xff", cbor.encode(1), cbor.encode([1, 2])):
         with pytest.raises(FlyqError):

@@ -120,14 +120,14 @@ class Calls:
         return head, memoryview(b"")
 
 
-async def test_everybody_lives_and_holds_a_lease() -> None:
+async def test_live_brokers_hold_a_lease() -> None:
     world = World(1, 2, 3)
     world.live(1, 2, 3)
     assert await world.run(10) == []
     assert all(world.held(b) for b in (1, 2, 3))
 
 
-async def test_silence_is_fenced_after_a_session_and_its_lease_is_over_before() -> None:
+async def test_a_silent_broker_is_fenced_after_its_lease_and_session_expire() -> None:
     world = World(1, 2, 3)
     world.live(1, 2, 3)
     await world.run(2)
@@ -138,14 +138,14 @@ async def test_silence_is_fenced_after_a_session_and_its_lease_is_over_before() 
     assert world.held(2)
 
 
-async def test_who_is_heard_again_comes_back() -> None:
+async def test_a_broker_that_resumes_heartbeats_is_unfenced() -> None:
     world = World(1, 2, 3)
     world.live(1, 2, 3)
     world.apply(FenceBroker(3, 1))
     assert UnfenceBroker(3, 1) in await world.run(1)
 
 
-async def test_a_process_that_is_shown_to_be_gone_is_fenced_at_once() -> None:
+async def test_a_process_known_to_have_exited_is_fenced_at_once() -> None:
     world = World(1, 2, 3)
     world.live(1, 2, 3)
     await world.run(0.2)
@@ -154,7 +154,7 @@ async def test_a_process_that_is_shown_to_be_gone_is_fenced_at_once() -> None:
     assert await world.run(0.5) == [FenceBroker(3, 1)]
 
 
-async def test_a_late_judge_hears_first_and_extends_every_session() -> None:
+async def test_a_stalled_controller_reads_heartbeats_first_and_extends_every_session() -> None:
     world = World(1, 2, 3)
     world.live(1, 2, 3)
     await world.run(2)
@@ -167,7 +167,7 @@ async def test_a_late_judge_hears_first_and_extends_every_session() -> None:
     assert await world.run(0.8) == [FenceBroker(3, 1)]
 
 
-async def test_who_does_not_lead_for_certain_answers_nobody_and_judges_nobody() -> None:
+async def test_an_unconfirmed_leader_neither_responds_nor_fences() -> None:
     world = World(1, 2, 3)
     world.live(1, 2, 3)
     await world.run(1)
@@ -181,7 +181,7 @@ async def test_who_does_not_lead_for_certain_answers_nobody_and_judges_nobody() 
     assert not any(world.held(b) for b in (1, 2, 3))
 
 
-async def test_a_new_judge_waits_one_session() -> None:
+async def test_a_new_controller_waits_one_session() -> None:
     world = World(1, 2, 3)
     world.live(1, 2, 3)
     await world.run(1)
@@ -192,7 +192,7 @@ async def test_a_new_judge_waits_one_session() -> None:
     assert await world.run(0.7, 2, 3) == [FenceBroker(1, 1)]
 
 
-async def test_who_leaves_sends_nothing_more() -> None:
+async def test_a_stopping_broker_sends_no_more_heartbeats() -> None:
     world = World(1, 2, 3)
     world.live(1, 2, 3)
     await world.run(1)
@@ -200,7 +200,7 @@ async def test_who_leaves_sends_nothing_more() -> None:
     assert await world.run(2.0) == [FenceBroker(3, 1)]
 
 
-async def test_first_replicas_lead_again_when_they_could_for_long() -> None:
+async def test_preferred_replicas_lead_again_after_a_delay() -> None:
     world = World(1, 2, 3)
     world.live(1, 2, 3)
     world.apply(CreateTopic("t", 1, 3))
@@ -234,7 +234,7 @@ async def test_the_timer_runs_by_itself_and_stops() -> None:
 @pytest.mark.parametrize("body", [b"", b"\xff", cbor.encode([1, 2, 3]), cbor.encode([2, 1, 1, 1]), cbor.encode(1),
                                   cbor.encode([1, -1, 1, 1]), cbor.encode([1, 2**62, 1, 1]),
                                   cbor.encode([1, "1", 1, 1]), cbor.encode([1, True, 1, 1])])  # fmt: skip
-def test_what_is_no_heartbeat_is_refused(body: bytes) -> None:
+def test_an_invalid_heartbeat_is_refused(body: bytes) -> None:
     with pytest.raises(FlyqError):
         decode_beat(body)
 

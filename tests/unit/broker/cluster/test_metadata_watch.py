@@ -71,7 +71,7 @@ def life(incarnation: int) -> IncarnationTracker:
     return cast(IncarnationTracker, SimpleNamespace(incarnation=incarnation))
 
 
-def test_a_follower_hears_every_change_from_when_it_follows() -> None:
+def test_a_subscriber_receives_every_later_change() -> None:
     world = World()
     world.commit(register(1, 1))
     world.watch.started()
@@ -85,7 +85,7 @@ def test_a_follower_hears_every_change_from_when_it_follows() -> None:
     assert world.told[1][0] is world.machine.image
 
 
-def test_after_a_snapshot_it_hears_all_that_is_different() -> None:
+def test_after_a_snapshot_a_subscriber_receives_all_differences() -> None:
     world, other = World(), World()
     for one in (world, other):
         one.commit(register(1, 1))
@@ -105,7 +105,7 @@ def test_after_a_snapshot_it_hears_all_that_is_different() -> None:
     assert [p.topic.name for p in world.told[1][1].vanished] == ["b"]
 
 
-def test_incarnations_are_told_once_they_rise() -> None:
+def test_incarnations_are_reported_once_they_rise() -> None:
     world = World()
     world.commit(register(1, 1))
     world.commit(register(2, 4))
@@ -116,7 +116,7 @@ def test_incarnations_are_told_once_they_rise() -> None:
     assert world.incarnations[2:] == [(2, 5)]
 
 
-def test_another_process_that_registers_as_this_broker_ends_it() -> None:
+def test_a_duplicate_registration_stops_the_broker() -> None:
     world = World()
     world.watch.started()
     world.commit(register(1, 1))
@@ -128,7 +128,7 @@ def test_another_process_that_registers_as_this_broker_ends_it() -> None:
     assert "another process has registered as broker 1 (incarnation 2, this one is 1)" in world.fatal[0].message
 
 
-def test_an_unknown_level_ends_the_node_before_anybody_acts_on_it() -> None:
+def test_an_unknown_level_stops_the_node_before_subscribers_run() -> None:
     """M9."""
     world, other = World(), World()
     for one in (world, other):

@@ -32,7 +32,7 @@ class Partitions:
         self.heard.append(peer)
 
 
-async def test_everything_goes_to_who_it_is_for() -> None:
+async def test_messages_are_routed_to_their_handlers() -> None:
     refused: list[int] = []
     door, partitions, frame = PeerDispatcher(refused.append), Partitions(), PeerFrame(2, 1, 1, 0)
     door.peer_connected(2)
@@ -45,7 +45,7 @@ async def test_everything_goes_to_who_it_is_for() -> None:
     assert (partitions.heard, refused) == ([frame, 2], [3])
 
 
-async def test_calls_before_and_after_somebody_serves_them() -> None:
+async def test_calls_before_and_after_a_handler_is_registered() -> None:
     door = PeerDispatcher(lambda peer: None)
     with pytest.raises(NotReady):
         door.peer_call(2, Method.FORWARD, b"", memoryview(b""))
@@ -59,7 +59,7 @@ async def test_calls_before_and_after_somebody_serves_them() -> None:
     assert await door.peer_call(2, Method.FORWARD, b"a", memoryview(b"b")) == (b"ab", [b"2"])
 
 
-async def test_commands_are_sent_and_their_ends_are_only_logged(caplog: pytest.LogCaptureFixture) -> None:
+async def test_command_outcomes_are_only_logged(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     seen: list[int] = []
     image = MetadataImage("c")
@@ -81,7 +81,7 @@ async def test_commands_are_sent_and_their_ends_are_only_logged(caplog: pytest.L
     assert "DeleteTopic was refused: gone" in caplog.text
 
 
-async def test_they_are_bounded_and_end_with_the_broker() -> None:
+async def test_pending_commands_are_bounded_and_end_with_the_broker() -> None:
     async def propose(command: bytes) -> Applied:
         await asyncio.Event().wait()
         raise AssertionError

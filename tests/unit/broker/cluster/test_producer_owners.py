@@ -32,7 +32,7 @@ def batches(*producer_ids: int) -> Any:
     return [(0, SimpleNamespace(producer_id=producer_id)) for producer_id in producer_ids]
 
 
-def test_an_id_is_good_for_its_owner_only() -> None:
+def test_an_id_is_valid_only_for_its_owner() -> None:
     ann, bob = id_for(5, "User:ann", SECURE), id_for(5, "User:bob", SECURE)
     assert ann != bob and number_of(ann, "User:ann", SECURE) == 5
     check_owner(batches(ann, -1), "User:ann", SECURE)
@@ -41,19 +41,19 @@ def test_an_id_is_good_for_its_owner_only() -> None:
             check_owner(batches(ann, made_up), "User:ann", SECURE)
 
 
-def test_the_form_of_an_id_stays() -> None:
+def test_the_id_format_is_stable() -> None:
     """Producers keep theirs over an upgrade of the brokers."""
     assert id_for(7, "User:ann", SECURE) == 4518372390723387399
     assert max(id_for(n, "User:ann", SECURE) for n in range(100)) < 2**62, "what requests may have"
 
 
-def test_there_is_an_end() -> None:
+def test_ids_can_be_exhausted() -> None:
     id_for(2**PRODUCER_NUMBER_BITS - 1, "User:ann", SECURE)
     with pytest.raises(InvalidRequest, match="exhausted"):
         id_for(2**PRODUCER_NUMBER_BITS, "User:ann", SECURE)
 
 
-def test_without_names_ids_are_numbers_and_anybodys() -> None:
+def test_without_principals_ids_have_no_owner() -> None:
     assert id_for(5, "anonymous", OPEN) == 5
     check_owner(batches(5, id_for(6, "User:ann", SECURE)), "anonymous", OPEN)
 
@@ -79,7 +79,7 @@ class Consensus:
         return self.apply(command)
 
 
-async def test_ids_have_owners_once_every_broker_knows_of_them(
+async def test_ids_have_owners_once_every_broker_supports_them(
     world: Any, make_request: Callable[..., Request]
 ) -> None:
     """An upgrade, broker by broker: until its end ids are what older brokers understand."""

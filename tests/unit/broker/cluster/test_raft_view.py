@@ -52,7 +52,7 @@ async def test_transfer(group: Group) -> None:
     assert caught.value.details == {"leader": 2}
 
 
-async def test_who_cannot_lead(group: Group) -> None:
+async def test_ineligible_transfer_targets(group: Group) -> None:
     raft = NodeRaft(group.node)
     with pytest.raises(UnknownBroker, match="the voters are 0, 1, 2"):
         raft.heir(9)

@@ -85,7 +85,7 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(registration, "AGAIN_SECONDS", 0.002)
 
 
-async def test_a_life_is_registered_and_that_is_written_down() -> None:
+async def test_a_registration_is_persisted() -> None:
     world = World()
     logs = world.logs()
     joining = world.joining(logs)
@@ -99,7 +99,7 @@ async def test_a_life_is_registered_and_that_is_written_down() -> None:
     assert again.life.tried == ((1, known.nonce), (2, again.life.nonce))
 
 
-async def test_a_number_that_is_taken_is_raised_above(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_used_incarnation_number_is_raised(caplog: pytest.LogCaptureFixture) -> None:
     world = World()
     other = RegisterBroker(1, 7, bytes(16), ENDPOINTS, tried=[(7, bytes(16))])
     world.apply(encode_command(other))
@@ -111,7 +111,7 @@ async def test_a_number_that_is_taken_is_raised_above(caplog: pytest.LogCaptureF
 
 
 @pytest.mark.parametrize("error", [NotAvailable("nobody leads"), OutcomeUnknown("lost")])
-async def test_it_is_tried_again_until_it_is_applied(error: FlyqError) -> None:
+async def test_registration_is_retried_until_applied(error: FlyqError) -> None:
     world = World()
     world.script = [error, type(error)(error.message)]
     await world.joining(world.logs()).join(ENDPOINTS, None, OpenReport())
@@ -120,7 +120,7 @@ async def test_it_is_tried_again_until_it_is_applied(error: FlyqError) -> None:
     assert len(world.proposed) == (1 if isinstance(error, OutcomeUnknown) else 3)
 
 
-async def test_the_reason_is_told_while_it_waits() -> None:
+async def test_the_reason_for_waiting_is_reported() -> None:
     world = World()
     seen: list[str] = []
     joining = world.joining(world.logs())
@@ -138,14 +138,14 @@ async def test_the_reason_is_told_while_it_waits() -> None:
 
 
 @pytest.mark.parametrize("error", [StorageFailed("eio"), InvalidRequest("no")])
-async def test_what_no_patience_helps_is_raised(error: FlyqError) -> None:
+async def test_a_non_retriable_error_is_raised(error: FlyqError) -> None:
     world = World()
     world.script = [error]
     with pytest.raises(type(error)):
         await world.joining(world.logs()).join(ENDPOINTS, None, OpenReport())
 
 
-async def test_a_refusal_for_good_is_raised() -> None:
+async def test_a_permanent_refusal_is_raised() -> None:
     """M9: a cluster at a level that this version does not speak."""
     world = World()
     world.machine.image = world.machine.image.with_feature_level(1, HIGHEST_LEVEL + 1)
@@ -156,7 +156,7 @@ async def test_a_refusal_for_good_is_raised() -> None:
         await world.joining(world.logs()).join(ENDPOINTS, None, OpenReport())
 
 
-async def test_a_full_disk_gets_the_ballast_or_is_the_end_of_who_is_alone() -> None:
+async def test_a_full_disk_uses_the_reserve_or_stops_a_standalone_broker() -> None:
     world = World()
     world.script, world.room = [StorageFull("full")], True
     await world.joining(world.logs(), patient=False).join(ENDPOINTS, None, OpenReport())
@@ -171,7 +171,7 @@ async def test_a_full_disk_gets_the_ballast_or_is_the_end_of_who_is_alone() -> N
     assert 1 in world.machine.image.brokers
 
 
-async def test_what_it_notes_of_its_life_waits_for_room_unless_it_is_alone() -> None:
+async def test_recording_the_incarnation_waits_for_space_unless_standalone() -> None:
     """Chaos found it: a broker that started on a full disk ended once it was registered."""
 
     def full(world: World) -> BrokerRegistrar:
@@ -198,7 +198,7 @@ async def test_what_it_notes_of_its_life_waits_for_room_unless_it_is_alone() -> 
         await alone.join(ENDPOINTS, None, OpenReport())
 
 
-async def test_damage_is_told() -> None:
+async def test_damage_is_reported() -> None:
     world = World()
     report = OpenReport(missing=[PartitionId(9, 1)])
     await world.joining(world.logs()).join(ENDPOINTS, None, report)

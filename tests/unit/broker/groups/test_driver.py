@@ -72,7 +72,7 @@ def whole(done: Done) -> Done:
     return done
 
 
-async def test_commits_of_one_moment_share_a_command(driver: GroupDriver, consensus: FakeConsensus) -> None:
+async def test_simultaneous_commits_share_a_command(driver: GroupDriver, consensus: FakeConsensus) -> None:
     waiting = [driver.commit(commit(n), whole, 5) for n in range(1, 30)]
     found = await asyncio.gather(*waiting)
     assert sum(len(command.commits) for command in consensus.commands) == 29
@@ -80,7 +80,7 @@ async def test_commits_of_one_moment_share_a_command(driver: GroupDriver, consen
     assert {done.outcomes[0].entry_index for done in found} == {7}
 
 
-async def test_what_comes_meanwhile_goes_together(driver: GroupDriver, consensus: FakeConsensus) -> None:
+async def test_commits_that_arrive_during_a_proposal_are_batched(driver: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.gate.clear()
     first = driver.commit(commit(1), whole, 5)
     await consensus.reached.wait()
@@ -90,7 +90,7 @@ async def test_what_comes_meanwhile_goes_together(driver: GroupDriver, consensus
     assert [len(command.commits) for command in consensus.commands] == [1, 10]
 
 
-async def test_refusals_are_told(driver: GroupDriver, consensus: FakeConsensus) -> None:
+async def test_refusals_are_reported(driver: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.answer = (NotOwner.code, 3)
     done = await driver.commit(commit(), whole, 5)
     assert isinstance(done.outcomes[0].error, NotOwner)
@@ -99,7 +99,7 @@ async def test_refusals_are_told(driver: GroupDriver, consensus: FakeConsensus) 
         await driver.commit(commit(), whole, 5)
 
 
-async def test_no_answer_in_time_is_an_unknown_outcome(driver: GroupDriver, consensus: FakeConsensus) -> None:
+async def test_a_timeout_is_an_unknown_outcome(driver: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.gate.clear()
     late = driver.commit(commit(), whole, 0.02)
     with pytest.raises(OutcomeUnknown):
@@ -108,13 +108,13 @@ async def test_no_answer_in_time_is_an_unknown_outcome(driver: GroupDriver, cons
     assert (await driver.commit(commit(2), whole, 5)).outcomes[0].error is None
 
 
-async def test_who_gave_up_hurts_nobody(driver: GroupDriver, consensus: FakeConsensus) -> None:
+async def test_a_cancelled_caller_does_not_affect_others(driver: GroupDriver, consensus: FakeConsensus) -> None:
     gone, stays = driver.commit(commit(1), whole, 5), driver.commit(commit(2), whole, 5)
     gone.cancel()
     assert (await stays).outcomes[0].error is None
 
 
-async def test_the_end_answers_everybody(driver: GroupDriver, consensus: FakeConsensus) -> None:
+async def test_stopping_completes_all_pending_requests(driver: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.gate.clear()
     under_way = driver.commit(commit(1), whole, 5)
     await consensus.reached.wait()

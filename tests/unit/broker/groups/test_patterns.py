@@ -40,7 +40,7 @@ def turns(monkeypatch):
     return seen
 
 
-async def test_syntax(patterns) -> None:
+async def test_pattern_syntax(patterns) -> None:
     topics = ("a", "a.b", "a1b", "aB")
     for pattern, matches in {
         "a": ["a"],

@@ -7,7 +7,7 @@ from flyq.model.messages.broker import LatencyInfo
 from flyq.telemetry.metrics import HistogramCell
 
 
-def test_nothing_was_measured() -> None:
+def test_no_measurements() -> None:
     assert latency(HistogramCell((0.001, 0.01))) == LatencyInfo()
 
 

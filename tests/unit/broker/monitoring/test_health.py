@@ -40,11 +40,11 @@ def changed(**changes: object) -> HealthFacts:
     return msgspec.structs.replace(GOOD, **changes)
 
 
-def test_all_is_well() -> None:
+def test_healthy_broker() -> None:
     assert not_alive(GOOD) == not_ready(GOOD) == not_healthy(GOOD) == []
 
 
-def test_a_fatal_failure_is_told_everywhere() -> None:
+def test_a_fatal_failure_is_reported_everywhere() -> None:
     facts = changed(failure="fsync failed on /data")
     for reasons in (not_alive(facts), not_ready(facts), not_healthy(facts)):
         assert "fsync failed on /data" in reasons[0]
@@ -71,7 +71,7 @@ def test_a_nearly_full_disk_is_not_healthy() -> None:
     assert not_healthy(changed(disk_free=None)) == []
 
 
-def test_apart_from_its_cluster_it_is_not_ready_and_says_why() -> None:
+def test_a_broker_isolated_from_its_cluster_is_not_ready() -> None:
     facts = changed(apart=["the cluster counts this broker as gone"])
     assert not_alive(facts) == []
     assert not_ready(facts) == ["the cluster counts this broker as gone"]

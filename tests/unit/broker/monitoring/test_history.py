@@ -41,7 +41,7 @@ def request(api: apis.Api, message: m.Message) -> Request:
 # -- numbers ----------------------------------------------------------------------------------------------
 
 
-def test_quantiles_are_of_what_happened_in_between() -> None:
+def test_quantiles_cover_the_sample_interval() -> None:
     bounds = (0.001, 0.01, 0.1)
     before = (bounds, (1000, 0, 0, 0))
     assert quantile_us(before, before) == -1
@@ -50,7 +50,7 @@ def test_quantiles_are_of_what_happened_in_between() -> None:
     assert quantile_us(((), (0,)), (bounds, (0, 0, 50, 50))) == 200_000
 
 
-def test_samples_count_what_the_metrics_did() -> None:
+def test_samples_follow_the_metrics() -> None:
     metrics = Metrics()
     counts = BrokerMetrics(metrics)
     counts.topic("a").received_bytes.value += 10
@@ -85,7 +85,7 @@ def texts(events: RecentEvents) -> list[str]:
     return [event.text for event in events.since(0)]
 
 
-def test_a_broker_that_is_lost_is_few_events_whatever_it_led() -> None:
+def test_a_lost_broker_causes_few_events() -> None:
     events = RecentEvents(ManualClock().wall_ms)
     before = image(dict.fromkeys(range(500), 2))
     events.changed(before, image(dict.fromkeys(range(500), 1), isr=(1,), fenced=2, index=2), None)
@@ -114,7 +114,7 @@ def test_topics_and_single_partitions_are_named() -> None:
     ]  # fmt: skip
 
 
-def test_slow_requests_together_are_one_event_and_none_pushes_out_others() -> None:
+def test_slow_requests_are_merged_and_evict_no_other_events() -> None:
     clock = ManualClock()
     events = RecentEvents(clock.wall_ms)
     events.add("admin", "kept")
@@ -130,7 +130,7 @@ def test_slow_requests_together_are_one_event_and_none_pushes_out_others() -> No
     assert texts(events)[0] == "kept"
 
 
-def test_records_that_are_gone_are_told() -> None:
+def test_lost_records_are_reported() -> None:
     events = RecentEvents(ManualClock().wall_ms)
     events.log_starts({("a", 0): 5, ("b", 0): 0})
     events.log_starts({("a", 0): 1200, ("b", 0): 0, ("c", 0): 7})
@@ -139,7 +139,7 @@ def test_records_that_are_gone_are_told() -> None:
     assert texts(events)[1:] == ["old records were deleted: a-0, b-0"]
 
 
-async def test_changes_are_noted_with_who_made_them_and_what_came_of_them() -> None:
+async def test_changes_are_recorded_with_their_principal_and_outcome() -> None:
     events = RecentEvents(ManualClock().wall_ms)
     results: list[Any] = [
         Reply(m.TopicsResponse([m.TopicResult(name="a")])),
@@ -166,7 +166,7 @@ async def test_changes_are_noted_with_who_made_them_and_what_came_of_them() -> N
     assert events.since(0)[0].who == "shop at 1.2.3.4:5"
 
 
-def test_changes_of_users_and_rules_are_noted_without_secrets() -> None:
+def test_user_and_acl_changes_are_recorded_without_secrets() -> None:
     events = RecentEvents(ManualClock().wall_ms)
     acl = s.AclInfo("User:ann", Operation.READ, ResourceKind.TOPIC, "shop.", prefix=True)
     scram = s.Scram(b"saltsalt", 4096, b"k" * 32, b"k" * 32)
@@ -188,7 +188,7 @@ def test_changes_of_users_and_rules_are_noted_without_secrets() -> None:
     assert {event.who for event in events.since(0)} == {"User:admin at 1.2.3.4:5"}
 
 
-def test_what_only_looks_is_not_noted() -> None:
+def test_read_only_requests_are_not_recorded() -> None:
     events = RecentEvents(ManualClock().wall_ms)
     done = Reply(m.TopicsResponse([]))
     assert audited(apis.METADATA, lambda _: done, events)(request(apis.METADATA, m.MetadataRequest()))
@@ -200,7 +200,7 @@ def test_what_only_looks_is_not_noted() -> None:
 # -- all of it --------------------------------------------------------------------------------------------
 
 
-async def test_history_remembers_and_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_history_is_stored_and_served(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history_module, "SAMPLE_MS", 20)
     monkeypatch.setattr(history_module, "TREND_MS", 20)
     metrics, loop = Metrics(), asyncio.get_running_loop()
@@ -234,7 +234,7 @@ async def test_history_remembers_and_answers(monkeypatch: pytest.MonkeyPatch) ->
     assert (await history.describe(newest)).message.samples[0] == answer.samples[-1]  # type: ignore[attr-defined]
 
 
-async def test_whoever_leads_a_partition_now_tells_how_its_lag_went_before() -> None:
+async def test_lag_history_covers_partitions_taken_over_from_another_leader() -> None:
     """The leader that died took that with it, and the group seemed to have had less lag."""
     lag: Any = SimpleNamespace(rows=[Lag(b"g", "t", 0, 30, None)])
     history = History(1, Metrics(), RecentEvents(lambda: 0), lag, lambda: 0)
@@ -245,7 +245,7 @@ async def test_whoever_leads_a_partition_now_tells_how_its_lag_went_before() -> 
     assert await history.behind() == [GroupTrend(b"g", 2, 160, 1500, trend=[120, 140, 160])]
 
 
-async def test_a_trend_has_an_end_and_so_has_their_number(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_trends_are_bounded_in_length_and_number(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history_module, "MOST_TRENDS", 2)
     lag: Any = SimpleNamespace(rows=[Lag(b"g", "t", n, 1, None) for n in range(3)])
     history = History(1, Metrics(), RecentEvents(lambda: 0), lag, lambda: 0)
@@ -256,7 +256,7 @@ async def test_a_trend_has_an_end_and_so_has_their_number(monkeypatch: pytest.Mo
     assert not history._trends
 
 
-def test_what_a_broker_does_not_know_is_not_nothing() -> None:
+def test_unknown_values_are_not_zero() -> None:
     """One that has just started knows no past of what it leads: that looked like a group that had fallen behind."""
     assert together([5, 6, 7], [1]) == together([1], [5, 6, 7]) == [6, 7, 8]
     assert together([], [1, 2]) == together([1, 2], []) == [1, 2]

@@ -63,7 +63,7 @@ async def test_records_and_seconds(world: Any, lag: GroupLag, make_partition: An
     ]  # fmt: skip
 
 
-async def test_what_others_lead_is_theirs(world: Any, lag: GroupLag, make_partition: Any) -> None:
+async def test_partitions_led_elsewhere_are_skipped(world: Any, lag: GroupLag, make_partition: Any) -> None:
     world.add_topic("orders", 1, 1)
     records(make_partition(1, 0), NOW)
     committed(world, a={(1, 0): 0})
@@ -72,7 +72,7 @@ async def test_what_others_lead_is_theirs(world: Any, lag: GroupLag, make_partit
     assert lag.rows == []
 
 
-async def test_an_end_that_is_not_known_yet_is_no_lag_of_nothing(
+async def test_an_unknown_end_offset_is_not_zero_lag(
     world: Any, lag: GroupLag, make_partition: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """C2: a new leader learns how far the old one was."""
@@ -88,7 +88,9 @@ async def test_an_end_that_is_not_known_yet_is_no_lag_of_nothing(
     assert lag.rows == []
 
 
-async def test_what_is_in_sync_here_is_known_whoever_leads(world: Any, lag: GroupLag, make_partition: Any) -> None:
+async def test_local_in_sync_replicas_give_the_lag_for_any_leader(
+    world: Any, lag: GroupLag, make_partition: Any
+) -> None:
     world.add_topic("orders", 1, 2)
     records(make_partition(1, 0), *[NOW] * 5)
     records(make_partition(1, 1), *[NOW] * 5)
@@ -126,7 +128,9 @@ async def test_a_compacted_tail_is_no_lag(world: Any, lag: GroupLag, make_partit
     assert rows(lag) == [Lag(b"a", "orders", 0, 0, 0.0)]
 
 
-async def test_below_the_start_counts_from_there(world: Any, lag: GroupLag, make_partition: Any) -> None:
+async def test_lag_below_the_log_start_counts_from_the_log_start(
+    world: Any, lag: GroupLag, make_partition: Any
+) -> None:
     world.add_topic("orders", 1, 1)
     partition = make_partition(1, 0)
     records(partition, NOW, NOW, NOW - 7_000)
@@ -181,7 +185,7 @@ async def test_one_series_for_all_partitions_of_a_topic(world: Any, make_partiti
     assert told["flyq_consumer_group_lag_seconds"] == [(("a", "orders", ""), 9.0)]
 
 
-def test_no_two_ids_look_alike() -> None:
+def test_distinct_ids_have_distinct_labels() -> None:
     ids = [b"\xff", b"\\xff", "é".encode(), b"\\", b"\\\\", b"a\\x5c"]
     assert len({group_text(one) for one in ids}) == len(ids)
     assert group_text(b"plain name") == "plain name"

@@ -12,7 +12,7 @@ def told(name: str, by_topic: bool, *rows: tuple[tuple[str, ...], float]) -> dic
     return dict(series.snapshot().samples)
 
 
-def test_partitions_stand_alone() -> None:
+def test_partitions_have_their_own_series() -> None:
     rows = (("orders", "0"), 3), (("orders", "1"), 4)
     assert told("flyq_partition_log_size_bytes", False, *rows) == dict(rows)
 

@@ -30,7 +30,7 @@ class Registry:
         return sum(c.unsent for c in self.connections | self.held if not c.aborted)
 
 
-def test_nobody_is_closed_while_there_is_room() -> None:
+def test_no_client_is_closed_while_memory_is_available() -> None:
     registry = Registry()
     connection = Connection(registry, 90)
     pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]
@@ -39,7 +39,7 @@ def test_nobody_is_closed_while_there_is_room() -> None:
     assert not connection.aborted
 
 
-def test_the_largest_that_are_stuck_go_until_half_is_free() -> None:
+def test_the_largest_stalled_clients_are_closed_until_half_is_free() -> None:
     registry = Registry()
     small, large, middle = (Connection(registry, size) for size in (10, 80, 30))
     registry.connections.remove(large)
@@ -52,7 +52,7 @@ def test_the_largest_that_are_stuck_go_until_half_is_free() -> None:
     assert pressure.look(PATIENCE_SECONDS + 1) == 0
 
 
-def test_who_reads_if_slowly_is_not_stuck() -> None:
+def test_a_slow_reader_is_not_stalled() -> None:
     registry = Registry()
     stuck, reading = Connection(registry, 60), Connection(registry, 1000)
     pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]

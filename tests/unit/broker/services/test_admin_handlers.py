@@ -80,7 +80,7 @@ def lost(cluster: MetadataCluster) -> tuple[int, int]:
 # -- describing -------------------------------------------------------------------------------------------
 
 
-def test_the_cluster(cluster: MetadataCluster, ask: Any) -> None:
+def test_describe_cluster(cluster: MetadataCluster, ask: Any) -> None:
     cluster.create(partitions=3)
     cluster.fence(3)
     found = told(ask(describe_cluster, c.DescribeClusterRequest()))
@@ -103,7 +103,7 @@ def test_the_counts_follow_the_image(cluster: MetadataCluster, world: Any, make_
     assert sum(b.leads for b in handler(request).message.brokers) == 2
 
 
-def test_partitions_with_what_the_leader_knows(
+def test_partitions_include_the_leaders_state(
     cluster: MetadataCluster, world: Any, make_partition: Any, ask: Any
 ) -> None:
     topic = cluster.create(partitions=3)
@@ -129,7 +129,7 @@ def test_partitions_with_what_the_leader_knows(
     assert [p.partition for p in unhealthy] == [mine.partition]
 
 
-def test_a_log_that_cannot_be_used_is_told(cluster: MetadataCluster, world: Any, ask: Any) -> None:
+def test_a_log_that_cannot_be_used_is_reported(cluster: MetadataCluster, world: Any, ask: Any) -> None:
     topic = cluster.create(partitions=3)
     mine = next(p for p in topic.partitions if p.leader == 1)
     world.partitions.offline[PartitionId(topic.topic_id, mine.partition)] = e.CorruptLog("damaged at 12")
@@ -165,7 +165,7 @@ def test_a_page_after_a_topic_that_is_gone(cluster: MetadataCluster, ask: Any) -
 
 
 @pytest.mark.parametrize("after", [["a", -1], [1, "a"], ["a", "b"]])
-def test_a_place_that_is_none(cluster: MetadataCluster, ask: Any, after: list[Any]) -> None:
+def test_an_invalid_page_cursor(cluster: MetadataCluster, ask: Any, after: list[Any]) -> None:
     with pytest.raises(e.InvalidRequest, match="after"):
         ask(describe_partitions, c.DescribePartitionsRequest(after=after))
 
@@ -175,7 +175,7 @@ def test_an_unknown_topic(cluster: MetadataCluster, ask: Any) -> None:
         ask(describe_partitions, c.DescribePartitionsRequest(["nosuch"]))
 
 
-async def test_the_topic_of_offsets_is_looked_at_by_name_and_not_changed(cluster: MetadataCluster, ask: Any) -> None:
+async def test_the_offsets_topic_is_visible_by_name_and_read_only(cluster: MetadataCluster, ask: Any) -> None:
     cluster.create()
     with pytest.raises(e.UnknownTopic):
         ask(describe_partitions, c.DescribePartitionsRequest([OFFSETS_TOPIC]))
@@ -197,7 +197,7 @@ async def test_the_topic_of_offsets_is_looked_at_by_name_and_not_changed(cluster
 # -- electing ---------------------------------------------------------------------------------------------
 
 
-async def test_leadership_goes_back_to_the_first_replicas(cluster: MetadataCluster, ask: Any) -> None:
+async def test_leadership_returns_to_the_preferred_replicas(cluster: MetadataCluster, ask: Any) -> None:
     topic = cluster.create(partitions=3)
     away = cluster.state().replicas[0]
     cluster.fence(away)
@@ -234,7 +234,7 @@ async def test_an_impaired_broker_is_not_elected(world: Any, ask: Any, disk: str
     assert f"broker {first}, the preferred replica, cannot lead now: it has a full or stalled disk" in refused.message
 
 
-async def test_what_cannot_be_elected(cluster: MetadataCluster, ask: Any) -> None:
+async def test_partitions_that_cannot_be_elected(cluster: MetadataCluster, ask: Any) -> None:
     topic = cluster.create()
     first = cluster.state().replicas[0]
     cluster.fence(first)
@@ -388,7 +388,7 @@ async def test_wrong_configurations(cluster: MetadataCluster, ask: Any, configs:
 # -- Raft -------------------------------------------------------------------------------------------------
 
 
-async def test_raft_of_one(world: Any, ask: Any) -> None:
+async def test_raft_status_of_a_standalone_broker(world: Any, ask: Any) -> None:
     world.cluster.consensus = MetadataCluster(1)
     found = told(ask(describe_raft, c.DescribeRaftRequest()))
     assert (found.role, found.leader, found.applied, found.has_lease) == ("leader", 1, 1, True)

@@ -192,7 +192,7 @@ def refused(world: World, api: Api, message: m.Message, peer: Peer | None = None
     return bool(results) and all(result.error == NotAuthorized.code for result in results)
 
 
-def test_every_api_says_what_it_needs() -> None:
+def test_every_api_declares_its_permissions() -> None:
     # The Kafka operations have their own cases in tests/integration/kafka/test_authorization.py.
     native = {request for request in OPERATIONS if ".kafka_" not in request.__module__}
     assert native == {api.request for api in APIS.values() if api not in OPEN}
@@ -200,11 +200,11 @@ def test_every_api_says_what_it_needs() -> None:
 
 
 @pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
-def test_the_document_says_what_is_needed(api: Api) -> None:
+def test_required_permissions_are_documented(api: Api) -> None:
     assert f"| {api.name} | {needs_text(api)} |\n" in SECURITY
 
 
-def test_rules_can_be_made_about_what_is_asked_for_and_nothing_else() -> None:
+def test_acls_cover_exactly_the_required_permissions() -> None:
     asked: dict[ResourceKind, set[Operation]] = {KIND.USER: {OP.CREATE, OP.ALTER, OP.DESCRIBE}}
     for case in CASES.values():
         for operation, kind, _ in case.rules:
@@ -216,7 +216,7 @@ def test_rules_can_be_made_about_what_is_asked_for_and_nothing_else() -> None:
 
 
 @pytest.mark.parametrize("api", CASES, ids=lambda api: api.name)
-def test_every_api_is_denied_unless_a_rule_allows_it(api: Api) -> None:
+def test_every_api_is_denied_unless_an_acl_allows_it(api: Api) -> None:
     case = CASES[api]
     rules = [allow(*rule) for rule in case.rules]
     everything_else = [allow(OP.ALL, kind, f"other-{kind}") for kind in (KIND.TOPIC, KIND.GROUP, KIND.USER)]
@@ -234,13 +234,13 @@ def test_every_api_is_denied_unless_a_rule_allows_it(api: Api) -> None:
 
 
 @pytest.mark.parametrize("api", [*CASES, *sorted(TO_ALL_USERS, key=lambda api: api.name)], ids=lambda api: api.name)
-def test_a_stranger_gets_nothing(api: Api) -> None:
+def test_an_unauthenticated_client_is_denied_everything(api: Api) -> None:
     message = CASES[api].message if api in CASES else api.request()
     assert refused(World(allow(OP.ALL, KIND.ALL, "*")), api, message, Peer())
 
 
 @pytest.mark.parametrize("api", [*CASES, *sorted(TO_ALL_USERS, key=lambda api: api.name)], ids=lambda api: api.name)
-def test_without_access_control_everything_goes_through_as_it_is(api: Api) -> None:
+def test_without_access_control_requests_pass_unchanged(api: Api) -> None:
     message = CASES[api].message if api in CASES else api.request()
     world = World(enabled=False)
     world.ask(api, message, Peer())
@@ -265,7 +265,7 @@ def test_a_produce_to_two_topics_may_be_allowed_for_one() -> None:
     assert bytes(request.payload) == b"bbbb"
 
 
-def test_what_has_no_answer_is_refused_whole() -> None:
+def test_a_request_without_a_response_is_refused_whole() -> None:
     """acks=0: nobody could be told which partition was not allowed."""
     world = World(allow(OP.WRITE, KIND.TOPIC, "orders"))
     message = m.ProduceRequest([m.ProducePartition(ORDERS, 0), m.ProducePartition(SECRETS, 0)], acks=0)
@@ -289,7 +289,7 @@ async def test_a_fetch_that_is_refused_in_part_does_not_wait() -> None:
     assert reply.payload == (b"xy",)
 
 
-def test_everybodys_offsets_are_a_topic_like_others() -> None:
+def test_the_offsets_topic_is_authorized_like_other_topics() -> None:
     message = m.FetchRequest([m.FetchPartition(OFFSETS, 0)])
     assert refused(World(allow(OP.READ, KIND.TOPIC, "orders")), apis.FETCH, message)
     world = World(allow(OP.READ, KIND.TOPIC, "__consumer_offsets"))
@@ -301,7 +301,7 @@ def test_everybodys_offsets_are_a_topic_like_others() -> None:
 
 
 @pytest.mark.parametrize("api", [apis.METADATA, apis.DESCRIBE_TOPICS, apis.DESCRIBE_LOGS, apis.DESCRIBE_PARTITIONS])
-def test_all_topics_are_those_that_may_be_seen(api: Api) -> None:
+def test_listings_contain_only_visible_topics(api: Api) -> None:
     one = World(allow(OP.READ, KIND.TOPIC, "orders"))
     one.ask(api, api.request())
     assert one.reached[0].message.topics == ["orders"]  # type: ignore[attr-defined]
@@ -310,7 +310,7 @@ def test_all_topics_are_those_that_may_be_seen(api: Api) -> None:
     assert everything.reached[0].message.topics is None  # type: ignore[attr-defined]
 
 
-def test_nobody_learns_whether_there_is_a_topic_that_he_may_not_see() -> None:
+def test_the_existence_of_a_hidden_topic_is_not_revealed() -> None:
     world = World(allow(OP.READ, KIND.TOPIC, "orders"))
     gone = m.TopicInfo(name="nothing", error=80, message="there is no topic")
     world.answer = Reply(
@@ -326,7 +326,7 @@ def test_nobody_learns_whether_there_is_a_topic_that_he_may_not_see() -> None:
     assert orders.error == 0
 
 
-def test_nobody_learns_names_of_topics_by_trying_ids() -> None:
+def test_topic_ids_do_not_reveal_hidden_names() -> None:
     """Ids are small numbers, and a refusal by id told the name that belongs to it."""
     world = World(allow(OP.READ, KIND.TOPIC, "orders"))
     asked = m.FetchRequest([m.FetchPartition(topic_id, 0) for topic_id in (SECRETS, OFFSETS)])
@@ -343,7 +343,7 @@ def test_nobody_learns_names_of_topics_by_trying_ids() -> None:
         world.ask(apis.PRODUCE, m.ProduceRequest([m.ProducePartition(ORDERS, 0)], acks=0))
 
 
-def test_why_a_broker_needs_attention_is_for_operators() -> None:
+def test_health_details_are_for_operators_only() -> None:
     for rules, health in (((), []), ((allow(OP.DESCRIBE, KIND.CLUSTER, "*"),), ["the disk is full"])):
         world = World(allow(OP.READ, KIND.TOPIC, "orders"), *rules)
         world.answer = Reply(m.DescribeLogsResponse([], None, ["the disk is full"]))
@@ -352,7 +352,7 @@ def test_why_a_broker_needs_attention_is_for_operators() -> None:
         assert reply.message.health == health  # type: ignore[attr-defined]
 
 
-def test_groups_that_may_be_seen() -> None:
+def test_listings_contain_only_visible_groups() -> None:
     world = World(allow(OP.READ, KIND.GROUP, "shop\\xff"))
     assert world.guard.can_describe(Peer(principal=ANN), KIND.GROUP, resource_name(b"shop\xff"))
     assert not world.guard.can_describe(Peer(principal=ANN), KIND.GROUP, "shop")
@@ -362,7 +362,7 @@ def test_groups_that_may_be_seen() -> None:
 # -- tokens -------------------------------------------------------------------------------------------------------
 
 
-def test_a_token_is_good_for_its_scopes_only() -> None:
+def test_a_token_is_valid_only_for_its_scopes() -> None:
     world = World(allow(OP.ALL, KIND.ALL, "*"))
     reader = Peer(principal=ANN, scopes=(OP.READ,))
     world.ask(apis.FETCH, CASES[apis.FETCH].message, reader)
@@ -372,7 +372,7 @@ def test_a_token_is_good_for_its_scopes_only() -> None:
         assert refused(world, api, CASES[api].message, reader), api.name
 
 
-def test_a_refusal_says_when_it_is_the_tokens() -> None:
+def test_a_refusal_caused_by_the_token_says_so() -> None:
     """`acls check` would say that the user may."""
     world = World(allow(OP.ALL, KIND.ALL, "*"))
     reader = Peer(principal=ANN, scopes=(OP.READ,))
@@ -381,7 +381,7 @@ def test_a_refusal_says_when_it_is_the_tokens() -> None:
             world.ask(api, CASES[api].message, reader)
 
 
-def test_questions_to_another_broker_are_cut_there() -> None:
+def test_requests_for_another_broker_do_not_depend_on_token_scopes() -> None:
     """It knows the principal and not the token's scopes, so these must not matter for what it answers."""
     for api in APIS.values():
         if api.key in OF_BROKERS:
@@ -401,7 +401,7 @@ def test_questions_to_another_broker_are_cut_there() -> None:
         ask(OP.CREATE)
 
 
-def test_a_rule_that_is_taken_away_counts_at_once() -> None:
+def test_a_removed_acl_takes_effect_at_once() -> None:
     world = World(allow(OP.READ, KIND.TOPIC, "orders"))
     world.ask(apis.FETCH, CASES[apis.FETCH].message)
     world.image = world.image.with_security(2, SecurityView(enabled=True, index=2))
@@ -409,7 +409,7 @@ def test_a_rule_that_is_taken_away_counts_at_once() -> None:
     assert refused(world, apis.FETCH, CASES[apis.FETCH].message)
 
 
-def test_what_was_allowed_is_remembered_for_its_principal_api_and_topic_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_decisions_are_cached_per_principal_api_and_topic(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(allow(OP.READ, KIND.TOPIC, "orders"), allow(OP.READ, KIND.TOPIC, "secrets", "User:bob"))
     message = CASES[apis.FETCH].message
     world.ask(apis.FETCH, message)
@@ -423,7 +423,7 @@ def test_what_was_allowed_is_remembered_for_its_principal_api_and_topic_only(mon
     assert refused(world, apis.FETCH, m.FetchRequest([m.FetchPartition(SECRETS, 0)]))
 
 
-def test_what_is_remembered_has_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_decision_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.broker.services.authorizer.MAX_GRANTED", 10)
     world = World(allow(OP.READ, KIND.TOPIC, "*", "User:*"))
     for number in range(50):
@@ -431,6 +431,6 @@ def test_what_is_remembered_has_a_bound(monkeypatch: pytest.MonkeyPatch) -> None
     assert len(world.guard._granted) <= 10
 
 
-def test_refusals_say_what_was_missing() -> None:
+def test_refusals_name_the_missing_permission() -> None:
     with pytest.raises(FlyqError, match="User:ann may not cluster_action cluster cluster"):
         World().ask(apis.ELECT_LEADERS, CASES[apis.ELECT_LEADERS].message)

@@ -13,7 +13,7 @@ from flyq.protocol import apis
 from flyq.protocol.request import Request
 
 
-async def test_flyqs_own_topics_keep_themselves_small(
+async def test_internal_topics_compact_themselves(
     world: Any, partition: Any, make_request: Callable[..., Request]
 ) -> None:
     request = make_request(apis.DESCRIBE_COMPACTION, k.DescribeCompactionRequest(partitions=[PartitionRef(1, 0)]))

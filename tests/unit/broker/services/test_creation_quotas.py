@@ -73,7 +73,7 @@ async def test_new_partitions_have_a_limit() -> None:
     await rig.ask(apis.ALTER_TOPICS, m.AlterTopicsRequest([m.TopicAlteration("t", {"a": "b"})]))
 
 
-async def test_what_was_not_made_is_given_back() -> None:
+async def test_a_failed_creation_is_refunded() -> None:
     rig = Rig(partitions=10)
     rig.errors["t1"] = 83
     await rig.create(1, 9)
@@ -86,7 +86,7 @@ async def test_what_was_not_made_is_given_back() -> None:
         await rig.create(1)
 
 
-async def test_senseless_numbers_give_nothing_back() -> None:
+async def test_invalid_counts_are_not_refunded() -> None:
     rig = Rig(partitions=1)
     await rig.create(1)
     with pytest.raises(QuotaExceeded):

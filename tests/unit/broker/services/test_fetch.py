@@ -38,7 +38,7 @@ async def turns(count: int = 5) -> None:
         await asyncio.sleep(0)
 
 
-async def test_data_in_memory_is_answered_in_the_call_without_a_copy(partition: Any, fetch: Any) -> None:
+async def test_data_in_memory_is_returned_synchronously_without_a_copy(partition: Any, fetch: Any) -> None:
     partition.append(b"abc")
     reply = fetch(wanted())
     assert isinstance(reply, Reply)
@@ -47,7 +47,7 @@ async def test_data_in_memory_is_answered_in_the_call_without_a_copy(partition: 
     assert (result.size, result.high_watermark, result.log_start_offset) == (3, 1, 0)
 
 
-async def test_a_sleeper_reads_once_per_wake_and_never_in_between(partition: Any, fetch: Any) -> None:
+async def test_a_parked_fetch_reads_once_per_wakeup(partition: Any, fetch: Any) -> None:
     future = fetch(wanted(), max_wait_ms=10_000)
     await turns(50)
     assert not future.done()
@@ -141,7 +141,7 @@ async def test_min_bytes_counts_over_wakes_and_holds_no_data(partition: Any, han
     assert not handler.sleeping
 
 
-async def test_time_over_answers_with_what_there_is(partition: Any, fetch: Any) -> None:
+async def test_a_timeout_returns_the_available_data(partition: Any, fetch: Any) -> None:
     future = fetch(wanted(), min_bytes=250, max_wait_ms=20)
     partition.append(b"x" * 100)
     assert b"".join((await future).payload) == b"x" * 100
@@ -155,7 +155,7 @@ async def test_a_full_slot_does_not_spin(partition: Any, fetch: Any) -> None:
     assert [r.size for r in reply.message.partitions] == [100]
 
 
-async def test_a_caller_that_gives_up_leaves_nothing(partition: Any, handler: Any, fetch: Any) -> None:
+async def test_a_cancelled_fetch_leaves_no_state(partition: Any, handler: Any, fetch: Any) -> None:
     future = fetch(wanted(), max_wait_ms=10_000)
     future.cancel()
     await turns()
@@ -165,7 +165,7 @@ async def test_a_caller_that_gives_up_leaves_nothing(partition: Any, handler: An
     assert len(partition.reads) == 1
 
 
-async def test_many_sleepers_read_in_turns(partition: Any, fetch: Any) -> None:
+async def test_many_parked_fetches_read_in_turns(partition: Any, fetch: Any) -> None:
     """Woken together, they do not read together: answers of one turn leave before the next ones are read."""
     futures = [fetch(wanted(), max_wait_ms=10_000) for _ in range(50)]
     partition.append(b"x" * 500_000)
@@ -178,7 +178,9 @@ async def test_many_sleepers_read_in_turns(partition: Any, fetch: Any) -> None:
     assert most <= 3
 
 
-async def test_without_room_for_answers_they_are_empty(world: Any, partition: Any, handler: Any, fetch: Any) -> None:
+async def test_responses_are_empty_without_response_memory(
+    world: Any, partition: Any, handler: Any, fetch: Any
+) -> None:
     partition.append(b"x" * 100)
     world.allowance = 64 * 1024
     reply = fetch(wanted(), max_wait_ms=0)
@@ -190,7 +192,7 @@ async def test_without_room_for_answers_they_are_empty(world: Any, partition: An
     assert b"".join((await future).payload) == b"x" * 100
 
 
-async def test_sleepers_woken_without_room_go_empty(world: Any, partition: Any, fetch: Any) -> None:
+async def test_fetches_woken_without_response_memory_return_empty(world: Any, partition: Any, fetch: Any) -> None:
     future = fetch(wanted(), max_wait_ms=10_000)
     world.allowance = 64 * 1024
     partition.append(b"x" * 100)
@@ -198,7 +200,7 @@ async def test_sleepers_woken_without_room_go_empty(world: Any, partition: Any, 
     assert [(r.size, r.high_watermark) for r in reply.message.partitions] == [(0, 1)]
 
 
-async def test_a_mistake_of_our_own_is_answered_and_holds_up_nobody(
+async def test_an_internal_error_is_returned_and_blocks_no_other_fetch(
     world: Any, partition: Any, make_partition: Any, fetch: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     make_partition(1, 1)
@@ -211,7 +213,7 @@ async def test_a_mistake_of_our_own_is_answered_and_holds_up_nobody(
     assert b"".join((await fine).payload) == b"y"
 
 
-async def test_stop_answers_sleepers_with_nothing(partition: Any, handler: Any, fetch: Any) -> None:
+async def test_stop_completes_parked_fetches_empty(partition: Any, handler: Any, fetch: Any) -> None:
     futures = [fetch(wanted(), max_wait_ms=10_000, min_bytes=n) for n in (1, 1000)]
     handler.stop()
     for future in futures:
@@ -220,7 +222,7 @@ async def test_stop_answers_sleepers_with_nothing(partition: Any, handler: Any, 
     assert not handler.sleeping and not partition.watches
 
 
-async def test_backwards_at_once_what_stands_before(world: Any, partition: Any, fetch: Any) -> None:
+async def test_a_backward_fetch_returns_earlier_records_at_once(world: Any, partition: Any, fetch: Any) -> None:
     partition.append(b"a", b"b", b"c", b"d")
     reply = await fetch(wanted(3), wanted(9), wanted(4), max_wait_ms=60_000, backwards=True)
     assert reply.payload == [b"b", b"c", b"c", b"d"]

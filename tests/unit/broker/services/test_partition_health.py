@@ -77,7 +77,7 @@ def test_a_follower_in_sync_that_falls_behind(cluster: MetadataCluster) -> None:
     assert problem == Problem(FOLLOWER_LAG, f"broker {second} is in the ISR but 500 records behind, for 3.0 s")
 
 
-def test_leaderless_but_complete_copies_exist(cluster: MetadataCluster) -> None:
+def test_leaderless_but_complete_replicas_exist(cluster: MetadataCluster) -> None:
     leader, second, third = cluster.state().replicas
     cluster.fence(second)
     cluster.fence(third)
@@ -90,7 +90,7 @@ def test_leaderless_but_complete_copies_exist(cluster: MetadataCluster) -> None:
     assert "recover" not in problem.reason
 
 
-def test_leaderless_with_a_live_copy_that_may_lack_records(cluster: MetadataCluster) -> None:
+def test_leaderless_with_a_live_replica_that_may_lack_records(cluster: MetadataCluster) -> None:
     leader, second, third = cluster.state().replicas
     cluster.set_isr([leader, second])  # third is left behind
     cluster.fence(second)

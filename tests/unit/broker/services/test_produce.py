@@ -51,7 +51,7 @@ def produce(handler: ProduceHandler, make_request: Any) -> Callable[..., Any]:
     return call
 
 
-async def test_an_outcome_that_is_known_is_answered_in_the_call(world: Any, partition: Any, produce: Any) -> None:
+async def test_a_known_outcome_is_returned_synchronously(world: Any, partition: Any, produce: Any) -> None:
     reply = produce(batch(b"a", b"b"))
     assert isinstance(reply, Reply)
     assert (reply.message.partitions[0].base_offset, reply.message.partitions[0].next_offset) == (0, 1)
@@ -68,7 +68,7 @@ async def test_the_append_happens_before_the_call_returns(partition: Any, produc
     assert [(await reply).message.partitions[0].base_offset for reply in replies] == [0, 1, 2]
 
 
-async def test_acks_0_has_no_answer_and_errors_are_dropped(partition: Any, produce: Any) -> None:
+async def test_acks_0_has_no_response_and_errors_are_dropped(partition: Any, produce: Any) -> None:
     assert produce(batch(b"a"), acks=0) is None
     assert produce(b"garbage", acks=0) is None
     partition.answers_later = True
@@ -170,7 +170,7 @@ async def test_a_late_failure_is_the_partition_s_error(partition: Any, make_part
     assert len(other.produced) == 1
 
 
-async def test_an_error_of_our_own_making_fails_the_request(partition: Any, produce: Any) -> None:
+async def test_an_internal_error_fails_the_request(partition: Any, produce: Any) -> None:
     partition.answers_later = True
     future = produce(batch(b"a"))
     partition.pending[0].set_exception(ZeroDivisionError())
@@ -209,7 +209,7 @@ async def test_a_rejected_batch_lets_the_next_ones_through(make_partition: Any, 
     assert handler._turns == {}
 
 
-async def test_a_topic_that_needs_checks_no_longer_still_waits_its_turn(
+async def test_order_is_kept_after_a_topic_stops_needing_checks(
     make_partition: Any, produce: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gate = threading.Event()

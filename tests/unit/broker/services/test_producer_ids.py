@@ -68,7 +68,7 @@ async def test_the_next_block_is_fetched_early(world: Any, consensus: Consensus)
     await ids.take()
 
 
-async def test_a_failed_refill_is_told_and_tried_again(world: Any, consensus: Consensus) -> None:
+async def test_a_failed_refill_is_reported_and_retried(world: Any, consensus: Consensus) -> None:
     ids = ProducerIds(world.cluster, 8)
     consensus.errors = [BrokerBusy("later")]
     found = await asyncio.gather(ids.take(), ids.take(), return_exceptions=True)

@@ -63,7 +63,7 @@ def ask_access(world: Any, make_request: Any, principal: str) -> s.CheckAccessRe
     return answer
 
 
-def test_a_check_tells_of_a_name_that_was_mistyped(world: Any, make_request: Any) -> None:
+def test_a_check_reports_a_mistyped_name(world: Any, make_request: Any) -> None:
     """What `User:*` may is no good to somebody who cannot log in."""
     assert "no user" not in ask_access(world, make_request, "User:ann").reason
     assert "there is no user amn" in ask_access(world, make_request, "User:amn").reason

@@ -75,7 +75,7 @@ class World:
         await self.sides[1].wait(4, 3, asyncio.get_running_loop().time() + seconds)
 
 
-async def test_it_returns_when_the_last_one_serves() -> None:
+async def test_it_returns_when_the_last_replica_serves() -> None:
     world = World()
     task = asyncio.ensure_future(world.wait(5))
     world.waits[1].served.set()
@@ -87,7 +87,7 @@ async def test_it_returns_when_the_last_one_serves() -> None:
     assert world.waits[3].asked == [[PartitionId(4, n) for n in range(3)]]
 
 
-async def test_who_cannot_be_asked_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_unreachable_broker_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(serving_wait, "PAUSE_SECONDS", 0.001)
     world = World()
     for waits in world.waits.values():
@@ -97,7 +97,7 @@ async def test_who_cannot_be_asked_is_asked_again(monkeypatch: pytest.MonkeyPatc
     assert world.calls == 5
 
 
-async def test_the_deadline_says_who_is_missing() -> None:
+async def test_the_timeout_names_the_missing_brokers() -> None:
     world = World()
     for broker in (1, 2):
         world.waits[broker].served.set()
@@ -106,7 +106,7 @@ async def test_the_deadline_says_who_is_missing() -> None:
         await world.wait(0.05)
 
 
-async def test_nobody_waits_for_the_fenced(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fenced_brokers_are_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(serving_wait, "PAUSE_SECONDS", 0.001)
     world = World()
     for broker in (1, 2):
@@ -119,7 +119,7 @@ async def test_nobody_waits_for_the_fenced(monkeypatch: pytest.MonkeyPatch) -> N
     await task
 
 
-async def test_an_offline_leader_is_told_an_offline_follower_is_not() -> None:
+async def test_an_offline_leader_is_reported_but_not_an_offline_follower() -> None:
     world = World()
     world.waits[1].served.set()
     world.waits[2].offline = PartitionOffline("its disk is full")
@@ -133,7 +133,7 @@ async def test_an_offline_leader_is_told_an_offline_follower_is_not() -> None:
     assert len(world.waits[2].asked) == 2
 
 
-async def test_few_look_at_once_and_the_others_have_their_deadline_too() -> None:
+async def test_concurrent_checks_are_bounded_and_all_have_a_deadline() -> None:
     world = World()
     end = asyncio.get_running_loop().time()
     waits = [asyncio.ensure_future(world.sides[1].wait(99, 1, end + 5)) for _ in range(serving_wait.AT_ONCE)]
@@ -147,7 +147,7 @@ async def test_few_look_at_once_and_the_others_have_their_deadline_too() -> None
     assert len(world.waits[1].asked) == serving_wait.AT_ONCE + 1
 
 
-async def test_a_broker_alone_asks_itself() -> None:
+async def test_a_standalone_broker_checks_locally() -> None:
     world = World()
     alone = ServingWait(1, world.waits[1], lambda: world.machine.image)
     world.waits[1].served.set()
@@ -157,7 +157,7 @@ async def test_a_broker_alone_asks_itself() -> None:
 
 @pytest.mark.parametrize("fields", [[], [1, 1, 1], [2, 1, 1, 1], [1, 0, 1, 1], [1, 10**9, 1, 1], [1, 1, 0, 1],
                                     [1, 1, 1, 0], [1, 1, 1, 10**9], [1, 1, 1, "1"], [1, 1, 2**62, 1], "x"])  # fmt: skip
-async def test_what_is_no_such_question_is_refused(fields: Any) -> None:
+async def test_a_malformed_request_is_refused(fields: Any) -> None:
     world = World()
     with pytest.raises(FlyqError):
         await world.sides[2].answer(1, cbor.encode(fields), memoryview(b""))

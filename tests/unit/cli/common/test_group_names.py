@@ -12,7 +12,7 @@ from flyq.model.errors import UsageError
 
 @settings(deadline=None, max_examples=300)
 @given(st.binary(max_size=40) | st.text(max_size=20).map(lambda text: text.encode("utf-8", "replace")))
-def test_what_is_shown_can_be_typed_again(data: bytes) -> None:
+def test_displayed_names_can_be_parsed(data: bytes) -> None:
     shown = id_text(data)
     assert id_bytes(shown) == data
     assert shown.isprintable()
@@ -34,7 +34,7 @@ def test_forms(data: bytes, shown: str) -> None:
     assert id_text(data) == shown
 
 
-def test_groups_that_cannot_be() -> None:
+def test_invalid_groups() -> None:
     assert group_bytes("x" * 255) == b"x" * 255
     for text in ("", "x" * 256):
         with pytest.raises(UsageError, match="1 to 255 bytes"):

@@ -46,14 +46,14 @@ def test_names_and_expressions() -> None:
         matching(["("], known, regex=True)
 
 
-def test_nobody_there_to_ask(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_confirmation_without_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     confirm("Delete it?", yes=True)
     monkeypatch.setattr("sys.stdin.isatty", lambda: False, raising=False)
     with pytest.raises(UsageError, match="--yes"):
         confirm("Delete it?", yes=False)
 
 
-def test_no_changes_nothing_and_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_declining_changes_nothing_and_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
     monkeypatch.setattr(click, "confirm", lambda *_, **__: False)
     with pytest.raises(click.exceptions.Exit) as caught:

@@ -35,12 +35,12 @@ def test_json(capsys: pytest.CaptureFixture[str]) -> None:
     assert json.loads(capsys.readouterr().out) == {"rows": [{"name": "ä"}]}
 
 
-def test_what_comes_from_elsewhere_cannot_steer_the_terminal() -> None:
+def test_remote_text_cannot_control_the_terminal() -> None:
     assert format_cell("a\x1b[31mb\nc", str) == "a?[31mb?c"
     assert format_cell(None, str) == "-"
 
 
-def test_json_on_a_terminal_is_the_same_and_cannot_steer_it(
+def test_json_on_a_terminal_is_equivalent_and_escaped(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     document = {"rows": [{"name": "ä\x1b\x9b31m\x7f\u202e"}]}

@@ -54,7 +54,7 @@ HOSTILE = ConsumerRecord("t", 0, 1, 2, EVIL, EVIL, (("\x1b[2J", EVIL),))
         ("\\x1b[1m%v\\x1b[m", "\x1b[1m" + SHOWN % "\n\t" + "\x1b[m"),  # what the user's own format says is obeyed
     ],
 )
-def test_a_terminal_shows_what_a_record_holds_and_does_not_obey_it(form: str, expected: str) -> None:
+def test_record_content_is_escaped_on_a_terminal(form: str, expected: str) -> None:
     assert formatter(form, terminal=True)(HOSTILE).decode() == expected
     assert EVIL in formatter(form)(HOSTILE)
 
@@ -109,7 +109,7 @@ def test_json_lines_can_be_produced_again(
         ("", "-f takes"),
     ],
 )
-def test_wrong_formats_are_told(text: str, told: str) -> None:
+def test_wrong_formats_are_reported(text: str, told: str) -> None:
     with pytest.raises(UsageError) as caught:
         formatter(text)
     assert told in caught.value.message

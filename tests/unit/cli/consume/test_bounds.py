@@ -49,7 +49,7 @@ class PlayedConsumer:
         ([11, 12], 12, (10, 100)),
     ],
 )
-async def test_the_last_five(offsets: Iterable[int], damage: int, expected: tuple[int, int]) -> None:
+async def test_the_last_five_records(offsets: Iterable[int], damage: int, expected: tuple[int, int]) -> None:
     consumer = cast(Any, PlayedConsumer(offsets, damage))
     starts, stops = await find_bounds(consumer, [TP], OffsetSpec(From.LAST, 5), until_end=True)
     assert (starts[TP], stops[TP]) == expected
@@ -68,9 +68,7 @@ async def test_the_last_five(offsets: Iterable[int], damage: int, expected: tupl
         (201, [0, 1], 0),
     ],
 )
-async def test_an_offset_that_is_not_there(
-    offset: int, partitions: list[int], wrong: int | None, until_end: bool
-) -> None:
+async def test_an_offset_out_of_range(offset: int, partitions: list[int], wrong: int | None, until_end: bool) -> None:
     tps = [TopicPartition("t", number) for number in partitions]
     finding = find_bounds(cast(Any, PlayedConsumer([])), tps, OffsetSpec(From.OFFSET, offset), until_end=until_end)
     if wrong is None:
@@ -83,7 +81,7 @@ async def test_an_offset_that_is_not_there(
     assert told.value.details == {"start": 10 * (wrong + 1), "end": 100 * (wrong + 1)}
 
 
-async def test_a_partition_that_ends_before_matters_to_who_waits_for_more() -> None:
+async def test_a_start_beyond_the_end_is_an_error_unless_reading_until_the_end() -> None:
     tps, spec = [TP, TopicPartition("t", 1)], OffsetSpec(From.OFFSET, 150)
     starts, stops = await find_bounds(cast(Any, PlayedConsumer([])), tps, spec, until_end=True)
     assert (starts[TP], stops[TP]) == (150, 100)  # nothing is read of it

@@ -42,7 +42,7 @@ def end_of(consumer: PlayedConsumer) -> GroupEnd:
     return GroupEnd(cast(Any, consumer), {A: 0, B: 0, C: 7}, {A: 10, B: 5, C: 7})
 
 
-async def test_what_others_read_counts_by_what_they_have_committed() -> None:
+async def test_progress_of_other_members_comes_from_their_commits() -> None:
     consumer = PlayedConsumer()
     end = end_of(consumer)
     assert not await end.is_reached()  # nothing is assigned yet
@@ -56,7 +56,7 @@ async def test_what_others_read_counts_by_what_they_have_committed() -> None:
     assert consumer.asked[-1] == (B,)  # an empty partition is never waited for
 
 
-async def test_a_partition_that_was_there_once_stays_so() -> None:
+async def test_a_revoked_partition_that_reached_its_end_stays_finished() -> None:
     consumer = PlayedConsumer()
     consumer.mine = {A: 10, B: 0}
     end = end_of(consumer)
@@ -75,7 +75,7 @@ async def test_a_partition_that_goes_to_another_member_meanwhile() -> None:
 
 
 @pytest.mark.parametrize("kind", list(From))
-def test_where_a_group_may_begin(kind: From) -> None:
+def test_start_positions_of_a_group(kind: From) -> None:
     if kind in (From.STORED, From.START, From.END):
         check_spec(OffsetSpec(kind))
     else:

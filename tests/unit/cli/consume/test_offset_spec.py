@@ -58,7 +58,7 @@ def test_forms(text: str, spec: OffsetSpec) -> None:
         ("@2024-13-01", "is not a time"),
     ],
 )
-def test_wrong_forms_say_what_is_wanted(text: str, told: str) -> None:
+def test_invalid_forms_name_the_expected_form(text: str, told: str) -> None:
     with pytest.raises(UsageError) as caught:
         parse_offset_spec(text, NOW)
     assert told in caught.value.message
@@ -76,7 +76,7 @@ def test_where_reading_starts() -> None:
 
 @given(st.text(max_size=25) | st.from_regex(r"@[0-9T:dhZ+.-]{0,30}", fullmatch=True))
 @settings(deadline=None, max_examples=300)
-def test_any_text_is_a_place_or_a_usage_error(text: str) -> None:
+def test_any_text_is_a_position_or_a_usage_error(text: str) -> None:
     with contextlib.suppress(UsageError):
         spec = parse_offset_spec(text, NOW)
         assert spec.value >= 0

@@ -37,7 +37,7 @@ class PlayedClient:
         return [SimpleNamespace(topic_id=4, name="orders")]
 
 
-async def test_a_commit_and_what_takes_it_away() -> None:
+async def test_a_commit_and_its_tombstone() -> None:
     found, client = lines("value"), PlayedClient()
     records = [record(encode_key(b"g\x00", 4, 1), encode_value(ENTRY)), record(encode_key(b"g", 8, 1), None)]
     for _ in range(3):
@@ -52,7 +52,7 @@ async def test_a_commit_and_what_takes_it_away() -> None:
     assert gone == {"group": "g", "topic": None, "topic_id": 8, "partition": 1, "offset": None}
 
 
-def test_with_json_the_record_has_it_beside_its_bytes() -> None:
+def test_json_has_the_decoded_commit_and_the_raw_bytes() -> None:
     shown = json.loads(lines("json").write(record(encode_key(b"g", 4, 1), encode_value(ENTRY))))
     assert shown["committed"]["offset"] == 42
     assert set(shown) == {"topic", "partition", "offset", "timestamp", "key", "value", "headers", "committed"}

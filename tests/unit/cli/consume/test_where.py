@@ -26,6 +26,6 @@ def test_fields_and_values(text: str, expected: Where) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "key", "keys=1", "header=1", "json.=1", "json.a..b=1", "=1", "value.x=1"])
-def test_what_it_is_not(text: str) -> None:
+def test_invalid_conditions(text: str) -> None:
     with pytest.raises(UsageError, match="--where takes"):
         parse_where(text)

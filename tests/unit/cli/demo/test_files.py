@@ -80,7 +80,7 @@ def test_the_same_files_match() -> None:
 @pytest.mark.parametrize(
     ("count", "sent", "read", "code"), [(500, 500, 500, 0), (499, 499, 499, 1), (500, 500, 499, 1), (500, 501, 501, 0)]
 )
-def test_the_verdict(count: int, sent: int, read: int, code: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_final_verdict(count: int, sent: int, read: int, code: int, capsys: pytest.CaptureFixture[str]) -> None:
     files = [SourceFile(b"%d.py" % number, b"x") for number in range(count)]
     made = rebuilt([record for file in files for record in records(file)])
     assert verify(files, made, sent, read) == code

@@ -35,7 +35,7 @@ def test_other_partitions_do_not_count() -> None:
     assert (made.partition, round(made.seconds, 6)) == (1, 4.0)
 
 
-async def test_over_when_each_has_served_since_it_was_asked() -> None:
+async def test_the_outage_ends_when_every_partition_has_served_a_new_request() -> None:
     made, clock = outage(1, 2)
     made.served(1)  # was under way
     waiting = asyncio.ensure_future(made.wait_recovered())

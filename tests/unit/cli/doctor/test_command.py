@@ -65,12 +65,12 @@ def wrong(found: Iterable[Finding]) -> list[tuple[str, str]]:
 # -- addresses --------------------------------------------------------------------------------------------
 
 
-def test_nobody_answers() -> None:
+def test_no_broker_responds() -> None:
     facts = Facts(now_ms=NOW, bootstrap=[Probe("h:1", error="h:1: connection refused", error_name="BrokerUnreachable")])
     assert wrong(findings(facts)) == [(ERROR, codes.BOOTSTRAP_UNREACHABLE)]
 
 
-def test_one_of_two_answers() -> None:
+def test_one_of_two_brokers_responds() -> None:
     gone = Probe("h:1", error="refused", error_name="BrokerUnreachable")
     other = Probe("h:2", error="h:2 is no FlyQ client port", error_name="NotUpgraded")
     facts = Facts(now_ms=NOW, bootstrap=[answered(1), gone, other])
@@ -133,7 +133,7 @@ def test_the_feature_level_identifies_the_release_that_misreports_its_version(ru
 # -- brokers ----------------------------------------------------------------------------------------------
 
 
-def test_a_broker_that_is_well() -> None:
+def test_a_healthy_broker() -> None:
     [finding] = doctor_brokers.brokers(told())
     assert (finding.severity, finding.what) == (OK, "broker 1")
     assert "ext4 50.0 GiB free" in finding.seen
@@ -157,7 +157,7 @@ def test_a_broker_that_is_well() -> None:
         ({"certificates": [b.CertificateInfo("peer", "CN=1", NOW - 1)]}, (ERROR, codes.CERTIFICATE)),
     ],
 )
-def test_what_is_wrong_with_a_broker(changes: dict[str, Any], expected: tuple[str, str]) -> None:
+def test_broker_problems(changes: dict[str, Any], expected: tuple[str, str]) -> None:
     found = list(doctor_brokers.brokers(told(about(**changes))))
     assert wrong(found) == [expected]
     assert len(found) == 1, "nothing is fine about it"
@@ -174,7 +174,7 @@ def test_what_is_wrong_with_a_broker(changes: dict[str, Any], expected: tuple[st
         {"fsync": b.LatencyInfo(99, 1000, 1000, 500_000), "loop_lag": b.LatencyInfo(99, 1000, 1000, 500_000)},
     ],
 )
-def test_what_is_not_known_or_good_enough(changes: dict[str, Any]) -> None:
+def test_unknown_or_acceptable_values(changes: dict[str, Any]) -> None:
     assert wrong(doctor_brokers.brokers(told(about(**changes)))) == []
 
 
@@ -187,7 +187,7 @@ def test_clocks() -> None:
     assert clock(-31_000) == [(ERROR, codes.CLOCK)]
 
 
-def test_brokers_that_do_not_tell() -> None:
+def test_brokers_that_do_not_report() -> None:
     facts = Facts(
         brokers={
             1: BrokerFacts(error="refused", error_name="BrokerUnreachable"),
@@ -303,14 +303,14 @@ def test_compaction_that_failed() -> None:
     assert (finding.what, finding.code) == ("t-0 on broker 1", codes.COMPACTION)
 
 
-def test_what_could_not_be_asked() -> None:
+def test_failed_requests() -> None:
     silent = {"raft of broker 1": "refused", "metrics of broker 11": "404"}
     facts = Facts(failed_checks={"topics": "timed out", **silent}, brokers={1: BrokerFacts(error="refused")})
     metrics, topics = doctor_cluster.failed_checks(facts)
     assert (topics.severity, topics.what, metrics.what) == (WARNING, "topics", "metrics of broker 11")
 
 
-def test_the_worst_first() -> None:
+def test_the_worst_findings_come_first() -> None:
     found = [Finding(severity, codes.CLOCK, severity, "") for severity in (OK, INFO, ERROR, WARNING, ERROR)]
     assert [finding.what for finding in by_severity(found)] == [ERROR, ERROR, WARNING, INFO, OK]
     assert [finding.is_problem for finding in found] == [False, False, True, True, True]
@@ -327,7 +327,7 @@ def unpacked(data: bytes) -> dict[str, bytes]:
         return {name: archive.read(name) for name in archive.namelist()}
 
 
-def test_what_a_bundle_holds() -> None:
+def test_bundle_contents() -> None:
     facts = told()
     facts.groups = [GroupListing(b"g\xff", coordinator=1)]
     facts.metrics = {1: "flyq_build_info 1\n"}

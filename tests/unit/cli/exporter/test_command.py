@@ -75,18 +75,18 @@ def test_groups() -> None:
     assert series(look(known))["kafka_consumergroup_lag_sum"] == {(r"g\xff", "t"): 10}
 
 
-def test_every_name_is_told() -> None:
+def test_every_metric_is_described() -> None:
     own = {metric.name for metrics in SECTIONS.values() for metric in metrics}
     assert own <= set(series(look()))
 
 
-def test_nobody_answers() -> None:
+def test_no_broker_responds() -> None:
     assert series(None) == {
         "flyq_up": {(): 0}, "flyq_exporter_look_duration_seconds": {(): 0.5}, "flyq_build_info": {(__version__,): 1},
     }  # fmt: skip
 
 
-def test_choice() -> None:
+def test_name_filters() -> None:
     some = compile_name_filter("orders.*", "orders-old", ".*", r"g\\xff")
     assert some.select_topics(("orders", "orders-old", "my-orders")) == {"orders"}
     assert some.select_groups((b"g", b"g\xff")) == {b"g"}

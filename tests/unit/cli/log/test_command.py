@@ -74,7 +74,7 @@ def test_dump_as_json_with_records(directory: Path, capfdbinary: pytest.CaptureF
     }
 
 
-def test_dump_with_records_for_people(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_dump_with_records_as_text(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     _, out, _ = flyq(capfdbinary, "log", "dump", first_segment(directory), "--print-data", "-n", 1)
     lines = out.splitlines()
     assert len(lines) == 12
@@ -118,7 +118,9 @@ def test_verify_finds_damage(directory: Path, capfdbinary: pytest.CaptureFixture
     assert f"{segment}: at byte 0, offset 0" in err
 
 
-def test_a_torn_tail_is_told_and_is_no_damage(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_a_torn_tail_is_reported_and_is_not_corruption(
+    directory: Path, capfdbinary: pytest.CaptureFixture[bytes]
+) -> None:
     last = max(directory.glob("*.log"))
     last.write_bytes(last.read_bytes() + b"\x00" * 30)
     code, out, _ = flyq(capfdbinary, "log", "verify", directory, "--format", "json")

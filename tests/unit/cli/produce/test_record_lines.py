@@ -26,7 +26,7 @@ def plain(form: str = "value", **options: object) -> object:
 
 @given(st.lists(st.binary(max_size=8) | st.sampled_from([b"\n", b"a\nb", b"\r\n"]), max_size=12))
 @settings(deadline=None)
-def test_lines_do_not_depend_on_how_the_bytes_come(pieces: list[bytes]) -> None:
+def test_lines_do_not_depend_on_chunking(pieces: list[bytes]) -> None:
     whole = b"".join(pieces)
     expected = whole.split(b"\n")
     if expected[-1] == b"":
@@ -38,7 +38,7 @@ def test_bytes_are_kept_as_they_are() -> None:
     assert split([b"a\r\n\xff\x00\n\n last"]) == [b"a\r", b"\xff\x00", b"", b" last"]
 
 
-def test_a_line_that_no_record_can_hold_is_refused_before_it_is_gathered() -> None:
+def test_an_oversized_line_is_refused_before_it_is_buffered() -> None:
     splitter = LineSplitter(10)
     list(splitter.feed(b"one\n12345678"))
     with pytest.raises(UsageError, match="line 2 has more than 10 bytes"):

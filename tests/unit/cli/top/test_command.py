@@ -114,7 +114,7 @@ def test_the_most_troubled_first() -> None:
     assert [row["in_sync"] for row in document["topics"]] == [0, 1, 1]
 
 
-def test_by_name() -> None:
+def test_sorting_by_name() -> None:
     document = whole(NAME, every=True)
     assert [row["topic"] for row in document["topics"]] == ["busy", "idle", "sick"]
     assert [row["topic"] for row in document["partitions"]] == ["busy", "idle", "sick"]
@@ -126,7 +126,7 @@ def test_groups_by_their_lag() -> None:
     assert [(row["group"], row["lag_records"]) for row in groups] == [("late", 250), ("at-end", 0), ("elsewhere", 0)]
 
 
-def test_what_is_not_known_is_not_guessed() -> None:
+def test_unknown_values_are_not_guessed() -> None:
     now = sample(3.0, [], [state("busy", 200, leader=None)], {b"g": [committed("busy", 50)]})
     document = view(None, now, sort=THROUGHPUT, every_partition=False)
     [topic] = document["topics"]
@@ -159,7 +159,7 @@ def test_rows_that_are_left_out_are_counted() -> None:
 
 
 @pytest.mark.parametrize("height", [10, 24, 25, 40, 200])
-def test_a_screen_is_not_higher_than_it_is(height: int) -> None:
+def test_output_fits_the_screen_height(height: int) -> None:
     document = whole()
     for what, name in (("topics", "topic"), ("groups", "group"), ("partitions", "topic")):
         document[what] = [{**document[what][0], name: f"{what}-{n}"} for n in range(100)]
@@ -173,13 +173,13 @@ def test_a_screen_is_not_higher_than_it_is(height: int) -> None:
     assert height < 40 or lines >= height - 3  # and it is used
 
 
-def test_a_section_takes_only_what_it_needs() -> None:
+def test_a_section_uses_only_the_rows_it_needs() -> None:
     assert allocate_rows(whole(), 60) == {"topics": 3, "partitions": 1, "groups": 3}
     empty = view(None, sample(1.0, [], []), sort=NAME, every_partition=False)
     assert allocate_rows(empty, 24) == {"topics": 0, "partitions": 0, "groups": 0}
 
 
-def test_text_from_elsewhere_cannot_move_the_cursor() -> None:
+def test_remote_text_cannot_move_the_cursor() -> None:
     document = whole()
     document["errors"] = ["\x1b[2Jgone"]
     out = io.StringIO()

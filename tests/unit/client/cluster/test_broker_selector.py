@@ -24,7 +24,7 @@ def test_open_connections_come_first(selector: BrokerSelector) -> None:
     assert selector.order([1, 2, 3], frozenset((3,)), NOBODY, 0.0)[0] == 3
 
 
-def test_everybody_is_asked_in_turn(selector: BrokerSelector) -> None:
+def test_brokers_are_tried_in_turn(selector: BrokerSelector) -> None:
     asked = []
     for now in range(1, 7):
         broker = selector.order([1, 2, 3], frozenset((1, 2, 3)), NOBODY, float(now))[0]
@@ -34,7 +34,7 @@ def test_everybody_is_asked_in_turn(selector: BrokerSelector) -> None:
     assert asked[:3] == asked[3:] and sorted(asked[:3]) == [1, 2, 3]
 
 
-def test_who_keeps_silent_comes_last_until_he_answers(selector: BrokerSelector) -> None:
+def test_a_silent_broker_comes_last_until_it_responds(selector: BrokerSelector) -> None:
     selector.asked(1, 10.0)
     assert not selector.is_silent(1, 10.4) and selector.is_silent(1, 10.5)
     assert selector.order([1, 2], frozenset((1,)), NOBODY, 11.0) == [2, 1]
@@ -44,7 +44,7 @@ def test_who_keeps_silent_comes_last_until_he_answers(selector: BrokerSelector) 
     assert not selector.is_silent(1, 99.0)
 
 
-def test_an_answer_that_came_too_late_counts(selector: BrokerSelector) -> None:
+def test_a_late_response_still_counts(selector: BrokerSelector) -> None:
     selector.asked(1, 10.0)
     selector.heard(1, 10.0)
     selector.heard(2, 10.0)
@@ -53,7 +53,7 @@ def test_an_answer_that_came_too_late_counts(selector: BrokerSelector) -> None:
     assert not selector.is_silent(1, 11.0)
 
 
-def test_who_is_to_be_avoided_comes_behind_everybody(selector: BrokerSelector) -> None:
+def test_avoided_brokers_come_last(selector: BrokerSelector) -> None:
     selector.asked(2, 0.0)
     assert selector.order([1, 2, 3], frozenset((1,)), frozenset((1,)), 9.0) == [3, 2, 1]
 
@@ -63,13 +63,13 @@ def test_addresses_that_are_known_are_not_tried_twice(selector: BrokerSelector) 
     assert selector.addresses([a, b], [a]) == [b]
 
 
-def test_patience_is_a_part_of_the_timeout() -> None:
+def test_the_attempt_timeout_is_part_of_the_request_timeout() -> None:
     assert BrokerSelector(Random(1), 0.4).hedge_delay == 0.1
 
 
 @given(st.lists(st.tuples(st.sampled_from("aq"), st.integers(1, 5)), max_size=30), st.sets(st.integers(1, 5)))
 @settings(deadline=None)
-def test_an_order_holds_everybody_once(history: list[tuple[str, int]], avoid: set[int]) -> None:
+def test_an_order_holds_every_broker_once(history: list[tuple[str, int]], avoid: set[int]) -> None:
     selector = BrokerSelector(Random(1), 30.0)
     for now, (kind, broker) in enumerate(history):
         selector.asked(broker, float(now)) if kind == "q" else selector.answered(broker)

@@ -50,7 +50,7 @@ async def test_the_first_that_succeeds_counts(kinds: str, found: int, begun: lis
     assert (attempts.begun, attempts.cancelled) == (begun, cancelled)
 
 
-async def test_a_way_that_is_slow_may_still_win() -> None:
+async def test_a_slow_attempt_may_still_win() -> None:
     attempts = Ways("fs")
 
     async def slow() -> int:
@@ -61,7 +61,7 @@ async def test_a_way_that_is_slow_may_still_win() -> None:
     assert attempts.begun == [0, 1] and attempts.cancelled == [1]
 
 
-async def test_all_failed_names_each() -> None:
+async def test_total_failure_names_each_attempt() -> None:
     with pytest.raises(AllFailed) as caught:
         await hedge(Ways("ff").all, 1)
     assert [error.message for error in caught.value.errors] == ["way 0", "way 1"]
@@ -69,14 +69,14 @@ async def test_all_failed_names_each() -> None:
         await hedge([], 1)
 
 
-async def test_a_bug_is_no_failure_of_a_way() -> None:
+async def test_a_bug_is_not_a_failed_attempt() -> None:
     attempts = Ways("sb")
     with pytest.raises(ZeroDivisionError):
         await hedge(attempts.all, 0.01)
     assert attempts.cancelled == [0]
 
 
-async def test_who_gives_up_leaves_nothing_running() -> None:
+async def test_cancellation_leaves_nothing_running() -> None:
     attempts = Ways("ss")
     task = asyncio.create_task(hedge(attempts.all, 0.01))
     async with asyncio.timeout(5):

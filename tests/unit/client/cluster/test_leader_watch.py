@@ -58,7 +58,7 @@ class Cluster:
             await self.tasks[-1]
 
 
-async def test_others_are_asked_until_there_is_a_newer_leader() -> None:
+async def test_other_brokers_are_polled_until_there_is_a_newer_leader() -> None:
     cluster = Cluster((1, 5), (0, 0), (None, 6), (2, 7))
     cluster.watch.lost(TP, 1, 5, cluster.tell)
     await cluster.ended()
@@ -67,7 +67,7 @@ async def test_others_are_asked_until_there_is_a_newer_leader() -> None:
     assert cluster.watch.has_newer(TP, 5) and not cluster.watch.has_newer(TP, 7) and not cluster.watch.lost_leaders
 
 
-async def test_what_works_again_is_not_asked_for() -> None:
+async def test_polling_stops_when_the_leader_recovers() -> None:
     cluster = Cluster((1, 5))
     cluster.watch.lost(TP, 1, 5, cluster.tell, after=10.0)
     await asyncio.sleep(0.01)
@@ -78,7 +78,7 @@ async def test_what_works_again_is_not_asked_for() -> None:
     assert cluster.asked == [] and not cluster.told.is_set()
 
 
-async def test_a_doubt_becomes_a_loss_at_once() -> None:
+async def test_a_suspected_leader_can_be_marked_lost_at_once() -> None:
     cluster = Cluster((2, 6))
     cluster.watch.lost(TP, 1, 5, cluster.tell, after=10.0)
     await asyncio.sleep(0.01)
@@ -87,7 +87,7 @@ async def test_a_doubt_becomes_a_loss_at_once() -> None:
     assert cluster.told.is_set()
 
 
-async def test_one_who_leaves_does_not_take_the_others_along() -> None:
+async def test_a_cancelled_waiter_does_not_cancel_the_others() -> None:
     cluster, other = Cluster((1, 5), (1, 5), (2, 6)), asyncio.Event()
     cluster.watch.lost(TP, 1, 5, cluster.tell)
     cluster.watch.lost(TP, 1, 5, other.set)
@@ -96,28 +96,28 @@ async def test_one_who_leaves_does_not_take_the_others_along() -> None:
     assert other.is_set() and not cluster.told.is_set()
 
 
-async def test_a_topic_that_is_gone_is_nobodys_business() -> None:
+async def test_a_deleted_topic_is_not_watched() -> None:
     cluster = Cluster(None)
     cluster.watch.lost(TP, 1, 5, cluster.tell)
     await cluster.ended()
     assert not cluster.told.is_set() and not cluster.watch.lost_leaders
 
 
-async def test_silence_means_something_within_half_a_request_timeout() -> None:
+async def test_silence_is_detected_within_half_a_request_timeout() -> None:
     assert Cluster((1, 5)).watch.suspect_seconds == 0.05
 
 
 @pytest.mark.parametrize("error", [e.NotLeader, e.ConnectionLost, e.LeaseExpired, e.FencedLeaderEpoch])
-def test_errors_that_another_leader_may_help(error: type[e.FlyqError]) -> None:
+def test_errors_that_a_leader_change_may_fix(error: type[e.FlyqError]) -> None:
     assert is_leadership(error())
 
 
 @pytest.mark.parametrize("error", [e.NotEnoughReplicas, e.StorageFull, e.RecordTooLarge, e.BrokerBusy])
-def test_errors_that_it_does_not(error: type[e.FlyqError]) -> None:
+def test_errors_that_a_leader_change_cannot_fix(error: type[e.FlyqError]) -> None:
     assert not is_leadership(error())
 
 
-def test_a_broker_that_is_behind_is_tried_again_soon() -> None:
+def test_a_broker_that_is_behind_is_retried_soon() -> None:
     """The next leader may hear of it after everybody else."""
     behind = NewLeaderBackoff()
     stale = e.NotLeader(details={"leader": 1, "leader_epoch": 4})

@@ -63,7 +63,7 @@ async def test_a_client_tries_once_and_not_once_for_each_of_its_connections() ->
     assert len(broker.asked) == 3
 
 
-async def test_other_brokers_and_other_errors_are_none_of_it() -> None:
+async def test_backoff_is_per_broker_and_only_for_login_failures() -> None:
     broker = Broker()
     connect = LoginBackoff(broker, lambda: broker.now)
     for address in (HERE, THERE):

@@ -23,7 +23,7 @@ def response(
     return MetadataResponse(cluster, index, 1, brokers, [topic])
 
 
-def test_takes_brokers_and_topics_in() -> None:
+def test_updates_add_brokers_and_topics() -> None:
     cache = MetadataCache()
     assert cache.apply(response(7, [(1, 3), (None, 4)]))
     assert (cache.cluster_id, cache.index, cache.controller) == ("c", 7, 1)
@@ -79,7 +79,7 @@ def test_metadata_behind_a_hint_does_not_undo_it() -> None:
     assert cache.leader("t", 0) == (1, 5)
 
 
-def test_a_topic_made_again_starts_its_epochs_anew() -> None:
+def test_a_recreated_topic_restarts_its_epochs() -> None:
     cache = MetadataCache()
     cache.apply(response(7, [(1, 30)]))
     cache.apply(response(8, [(1, 1)], topic_id=6))

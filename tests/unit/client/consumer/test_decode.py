@@ -50,7 +50,7 @@ def test_codecs(codec: str) -> None:
     assert caught.value.details == {"offset": 0, "last_offset": 99}
 
 
-def test_a_flipped_bit_is_found_unless_nobody_looks() -> None:
+def test_a_flipped_bit_is_found_unless_checks_are_off() -> None:
     data = encode_batch([1, 1], None, [b"abc", b"def"], base_offset=5)
     data[-2] ^= 1
     with pytest.raises(CorruptBatch, match="5 to 6") as caught:

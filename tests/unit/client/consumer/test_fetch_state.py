@@ -75,7 +75,7 @@ def test_one_request_covers_all_partitions_of_a_broker() -> None:
     assert fetch.wanted(0.0, leader) == {}, "each partition is asked for once at a time"
 
 
-def test_the_next_fetch_goes_on_behind_what_came_with_its_epoch() -> None:
+def test_the_next_fetch_continues_from_the_last_offset_and_epoch() -> None:
     fetch = machine()
     assert answer(fetch, start(fetch), batch(0, 5) + batch(5, 2, epoch=4)) == [True]
     (part,) = start(fetch).request.partitions
@@ -101,7 +101,7 @@ def test_holes_are_crossed() -> None:
     assert state_of(fetch).fetch_from == 11
 
 
-def test_an_answer_to_an_older_position_is_dropped() -> None:
+def test_a_response_to_an_older_position_is_dropped() -> None:
     fetch = machine()
     plan = start(fetch)
     fetch.move(state_of(fetch), 50)
@@ -122,7 +122,7 @@ def test_fetches_of_a_broker_are_bounded() -> None:
     assert fetch.wanted(0.0, leader) == {}
 
 
-def test_nothing_is_asked_for_while_enough_waits() -> None:
+def test_nothing_is_fetched_while_enough_is_buffered() -> None:
     fetch = machine(A, B, max_partition_fetch_bytes=2000, prefetch_bytes=3000)
     answer(fetch, start(fetch), batch(0, 20, 100), b"")
     assert state_of(fetch).buffered > 2000
@@ -134,7 +134,7 @@ def test_nothing_is_asked_for_while_enough_waits() -> None:
     assert len(start(fetch).request.partitions) == 2
 
 
-def test_who_was_served_stands_at_the_end() -> None:
+def test_a_served_partition_moves_to_the_end() -> None:
     fetch = machine(A, B)
     answer(fetch, start(fetch), batch(0, 1), b"")
     assert [p.partition for p in start(fetch).request.partitions] == [1, 0]
@@ -158,7 +158,7 @@ def test_paused_partitions_are_neither_fetched_nor_handed_out() -> None:
     assert [p.partition for p in start(fetch).request.partitions] == [1]
 
 
-def test_what_paused_partitions_hold_gives_way_to_the_others() -> None:
+def test_buffers_of_paused_partitions_are_evicted_for_others() -> None:
     fetch = machine(A, B, prefetch_bytes=2000)
     state = state_of(fetch)
     fetch.move(state, 20)
@@ -174,7 +174,7 @@ def test_what_paused_partitions_hold_gives_way_to_the_others() -> None:
     assert start(fetch).request.partitions[0].offset == 20
 
 
-def test_what_paused_partitions_hold_is_kept_while_nobody_needs_the_room() -> None:
+def test_buffers_of_paused_partitions_are_kept_while_there_is_room() -> None:
     fetch = machine(A, B, prefetch_bytes=2000)
     answer(fetch, start(fetch), batch(0, 15, 100), b"")
     state = state_of(fetch)
@@ -188,7 +188,7 @@ def test_what_paused_partitions_hold_is_kept_while_nobody_needs_the_room() -> No
     assert fetch.wanted(0.0, leader) == {} and state.buffered == held, "it would make no room"
 
 
-def test_only_as_much_gives_way_as_is_needed() -> None:
+def test_only_as_much_is_evicted_as_needed() -> None:
     c = TopicPartition("t", 2)
     fetch = machine(A, B, c, prefetch_bytes=2000)
     answer(fetch, start(fetch), batch(0, 9, 100), batch(0, 15, 100), b"")
@@ -198,7 +198,7 @@ def test_only_as_much_gives_way_as_is_needed() -> None:
     assert (state_of(fetch, A).buffered > 0, state_of(fetch, B).buffered) == (True, 0), "the largest goes first"
 
 
-def test_a_reset_or_a_seek_is_told_apart_from_reading_again() -> None:
+def test_a_reset_or_a_seek_is_distinguished_from_a_refetch() -> None:
     fetch = machine()
     state = state_of(fetch)
     answer(fetch, start(fetch), batch(0, 5))
@@ -261,7 +261,7 @@ def test_a_batch_that_cannot_be_decoded_is_skipped_behind_its_end() -> None:
     assert fetch.skip(state) == -1, "nothing is wrong any more"
 
 
-def test_what_may_pass_is_tried_again_later() -> None:
+def test_retriable_errors_are_retried() -> None:
     fetch = machine()
     plan = start(fetch)
     fetch.finished(1, plan)
@@ -272,7 +272,7 @@ def test_what_may_pass_is_tried_again_later() -> None:
     assert state_of(fetch).attempts == 0 and state_of(fetch).trouble is None
 
 
-def test_what_cannot_pass_is_the_users() -> None:
+def test_non_retriable_errors_reach_the_user() -> None:
     fetch = machine()
     plan = start(fetch)
     fetch.finished(1, plan)
@@ -280,7 +280,7 @@ def test_what_cannot_pass_is_the_users() -> None:
     assert fetch.next_ready() is state_of(fetch) and fetch.wanted(99.0, leader) == {}
 
 
-def test_leaderless_partitions_are_told_apart() -> None:
+def test_leaderless_partitions_are_distinguished() -> None:
     fetch = machine(A, B)
 
     def only_b(tp: TopicPartition) -> PartitionView | None:
@@ -293,7 +293,7 @@ def test_leaderless_partitions_are_told_apart() -> None:
     assert fetch.wanted(0.0, lambda tp: None, leaderless) == {} and len(leaderless) == 2
 
 
-def test_assign_keeps_what_stays_and_forgets_what_goes() -> None:
+def test_assign_keeps_retained_partitions_and_forgets_removed_ones() -> None:
     fetch = machine(A, B)
     answer(fetch, start(fetch), batch(0, 1), batch(0, 1))
     kept = state_of(fetch, B)
@@ -319,7 +319,7 @@ moves = st.lists(
 
 @given(moves)
 @settings(deadline=None, max_examples=150)
-def test_what_is_handed_out_has_no_gaps_for_any_history(history: list[tuple[str, int]]) -> None:
+def test_delivered_records_have_no_gaps_for_any_history(history: list[tuple[str, int]]) -> None:
     """Between seeks, offsets follow each other; bytes and requests are counted exactly."""
     fetch = machine(max_partition_fetch_bytes=1024, prefetch_bytes=1024)
     state = state_of(fetch)

@@ -25,7 +25,7 @@ def chunk(state: PartitionState, *offsets: int, end: int) -> Chunk:
     return Chunk(state, [ConsumerRecord("t", 0, offset, 1, None, b"v", (), 1) for offset in offsets], end)
 
 
-def test_the_position_moves_behind_what_is_taken_and_at_the_end_behind_the_batch() -> None:
+def test_the_position_follows_taken_records_and_then_the_batch_end() -> None:
     _, state = machine()
     part = chunk(state, 3, 5, 6, end=9)
     assert [r.offset for r in part.take(2)] == [3, 5] and state.position == 6
@@ -40,7 +40,7 @@ def test_a_chunk_forgets_the_list_it_has_given_away() -> None:
     assert part.at >= len(part.records)
 
 
-def test_a_chunk_is_valid_until_its_partition_goes_elsewhere_or_reads_again() -> None:
+def test_a_chunk_is_valid_until_a_seek_or_refetch() -> None:
     fetch, state = machine()
     read_again, moved = chunk(state, 3, end=4), chunk(state, 3, end=4)
     assert read_again.is_valid
@@ -51,7 +51,7 @@ def test_a_chunk_is_valid_until_its_partition_goes_elsewhere_or_reads_again() ->
     assert [part for part in (read_again, moved) if part.is_valid] == [], "also when it goes to where it stands"
 
 
-def test_what_was_gathered_goes_back_to_before_the_call() -> None:
+def test_collected_records_can_be_put_back() -> None:
     fetch, state = machine()
     found = PollBuffer()
     found.add(chunk(state, 3, 5, end=7), 9)
@@ -62,7 +62,7 @@ def test_what_was_gathered_goes_back_to_before_the_call() -> None:
     assert list(found.starts()) == [(state, 3)]
 
 
-def test_a_move_since_is_not_undone() -> None:
+def test_a_later_seek_is_not_undone() -> None:
     fetch, state = machine()
     found = PollBuffer()
     found.add(chunk(state, 3, end=4), 9)
@@ -72,7 +72,7 @@ def test_a_move_since_is_not_undone() -> None:
     assert list(found.starts()) == [(state, 4)], "what came behind the move goes back to it"
 
 
-def test_a_partition_assigned_anew_is_another_one() -> None:
+def test_a_reassigned_partition_starts_fresh() -> None:
     fetch, state = machine()
     found = PollBuffer()
     found.add(chunk(state, 3, end=4), 9)
@@ -85,7 +85,7 @@ def test_a_partition_assigned_anew_is_another_one() -> None:
     assert list(found.starts()) == [(new, 8)]
 
 
-def test_what_was_gathered_before_the_user_went_elsewhere_is_dropped() -> None:
+def test_records_collected_before_a_seek_are_dropped() -> None:
     fetch, state = machine()
     found = PollBuffer()
     found.add(chunk(state, 3, 5, end=7), 9)

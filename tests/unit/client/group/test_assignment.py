@@ -25,7 +25,7 @@ def hand_out(assignments: AssignmentState, owned: AssignedPartition, first: int,
     assignments.in_hand[owned] = None
 
 
-def test_done_with_the_next_call() -> None:
+def test_records_count_as_processed_at_the_next_call() -> None:
     assignments, owned = placed(10)
     assert assignments.due() == {}
     hand_out(assignments, owned, 10, 12)
@@ -39,7 +39,7 @@ def test_done_with_the_next_call() -> None:
     assert assignments.due() == {}
 
 
-def test_where_it_began_is_due_where_nothing_was_committed() -> None:
+def test_the_start_position_is_committed_if_there_was_no_commit() -> None:
     assignments, owned = placed(None, 40)
     assert assignments.due() == {owned: OffsetAndMetadata(40)}
     assignments, owned = placed(None, 40)
@@ -52,7 +52,7 @@ def test_where_it_began_is_due_where_nothing_was_committed() -> None:
     assert assignments.due() == {owned: OffsetAndMetadata(40)}, "handed out before anybody looked"
 
 
-def test_a_seek_overrides_what_is_in_hand() -> None:
+def test_a_seek_overrides_records_in_progress() -> None:
     assignments, owned = placed(10)
     hand_out(assignments, owned, 10, 12)
     owned.moved(5)
@@ -75,7 +75,7 @@ def test_the_handlers_of_run_are_tracked() -> None:
     assert assignments.due() == {owned: OffsetAndMetadata(12, "", 4)}
 
 
-def test_lost_with_something_in_hand() -> None:
+def test_a_partition_is_lost_with_records_in_progress() -> None:
     assignments, owned = placed(10)
     hand_out(assignments, owned, 10, 12)
     assert assignments.matching({(7, 0): 2}) == []

@@ -11,7 +11,7 @@ from flyq.client.group.assignment import CommitTracker
 
 @settings(deadline=None, max_examples=200)
 @given(st.lists(st.integers(1, 5), min_size=1, max_size=40), st.randoms(use_true_random=False))
-def test_never_behind_what_is_not_finished(gaps: list[int], random: object) -> None:
+def test_commits_never_pass_an_unfinished_record(gaps: list[int], random: object) -> None:
     """Offsets have holes (compaction); records are finished in any order, between others that are added."""
     offsets = [sum(gaps[: i + 1]) for i in range(len(gaps))]
     tracker, added, finished = CommitTracker(), 0, set()
@@ -33,7 +33,7 @@ def test_never_behind_what_is_not_finished(gaps: list[int], random: object) -> N
     assert tracker.last == offsets[-1]
 
 
-def test_one_that_never_finishes_holds_back_the_rest() -> None:
+def test_an_unfinished_record_holds_back_the_rest() -> None:
     tracker = CommitTracker()
     for offset in range(100):
         tracker.added(offset)

@@ -62,7 +62,7 @@ def test_join_adopt_and_hand_out() -> None:
     assert bench.member.commit_stamp() == (b"m1", 6, 2)
 
 
-def test_o4_within_an_epoch_it_only_shrinks() -> None:
+def test_o4_within_an_epoch_the_assignment_only_shrinks() -> None:
     bench = joined(A, B)
     assert bench.answer(bench.sent(), 6, A, C) == [Revoked((B,))]
     assert not bench.member.may_hand_out(B, bench.now)
@@ -74,7 +74,7 @@ def test_o4_within_an_epoch_it_only_shrinks() -> None:
     assert bench.answer(request, 7, A, C) == [Adopted((C,), 7)]
 
 
-def test_o4_old_answers_are_ignored() -> None:
+def test_o4_old_responses_are_ignored() -> None:
     bench = joined(A)
     first, second = bench.sent(), bench.sent(3.1)
     assert bench.answer(second, 7, A, B, le=2) == [Adopted((B,), 7)]
@@ -87,7 +87,7 @@ def test_o4_old_answers_are_ignored() -> None:
     assert (bench.member.owned, bench.member.epoch) == ({A, B}, 7)
 
 
-def test_o3_the_session_counts_from_when_it_was_sent() -> None:
+def test_o3_the_session_counts_from_the_heartbeat_send_time() -> None:
     bench = joined(A)
     request = bench.sent()
     bench.now += 4
@@ -102,7 +102,7 @@ def test_o3_the_session_counts_from_when_it_was_sent() -> None:
     assert (new.request.member, new.request.epoch, new.request.owned) == (b"m2", 0, [])
 
 
-def test_o3_an_answer_after_the_session_is_none() -> None:
+def test_o3_a_response_after_the_session_expired_is_ignored() -> None:
     bench = joined()
     request = bench.sent()
     bench.now += 11
@@ -111,7 +111,7 @@ def test_o3_an_answer_after_the_session_is_none() -> None:
     assert bench.member.owned == set()
 
 
-def test_fenced_and_unknown_members_drop_everything_and_join_anew() -> None:
+def test_fenced_and_unknown_members_drop_their_partitions_and_rejoin() -> None:
     for error in (FencedMember, UnknownMember):
         bench = joined(A)
         out = bench.answer(bench.sent(), 0, error=error)
@@ -124,7 +124,7 @@ def test_fenced_and_unknown_members_drop_everything_and_join_anew() -> None:
         assert bench.member.state is State.JOINING
 
 
-def test_refusals_that_pass_are_asked_again() -> None:
+def test_retriable_refusals_are_retried() -> None:
     bench = joined(A)
     assert bench.answer(bench.sent(), 0, error=LeaseExpired) == []
     assert bench.tick(0.2) == []
@@ -135,7 +135,7 @@ def test_refusals_that_pass_are_asked_again() -> None:
     assert bench.member.take() == [Find()]
 
 
-def test_a_group_that_does_not_want_it_is_asked_slowly() -> None:
+def test_a_member_refused_by_a_full_group_retries_slowly() -> None:
     bench = Bench()
     [refused] = bench.answer(bench.sent(), 0, error=GroupFull)
     assert isinstance(refused, Refused)
@@ -143,7 +143,7 @@ def test_a_group_that_does_not_want_it_is_asked_slowly() -> None:
     assert bench.sent(2).member == b"m1"
 
 
-def test_a_member_that_may_no_longer_read_gives_everything_back_and_says_why() -> None:
+def test_a_member_without_read_permission_releases_its_partitions() -> None:
     bench = joined(A)
     lost, leave, refused = bench.answer(bench.sent(), 0, error=NotAuthorized)
     assert isinstance(lost, Lost) and isinstance(refused, Refused)
@@ -153,14 +153,14 @@ def test_a_member_that_may_no_longer_read_gives_everything_back_and_says_why() -
     assert bench.sent(2).member == b"m2"
 
 
-def test_a_member_that_may_not_even_leave_is_gone_all_the_same() -> None:
+def test_a_member_without_permission_to_leave_still_stops() -> None:
     bench = joined()
     bench.member.leave(bench.now)
     bench.answer(bench.sent(), 0, error=NotAuthorized)
     assert bench.member.state is State.LEFT
 
 
-def test_heartbeats_without_an_answer_are_repeated_and_their_memory_is_bounded() -> None:
+def test_heartbeats_without_a_response_are_repeated_and_their_memory_is_bounded() -> None:
     bench = joined(A)
     bench.sent()
     seqs = [bench.sent(1.01).seq for _ in range(8)]
@@ -170,7 +170,7 @@ def test_heartbeats_without_an_answer_are_repeated_and_their_memory_is_bounded()
     assert len(bench.member._sent) <= 16
 
 
-def test_max_poll_gives_everything_to_others_until_somebody_polls() -> None:
+def test_max_poll_releases_all_partitions_until_the_next_poll() -> None:
     bench = joined(A, rebalance_timeout_ms=8_000)
     bench.answer(bench.sent(), 6, A)
     bench.answer(bench.sent(3.1), 6, A)
@@ -186,7 +186,7 @@ def test_max_poll_gives_everything_to_others_until_somebody_polls() -> None:
     assert bench.sent().member == b"m2"
 
 
-def test_leaving() -> None:
+def test_leaving_the_group() -> None:
     bench = joined(A, instance=b"i")
     bench.member.released([A], bench.now)
     bench.member.leave(bench.now, static=True)

@@ -65,7 +65,7 @@ class Bench:
         return dict(given.partitions)
 
 
-def test_given_asked_released() -> None:
+def test_partitions_are_assigned_revoked_and_released() -> None:
     bench = Bench()
     assert bench.answer(bench.sent(), 5) == [Joined(b"m1"), Progress(frozenset({"t"}), ASSIGNED)]
     assert bench.answer(bench.sent(), 6, A, B) == [PartitionsAssigned({A: 1, B: 2})]
@@ -134,7 +134,7 @@ def test_a_handler_that_began_long_ago_counts_from_then() -> None:
     assert [type(event) for event in bench.heard()] == [PartitionsLost]
 
 
-def test_troubles_are_told_once() -> None:
+def test_errors_are_reported_once() -> None:
     bench = Bench()
     request = bench.sent()
     for error in (RequestTimedOut(), RequestTimedOut()):
@@ -151,7 +151,7 @@ def test_troubles_are_told_once() -> None:
     assert refused.fatal
 
 
-def test_leaving() -> None:
+def test_leaving_the_group() -> None:
     bench = Bench()
     bench.join(A)
     bench.membership.leave()

@@ -108,7 +108,7 @@ def test_a_full_batch_is_ready_before_its_linger_is_over() -> None:
     assert [b.count for b in take(acc, queue, 1.002)] == [2], "the open one still waits for company"
 
 
-def test_a_partition_has_one_request_under_way() -> None:
+def test_a_partition_has_one_request_in_flight() -> None:
     acc = machine(linger=0.0)
     t = topic(acc)
     put(acc, t, b"a")
@@ -177,7 +177,7 @@ def test_an_unknown_outcome_is_remembered() -> None:
     assert "may have written" in batch.error.message
 
 
-def test_a_final_error_fails_its_batches_and_lets_the_next_through() -> None:
+def test_a_final_error_fails_its_batches_and_unblocks_the_next() -> None:
     acc = machine(linger=0.0)
     t = topic(acc)
     batch = put(acc, t, b"a")
@@ -188,7 +188,7 @@ def test_a_final_error_fails_its_batches_and_lets_the_next_through() -> None:
     assert acc.ready(0.0) == [t.queues[0]]
 
 
-def test_without_retry_even_a_passing_error_is_final() -> None:
+def test_without_retries_a_retriable_error_is_final() -> None:
     acc = machine(linger=0.0)
     t = topic(acc)
     batch = put(acc, t, b"a")
@@ -196,7 +196,7 @@ def test_without_retry_even_a_passing_error_is_final() -> None:
     assert acc.failed(t.queues[0], ConnectionLost(), unknown=True, now=0.0, retry=False) == [batch]
 
 
-def test_one_refused_batch_does_not_take_the_others_along() -> None:
+def test_one_refused_batch_does_not_fail_the_others() -> None:
     acc = machine()
     t = topic(acc)
     for i in range(5):
@@ -229,7 +229,7 @@ def test_delivery_times_out_in_the_queue() -> None:
     assert acc.ready(11.010) == [t.queues[0]], "the next record does not inherit the backoff"
 
 
-def test_delivery_times_out_under_way_with_an_unknown_outcome() -> None:
+def test_delivery_times_out_in_flight_with_an_unknown_outcome() -> None:
     acc = machine(linger=0.0)
     t = topic(acc)
     batch = put(acc, t, b"a", 1.0)
@@ -246,7 +246,7 @@ def test_delivery_times_out_under_way_with_an_unknown_outcome() -> None:
     assert values(take(acc, queue, 11.0)) == [b"b"]
 
 
-def test_offsets_count_a_batch_that_was_given_up() -> None:
+def test_offsets_count_a_batch_that_was_abandoned() -> None:
     acc = machine(delivery_timeout=1.0)
     t = topic(acc)
     first = put(acc, t, bytes(600), 0.0)
@@ -372,7 +372,7 @@ def test_skip_linger_makes_all_ready() -> None:
     assert len(acc.ready(0.5)) == 2 and acc.wake_at == 0.5
 
 
-def test_drop_and_abandon_fail_what_waits() -> None:
+def test_drop_and_abandon_fail_queued_records() -> None:
     acc = machine(linger=0.0)
     t = topic(acc, 2)
     one, two, three = put(acc, t, b"a"), put(acc, t, b"b", partition=1), None
@@ -441,7 +441,7 @@ def test_order_and_accounting_hold_for_any_history(history: list[tuple[str, int,
 
 @given(st.lists(st.binary(max_size=400) | st.sampled_from([None, "take", "answer", "key", "many"]), max_size=80))
 @example([b"v", "many", b""])  # the list has moved on, although the first batch still has room
-def test_the_short_way_puts_each_value_where_the_long_way_does(steps: list[Any]) -> None:
+def test_the_fast_path_matches_the_general_path(steps: list[Any]) -> None:
     def run(short: bool) -> Any:
         acc = machine(batch_size=1000, buffer_memory=6000)
         t = topic(acc, partitions=3)

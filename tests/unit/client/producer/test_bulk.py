@@ -66,7 +66,7 @@ def test_forms(records: list[Any], expected: Any) -> None:
         [Message(5)],  # type: ignore[arg-type]
     ],
 )
-def test_what_needs_a_closer_look(records: list[Any]) -> None:
+def test_inputs_that_need_the_general_path(records: list[Any]) -> None:
     assert bulk.as_columns(records) is None
 
 

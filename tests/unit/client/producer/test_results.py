@@ -37,7 +37,7 @@ def test_records_that_went_into_one_batch() -> None:
     assert repr(results) == repr(list(results))
 
 
-def test_one_look_into_a_list_that_went_into_several_batches() -> None:
+def test_indexing_results_that_span_several_batches() -> None:
     late = DeliveryTimeout("late")
     spans = [Span(batch(0, 5, 40), 3, 2), Span(batch(1, 1, -1, late), 0, 1), Span(batch(2, 4, 7), 0, 2)]
     results = SendResults(5, [(range(5), spans)])
@@ -46,7 +46,7 @@ def test_one_look_into_a_list_that_went_into_several_batches() -> None:
     assert looks == list(results)
 
 
-def test_each_result_stands_where_its_record_stood() -> None:
+def test_results_are_in_record_order() -> None:
     late, large = DeliveryTimeout("late"), RecordTooLarge("large")
     spans = [Span(batch(0, 1, 7), 0, 1), Span(batch(0, 2, -1, late), 0, 2)]
     results = SendResults(5, [((0, 2, 4), spans), ((3,), large), (range(1, 2), [Span(batch(1, 1, 9), 0, 1)])])

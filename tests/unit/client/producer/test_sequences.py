@@ -83,7 +83,7 @@ def rig() -> Rig:
     return made
 
 
-def test_nothing_is_sent_before_there_is_an_identity() -> None:
+def test_nothing_is_sent_without_a_producer_id() -> None:
     rig = Rig()
     assert not rig.acc.lacks_identity, "an idle producer asks for none"
     rig.put(b"a")
@@ -94,7 +94,7 @@ def test_nothing_is_sent_before_there_is_an_identity() -> None:
     assert rig.take() == [(7, 0, 0)]
 
 
-def test_records_fail_when_there_is_no_identity_to_be_had() -> None:
+def test_records_fail_when_no_producer_id_is_available() -> None:
     rig = Rig()
     (batch,) = rig.put(b"a")
     assert rig.acc.refuse(NotLeader("no")) == [batch]
@@ -131,7 +131,7 @@ def test_sequences_wrap(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("error", [RejectedByValidator("no"), RecordTooLarge("no")])
-def test_numbers_of_what_was_surely_not_written_are_used_again(rig: Rig, error: FlyqError) -> None:
+def test_sequences_of_unwritten_batches_are_reused(rig: Rig, error: FlyqError) -> None:
     (bad,) = rig.put(b"bad")
     rig.take()
     assert rig.fail(error) == [bad]
@@ -150,7 +150,7 @@ def test_a_batch_that_ran_out_of_time_leaves_no_gap(rig: Rig) -> None:
     assert rig.take(11.0) == [(7, 0, 0)] and not second.done
 
 
-def test_given_up_with_an_unknown_outcome(rig: Rig) -> None:
+def test_a_batch_abandoned_with_an_unknown_outcome(rig: Rig) -> None:
     """P5: a newer epoch; what may be in the log is not sent again; what surely is not, is."""
     first, second = *rig.put(b"a", now=0.0), *rig.put(b"b", now=5.0)
     rig.take(5.0)
@@ -177,7 +177,7 @@ def test_a_final_refusal_with_an_unknown_outcome(rig: Rig) -> None:
     assert rig.take(1.0) == [(7, 1, 0)]
 
 
-def test_time_is_over_while_the_request_is_under_way(rig: Rig) -> None:
+def test_timeout_while_the_request_is_in_flight(rig: Rig) -> None:
     """The late answer decides what became of the numbers."""
     for answer, following in (("written", (7, 0, 1)), ("refused", (7, 0, 0)), ("lost", None)):
         rig = Rig()
@@ -194,7 +194,7 @@ def test_time_is_over_while_the_request_is_under_way(rig: Rig) -> None:
         assert rig.sequencer.wanted == (following is None)
 
 
-def test_after_forgetting_nothing_begins_under_the_same_identity(rig: Rig) -> None:
+def test_a_forgotten_partition_needs_a_new_producer_id(rig: Rig) -> None:
     """What comes back may have been numbered before; what is remembered goes on."""
     rig.put(b"a")
     rig.take()
@@ -223,7 +223,7 @@ def test_a_broken_sequence(rig: Rig, error: FlyqError) -> None:
     assert all(batch.done and batch.error is None for batch in batches)
 
 
-def test_a_broken_sequence_after_a_lost_answer(rig: Rig) -> None:
+def test_a_broken_sequence_after_a_lost_response(rig: Rig) -> None:
     batches = rig.put(b"a", b"b")
     rig.take(room=200)
     rig.fail(ConnectionLost(), unknown=True)
@@ -245,7 +245,7 @@ def test_an_old_duplicate_is_a_success(rig: Rig) -> None:
     assert [(b.error, b.base_offset) for b in batches] == [(None, -1), (None, 9)]
 
 
-def test_partitions_have_numbers_of_their_own() -> None:
+def test_partitions_have_their_own_sequences() -> None:
     """And go to a newer identity one by one, each when it has to."""
     rig = Rig()
     view = TopicView("t", 1, (PartitionView(1, 1),) * 2, "", 1 << 20)

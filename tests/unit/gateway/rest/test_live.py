@@ -56,7 +56,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("quick")
-async def test_answers_come_when_they_change(door: Any) -> None:
+async def test_responses_are_streamed_when_they_change(door: Any) -> None:
     count = 1
 
     def answer(request: Request) -> Reply:
@@ -75,7 +75,7 @@ async def test_answers_come_when_they_change(door: Any) -> None:
     reader.writer.close()
 
 
-async def test_errors_are_told_as_a_get_tells_them(door: Any) -> None:
+async def test_errors_match_those_of_a_get(door: Any) -> None:
     reader = await Reader.open(door, "path=/v1/nothing")
     assert (await reader.event())[1]["error"]["name"] == "InvalidRequest"
     reader.writer.close()
@@ -86,12 +86,12 @@ async def test_errors_are_told_as_a_get_tells_them(door: Any) -> None:
     ["", "path=/metrics", "path=/v1/live%3Fpath%3D/v1/topics", "path=/v1/binary", "path=http://evil.example/v1/topics",
      "path=/v1/topics&every=0", "&".join(["path=/v1/topics"] * 9)],
 )  # fmt: skip
-async def test_only_answers_below_v1_are_followed(door: Any, query: str) -> None:
+async def test_only_paths_below_v1_can_be_streamed(door: Any, query: str) -> None:
     status, body = await door.get(f"/v1/live?{query}")
     assert (status, json.loads(body)["error"]["name"]) == (400, "InvalidRequest")
 
 
-async def test_there_are_only_so_many_streams(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_streams_are_bounded(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "MAX_STREAMS", 1)
     monkeypatch.setattr(live, "HEARTBEAT_SECONDS", 0.1)  # with the next one it notices that nobody is there
     reader = await Reader.open(door, "path=/v1/topics")
@@ -118,7 +118,7 @@ async def test_one_user_cannot_take_all_streams(door: Any, monkeypatch: pytest.M
 
 
 @pytest.mark.usefixtures("quick")
-async def test_what_is_followed_counts_for_quotas(door: Any) -> None:
+async def test_streams_count_towards_quotas(door: Any) -> None:
     """A stream was one request, whatever came through it."""
     quotas = door.registry.meter = Quotas()
     quotas.use({"address:*": Quota("address:*", {"bytes_out_per_second": 1024})})
@@ -130,7 +130,7 @@ async def test_what_is_followed_counts_for_quotas(door: Any) -> None:
 
 
 @pytest.mark.usefixtures("quick")
-async def test_who_never_reads_is_dropped_and_costs_little(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_never_reads_is_dropped(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "PATIENCE_SECONDS", 0.5)
     size = 200_000
     at = 0

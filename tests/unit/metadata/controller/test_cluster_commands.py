@@ -113,7 +113,7 @@ def test_a_fenced_leader_is_replaced_and_keeps_out_of_the_isr() -> None:
     assert after.partition_epoch == before.partition_epoch + 1
 
 
-def test_below_m_the_elr_remembers_who_is_complete() -> None:
+def test_below_m_the_elr_keeps_complete_replicas() -> None:
     cluster = Cluster()
     first, second, third = cluster.partition().replicas
     cluster.ok(FenceBroker(first, 1))
@@ -130,7 +130,7 @@ def test_below_m_the_elr_remembers_who_is_complete() -> None:
     assert (p.isr, p.elr, p.leader) == ((second,), (third,), second)
 
 
-def test_fencing_names_the_life() -> None:
+def test_fencing_names_the_incarnation() -> None:
     cluster = Cluster()
     cluster.refused(FenceBroker(1, 7), MetadataConflict)
     cluster.refused(FenceBroker(9, 1), MetadataConflict)
@@ -144,7 +144,7 @@ def test_fencing_names_the_life() -> None:
 # -- M1: register ------------------------------------------------------------------------------------------
 
 
-def test_a_new_life_of_the_leader_leads_no_more() -> None:
+def test_a_restarted_leader_loses_leadership() -> None:
     cluster = Cluster()
     before = cluster.partition()
     cluster.register(before.replicas[0], 2)
@@ -203,7 +203,7 @@ def test_a_replica_that_may_be_incomplete_leaves_the_elr(more: dict[str, Any]) -
     assert cluster.partition().leader == third
 
 
-def test_lives_only_rise() -> None:
+def test_incarnations_only_rise() -> None:
     cluster = Cluster()
     nonce = bytes(16)
     cluster.refused(RegisterBroker(1, 1, nonce, {}), MetadataConflict)
@@ -263,7 +263,7 @@ def test_a_shrink_below_m_fills_the_elr_and_growth_empties_it() -> None:
 # -- M4, M5, M8 --------------------------------------------------------------------------------------------
 
 
-def test_a_leader_resigns_only_to_somebody() -> None:
+def test_a_leader_resigns_only_if_there_is_a_successor() -> None:
     cluster = Cluster()
     first, second, third = cluster.partition().replicas
     assert cluster.ok(Resign(first, [cluster.led(leader_epoch=0)])) == {"changed": [False]}
@@ -302,7 +302,7 @@ def test_a_dropped_member_of_the_elr_is_never_elected() -> None:
     assert cluster.partition().leader is None
 
 
-def test_unclean_recovery_takes_what_the_operator_saw_and_nothing_else() -> None:
+def test_unclean_recovery_requires_the_state_that_the_operator_saw() -> None:
     cluster = Cluster()
     first, second, third = cluster.partition().replicas
     p = cluster.partition()

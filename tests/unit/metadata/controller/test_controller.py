@@ -107,7 +107,7 @@ def test_create_gives_the_commands_index_as_id_and_first_epochs() -> None:
     assert cluster.image.partition_count == 3
 
 
-def test_a_name_lives_once_and_comes_back_under_another_id() -> None:
+def test_a_name_is_unique_and_a_recreated_topic_gets_a_new_id() -> None:
     cluster = Cluster()
     first = cluster.create()
     error = cluster.refused(CreateTopic("orders", 1, 1), TopicExists, "orders")
@@ -308,7 +308,7 @@ def test_add_partitions_refuses(total: int, expected: int, error: type[FlyqError
 # -- brokers ----------------------------------------------------------------------------------------------
 
 
-def test_a_broker_registers_its_lives_in_order() -> None:
+def test_a_broker_registers_its_incarnations_in_order() -> None:
     cluster = Cluster()
     cluster.do(register(0, 5, "rack-a"))
     broker = cluster.image.brokers[0]

@@ -38,7 +38,7 @@ def test_an_impaired_broker_loses_its_partitions_and_groups(cluster, state):
     assert not cluster.image.fenced
 
 
-def test_it_keeps_what_no_other_broker_can_take(cluster):
+def test_an_impaired_broker_keeps_roles_that_no_other_can_take(cluster):
     cluster.do(c.CreateTopic("sole", 3, 1))
     for broker in (1, 2, 3):
         cluster.set_disk_state(broker, full=True)
@@ -50,7 +50,7 @@ def test_it_keeps_what_no_other_broker_can_take(cluster):
     assert leaders(cluster) == coordinators(cluster) == {2}
 
 
-def test_it_hands_over_when_another_replica_joins_the_isr(cluster):
+def test_an_impaired_leader_hands_over_when_another_replica_joins_the_isr(cluster):
     first, second, _ = cluster.state().replicas
     cluster.set_isr([first])
     cluster.set_disk_state(first, stalled=True)
@@ -59,7 +59,7 @@ def test_it_hands_over_when_another_replica_joins_the_isr(cluster):
     assert cluster.state().leader == second
 
 
-def test_it_is_elected_last(cluster):
+def test_an_impaired_broker_is_elected_last(cluster):
     first, second, third = cluster.state().replicas
     cluster.set_disk_state(second, full=True)
     cluster.fence(first)
@@ -89,14 +89,14 @@ def test_a_report_belongs_to_one_incarnation(cluster):
         cluster.do(c.SetDiskState(1, 1, True, False))
 
 
-def test_it_needs_the_feature_level():
+def test_disk_state_needs_the_feature_level():
     cluster = MetadataCluster.at_level(5)
     with pytest.raises(InvalidRequest, match="level 6"):
         cluster.set_disk_state(1, full=True)
     assert cbor.decode(encode_image(cluster.image))[0] == 5
 
 
-def test_snapshots_keep_it(cluster):
+def test_snapshots_keep_the_disk_state(cluster):
     cluster.set_disk_state(1, full=True)
     cluster.set_disk_state(2, stalled=True)
     data = encode_image(cluster.image)

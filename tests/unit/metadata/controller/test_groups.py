@@ -164,13 +164,13 @@ def test_o5_coordinators_go_round_the_ring_and_stay_until_fenced() -> None:
     assert coordinators(cluster)[:4] == [(1, 3), (3, 2), (3, 1), (1, 3)]
 
 
-def test_o5_a_new_life_of_the_coordinator_raises_the_epoch() -> None:
+def test_o5_a_new_incarnation_of_the_coordinator_raises_the_epoch() -> None:
     cluster = Cluster()
     cluster.ok(register(2, 2))
     assert coordinators(cluster)[:4] == [(1, 1), (2, 2), (3, 1), (1, 1)]
 
 
-def test_o5_without_a_live_broker_nobody_coordinates_until_one_returns() -> None:
+def test_o5_without_a_live_broker_there_is_no_coordinator() -> None:
     cluster = Cluster()
     for broker in (1, 2, 3):
         cluster.ok(FenceBroker(broker, 1))
@@ -222,7 +222,7 @@ def test_o4_a_partition_has_one_owner() -> None:
 
 
 @pytest.mark.parametrize("le", [0, 2])
-def test_o4_commands_of_another_leader_epoch_are_dead(le: int) -> None:
+def test_o4_commands_of_another_leader_epoch_are_rejected(le: int) -> None:
     cluster = with_member(0)
     p = cluster.groups.partition_of(G).number
     for command in (
@@ -347,7 +347,7 @@ def test_o1_consumers_without_membership_compare() -> None:
     assert cluster.commit(7, seq=3, member=b"s", epoch=0, previous=cluster.index) is GroupHasMembers
 
 
-def test_o1_many_groups_share_a_command_and_each_is_judged_alone() -> None:
+def test_o1_many_groups_share_a_command_and_each_is_validated_alone() -> None:
     cluster = Cluster()
     groups = [b"g%d" % n for n in range(50)]
     made = [Commit(g, b"s", 0, 1, 9, [CommittedOffset(TOPIC, n % 5, n, previous=0)]) for n, g in enumerate(groups)]
@@ -361,7 +361,7 @@ def test_o1_many_groups_share_a_command_and_each_is_judged_alone() -> None:
     cluster.refused(CommitOffsets([Commit(b"a", b"s", 0, 1, 1, two), Commit(b"b", b"s", 0, 1, 1, two)]), InvalidRequest)
 
 
-def test_what_all_groups_cost_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_total_size_of_groups_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.metadata.controller.group_draft.MAX_OFFSETS_PARTITION_BYTES", 5_000)
     cluster = with_member(0, 1, 2)
     assert cluster.commit(1, seq=1) is None

@@ -58,7 +58,7 @@ def oracle(
     st.none() | st.sampled_from(BROKERS),
     st.data(),
 )
-def test_settle_is_the_rule(
+def test_settle_follows_the_isr_rule(
     size: int,
     isr: set[int],
     elr: set[int],
@@ -98,7 +98,7 @@ def test_the_last_member_is_remembered_and_elected_again() -> None:
     assert (back.isr, back.elr, back.leader, back.leader_epoch) == ((2,), (1,), 2, 6)
 
 
-def test_an_unclean_copy_is_not_eligible() -> None:
+def test_an_unclean_replica_is_not_eligible() -> None:
     alone = state((1, 2, 3), {1}, {2}, 1)
     gone = apply_isr_change(alone, set(), min_insync=2, fenced={2, 3}, unclean=1)
     assert (gone.isr, gone.elr, gone.leader) == ((), (2,), None)

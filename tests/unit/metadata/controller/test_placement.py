@@ -50,7 +50,7 @@ def test_topics_go_on_round_the_ring() -> None:
     assert set(leaders.values()) == {10}
 
 
-def test_a_growing_topic_goes_on_behind_its_last_leader() -> None:
+def test_added_partitions_continue_after_the_last_leader() -> None:
     nodes = brokers([None] * 3)
     for last in (10, 11, 12):
         for at_least in range(7):

@@ -77,7 +77,7 @@ def guarded() -> Metadata:
     return metadata
 
 
-def test_a_cluster_begins_without() -> None:
+def test_a_cluster_starts_without_security() -> None:
     assert Metadata().view is NO_SECURITY
 
 
@@ -85,7 +85,7 @@ def test_an_older_broker_may_have_to_follow() -> None:
     assert "feature level 2" in Metadata(level=1).refused(CreateUser("ann", 1), InvalidRequest)
 
 
-def test_the_first_command_lets_one_user_do_everything_and_others_nothing() -> None:
+def test_the_first_command_grants_everything_to_one_user_only() -> None:
     view = guarded().view
     assert view.enabled
     assert view.secret == SECRET
@@ -94,7 +94,7 @@ def test_the_first_command_lets_one_user_do_everything_and_others_nothing() -> N
         assert not decide(view, "User:ann", Operation.DESCRIBE, kind, "x").allowed
 
 
-def test_what_several_brokers_ask_at_the_first_start_is_done_once() -> None:
+def test_concurrent_bootstrap_commands_apply_once() -> None:
     metadata = guarded()
     before = metadata.view
     again = SwitchSecurity(True, bytes(32), 6, "admin", OTHER, first=True)
@@ -115,7 +115,7 @@ def test_security_on_and_off() -> None:
     assert "ann" in metadata.view.users
 
 
-def test_nobody_is_locked_out() -> None:
+def test_a_lockout_is_refused() -> None:
     metadata = guarded()
     metadata.refused(DeleteUser("admin"), InvalidRequest)
     metadata.refused(AlterAcls(remove=[SUPER]), InvalidRequest)
@@ -123,7 +123,7 @@ def test_nobody_is_locked_out() -> None:
     metadata.do(DeleteUser("admin"))
 
 
-def test_nobody_is_locked_out_by_a_denial() -> None:
+def test_a_lockout_by_a_deny_acl_is_refused() -> None:
     """The super user's rule is still there, and worth nothing."""
     metadata = guarded()
     for principal in ("User:admin", "User:*"):
@@ -133,7 +133,7 @@ def test_nobody_is_locked_out_by_a_denial() -> None:
 
 
 @pytest.mark.parametrize("name", ["amdin", "*"])
-def test_a_rule_for_a_user_who_is_not_there_lets_nobody_in(name: str) -> None:
+def test_an_acl_for_a_missing_user_grants_no_access(name: str) -> None:
     """A name that was mistyped must not be all that is left when the old administrator goes."""
     metadata = guarded()
     metadata.do(AlterAcls([msgspec.structs.replace(SUPER, principal=f"User:{name}")]))
@@ -205,7 +205,7 @@ def test_tokens_that_expired_long_ago_make_room(monkeypatch: pytest.MonkeyPatch)
     assert list(metadata.view.tokens) == ["1" * 16, "2" * 16]
 
 
-def test_rules_are_added_and_removed_in_one_step() -> None:
+def test_acls_are_added_and_removed_in_one_step() -> None:
     metadata = guarded()
     deny = msgspec.structs.replace(READ_ORDERS, allow=False)
     assert metadata.ask(AlterAcls([READ_ORDERS, READ_ORDERS])).unwrap() == {"added": 1, "removed": 0}
@@ -230,7 +230,7 @@ def test_rules_are_added_and_removed_in_one_step() -> None:
         AclEntry("User:ann", Operation.ALL, ResourceKind.ALL, "orders"),
     ],
 )
-def test_rules_about_nothing(entry: AclEntry) -> None:
+def test_acls_with_invalid_resource_names_are_refused(entry: AclEntry) -> None:
     guarded().refused(AlterAcls([entry]), InvalidName)
 
 
@@ -246,7 +246,7 @@ def test_quotas() -> None:
     assert not metadata.view.quotas
 
 
-def test_a_changed_view_forgets_what_was_worked_out_from_the_old_one() -> None:
+def test_a_changed_view_drops_its_cached_results() -> None:
     """The look-up by principal is kept in the view: it must not travel into its successor."""
     metadata = guarded()
     assert not metadata.view.rules("User:ann", ResourceKind.TOPIC)

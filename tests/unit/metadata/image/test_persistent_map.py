@@ -15,7 +15,7 @@ CHANGES = st.lists(st.dictionaries(st.integers(0, 400), st.one_of(st.none(), st.
 
 @settings(deadline=None, max_examples=150)
 @given(CHANGES)
-def test_a_map_is_a_dictionary_and_earlier_ones_stay(changes: list[dict[int, int | None]]) -> None:
+def test_a_map_acts_like_a_dict_and_old_versions_persist(changes: list[dict[int, int | None]]) -> None:
     made: PersistentMap[int, int] = PersistentMap()
     model: dict[int, int] = {}
     history = [(made, dict(model))]

@@ -23,7 +23,7 @@ HELLO = Hello("cluster-1", 2, 7, bytes(range(16)))
     st.lists(st.integers(1, 50), min_size=1),
 )
 @settings(deadline=None, max_examples=100)
-def test_frames_come_out_as_they_went_in_however_they_are_cut(frames: list[tuple[int, bytes]], cuts: list[int]) -> None:
+def test_frames_round_trip_however_they_are_split(frames: list[tuple[int, bytes]], cuts: list[int]) -> None:
     data = b"".join(encode_frame(kind, body) for kind, body in frames)
     reader = FrameReader(201)
     found: list[Frame] = []
@@ -59,7 +59,7 @@ def test_a_large_announcement_is_refused_from_its_head(size: int) -> None:
 
 
 @pytest.mark.parametrize(("size", "kind"), [(0, KIND_HELLO), (5, 0), (5, 99)])
-def test_frames_that_cannot_be_are_refused(size: int, kind: int) -> None:
+def test_invalid_frames_are_refused(size: int, kind: int) -> None:
     reader = FrameReader(1024)
     reader.add(struct.pack(">IB", size, kind))
     with pytest.raises(MalformedFrame):
@@ -128,7 +128,7 @@ def test_frames_received_in_place_are_the_same(sizes: list[tuple[int, int]], cut
     assert reader.held == 0
 
 
-def test_a_large_body_is_received_where_it_stays() -> None:
+def test_a_large_body_is_received_in_place() -> None:
     reader = FrameReader(2**20, 4096)
     reader.add(frame_head(KIND_MESSAGE, 100_000) + b"a" * 1000)
     assert reader.next() is None
@@ -146,7 +146,7 @@ def test_a_large_body_is_received_where_it_stays() -> None:
     assert reader.held == 0
 
 
-def test_nothing_is_allocated_for_what_is_refused() -> None:
+def test_nothing_is_allocated_for_a_refused_frame() -> None:
     reader = FrameReader(1024, 64)
     tracemalloc.start()
     reader.add(struct.pack(">IB", 2**30, KIND_MESSAGE))
@@ -156,7 +156,7 @@ def test_nothing_is_allocated_for_what_is_refused() -> None:
     tracemalloc.stop()
 
 
-def test_more_room_keeps_what_is_there() -> None:
+def test_growing_the_buffer_keeps_its_content() -> None:
     reader = FrameReader(1024, 64)
     data = encode_frame(KIND_MESSAGE, bytes(range(30)))
     reader.add(data[:20])
@@ -166,7 +166,7 @@ def test_more_room_keeps_what_is_there() -> None:
     assert reader.next() == (KIND_MESSAGE, bytes(range(30)))
 
 
-def test_a_hello_for_another_port_is_told_apart() -> None:
+def test_a_hello_for_another_port_is_distinguished() -> None:
     with pytest.raises(WrongVersion, match="protocol 1001 and this port 1"):
         decode_hello(encode_hello(HELLO, 1001))
     assert decode_hello(encode_hello(HELLO, 1001), 1001) == HELLO

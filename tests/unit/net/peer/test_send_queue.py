@@ -128,7 +128,7 @@ def test_a_drain_hands_everything_over() -> None:
 
 
 @pytest.mark.parametrize("paused", [True, False])
-def test_a_clear_forgets(paused: bool) -> None:
+def test_clear_drops_queued_data(paused: bool) -> None:
     out, system, loop = joined(10**8)
     if paused:
         out.pause()

@@ -128,7 +128,7 @@ def test_a_prevote_compares_logs_and_changes_nothing() -> None:
 # -- the library decides --------------------------------------------------------------------------------------
 
 RULES = {
-    "VoteGivenTwice": elections.test_the_same_candidate_gets_the_same_answer_again_and_another_one_does_not,
+    "VoteGivenTwice": elections.test_the_same_candidate_gets_the_same_response_again_and_another_one_does_not,
     "OldLogsElected": elections.test_a_candidate_with_an_older_log_gets_no_vote,
     "MinorityElects": elections.test_one_nodes_vote_given_twice_does_not_elect,
     "NoConsistencyCheck": test_an_append_after_an_entry_of_another_term_is_rejected,
@@ -158,7 +158,7 @@ GUARDS = {
             "self.end = self._log.base_index + row - 1",
             "self._state.truncate(self._log.base_index + row)",
         ),
-        appends.test_an_append_behind_an_old_entry_does_not_cut_an_acknowledged_tail,
+        appends.test_an_append_after_an_old_entry_does_not_truncate_an_acknowledged_tail,
     ),
     "unverified-commit": (EDITS["CommitBeyondMatched"], test_an_unverified_tail_is_not_committed),
     "commit-regression": (
@@ -171,7 +171,7 @@ GUARDS = {
     ),
     "early-acknowledgement": (
         EDITS["UndurableAcknowledged"],
-        appends.test_what_is_not_durable_is_received_and_not_matched_and_told_again_when_it_is,
+        appends.test_entries_are_reported_as_matched_only_once_durable,
     ),
     "leader-counted-early": (
         EDITS["OwnEntriesCountAtOnce"],
@@ -194,11 +194,11 @@ GUARDS = {
     "vote-not-repeated": (Edit(Library, "grants_vote", "return True", "pass"), RULES["VoteGivenTwice"]),
     "disruptive-vote": (
         EDITS["NoStickiness"],
-        partial(elections.test_who_hears_a_leader_does_not_vote_unless_the_leader_asked_for_it, pre=False),
+        partial(elections.test_a_node_with_a_live_leader_votes_only_in_a_transfer, pre=False),
     ),
     "no-prevote": (
         Edit(Election, "_count_pre_vote", "self._peers.majority", "1"),
-        elections.test_prevote_changes_no_term_and_is_asked_before_every_election,
+        elections.test_prevote_changes_no_term_and_precedes_every_election,
     ),
     "response-term-ignored": (
         Edit(Machine, "_on_message", "_TERM_NOT_ADOPTED", "(*_TERM_NOT_ADOPTED, messages.VoteReply)"),

@@ -21,7 +21,7 @@ from tests.support.raft_bench import Bench, follower, life, log
 # -- appends (RF7) ----------------------------------------------------------------------------------------------
 
 
-def test_an_append_behind_an_old_entry_does_not_cut_an_acknowledged_tail() -> None:
+def test_an_append_after_an_old_entry_does_not_truncate_an_acknowledged_tail() -> None:
     bench = follower(*[1] * 12)
     bench.append(1, 1, (8, 1), commit=10)
     assert bench.terms == [1] * 12
@@ -36,7 +36,7 @@ def test_entries_that_are_there_already_are_skipped() -> None:
     assert [e.index for step in bench.write() if isinstance(step, AppendGroup) for e in step.entries] == [4]
 
 
-def test_a_real_conflict_is_cut_by_a_step_of_its_own() -> None:
+def test_a_real_conflict_is_truncated_in_a_separate_step() -> None:
     """RF3b, RF7."""
     bench = follower(1, 1, 1, term=1)
     bench.append(2, 2, (1, 1), 2, commit=1)
@@ -53,7 +53,7 @@ def test_a_conflict_at_or_below_the_commit_index_ends_the_process() -> None:
         bench.append(2, 2, (2, 1), 2)
 
 
-def test_a_refused_place_below_the_commit_index_ends_the_process() -> None:
+def test_a_mismatch_below_the_commit_index_ends_the_process() -> None:
     bench = follower(1, 1, 1)
     bench.append(1, 1, (3, 1), commit=3)
     with pytest.raises(RaftBroken, match="conflicts with committed entry 2"):
@@ -74,7 +74,7 @@ def test_success_acknowledges_the_matched_index_only() -> None:
     assert bench.commit == 2
 
 
-def test_what_is_not_durable_is_received_and_not_matched_and_told_again_when_it_is() -> None:
+def test_entries_are_reported_as_matched_only_once_durable() -> None:
     """RF1b."""
     bench = follower(1)
     bench.append(1, 1, (1, 1), 1, 1)
@@ -106,7 +106,7 @@ def test_a_follower_whose_disk_does_not_follow_takes_no_more() -> None:
     assert bench.last_reply().matched == bench.machine.log.last_index
 
 
-def test_while_a_term_is_being_written_only_the_newest_answer_waits() -> None:
+def test_while_a_term_is_being_written_only_the_newest_response_waits() -> None:
     """RF4: a full disk may take hours for it, and the leader goes on asking ten times a second."""
     bench = follower(1)
     for _ in range(100):
@@ -148,7 +148,7 @@ def test_a_late_reply_of_an_older_term_changes_nothing() -> None:
     assert not bench.machine.is_leader(bench.now)
 
 
-def test_a_reply_of_a_former_life_changes_nothing() -> None:
+def test_a_reply_from_a_former_process_changes_nothing() -> None:
     bench = Bench()
     bench.lead()
     bench.write()
@@ -194,7 +194,7 @@ def test_messages_follow_each_other_within_the_window() -> None:
     assert [p.prev_index for p in bench.take(Append, 1)] == [4, 5]
 
 
-def test_a_new_life_is_probed_from_nothing_and_a_lost_connection_from_what_is_matched() -> None:
+def test_a_new_process_is_probed_afresh_and_a_reconnected_one_from_its_match_index() -> None:
     bench = Bench(boot=LoadedState(term=1, entries=log(1, 1, 1)))
     bench.lead()
     bench.accept(1, 4)

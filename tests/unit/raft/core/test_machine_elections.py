@@ -40,7 +40,7 @@ def test_one_nodes_vote_given_twice_does_not_elect() -> None:
     assert bench.machine.role is Role.LEADER
 
 
-def test_the_same_candidate_gets_the_same_answer_again_and_another_one_does_not() -> None:
+def test_the_same_candidate_gets_the_same_response_again_and_another_one_does_not() -> None:
     bench = quiet(Bench())
     bench.receive(1, ask(1))
     bench.write()
@@ -85,7 +85,7 @@ def test_a_candidate_with_an_older_log_gets_no_vote() -> None:
 
 
 @pytest.mark.parametrize("pre", [True, False])
-def test_who_hears_a_leader_does_not_vote_unless_the_leader_asked_for_it(pre: bool) -> None:
+def test_a_node_with_a_live_leader_votes_only_in_a_transfer(pre: bool) -> None:
     bench = follower(1)
     bench.sleep(900)
     bench.receive(2, ask(9, pre=pre))
@@ -97,7 +97,7 @@ def test_who_hears_a_leader_does_not_vote_unless_the_leader_asked_for_it(pre: bo
     assert bench.take(VoteReply)[-1].granted
 
 
-def test_prevote_changes_no_term_and_is_asked_before_every_election() -> None:
+def test_prevote_changes_no_term_and_precedes_every_election() -> None:
     bench = Bench(boot=LoadedState(term=5))
     bench.receive(1, ask(8, pre=True))
     assert (bench.machine.term, bench.steps) == (5, [])
@@ -124,7 +124,7 @@ def test_a_refusal_shows_the_higher_term_and_it_is_adopted() -> None:
     assert short.take(VoteReply)[0].granted
 
 
-def test_nobody_campaigns_while_an_own_term_or_vote_is_being_written() -> None:
+def test_no_campaign_while_the_term_or_vote_is_being_written() -> None:
     """RF16: with that a 600 ms fsync still elects."""
     bench = Bench()
     bench.append(1, 3, (0, 0))
@@ -137,7 +137,7 @@ def test_nobody_campaigns_while_an_own_term_or_vote_is_being_written() -> None:
     assert bench.take(VoteRequest)
 
 
-def test_a_candidate_asks_for_votes_when_its_own_is_durable() -> None:
+def test_a_candidate_requests_votes_once_its_own_is_durable() -> None:
     bench = Bench()
     bench.wait(1000)
     bench.receive(1, VoteReply(0, bench.machine._election.round, True, True))
@@ -158,7 +158,7 @@ def test_grants_of_another_round_do_not_count() -> None:
 # -- leases and stalls (RF10, RF1c) --------------------------------------------------------------------------------
 
 
-def test_a_lease_lasts_from_the_send_time_of_what_was_answered() -> None:
+def test_a_lease_counts_from_the_send_time_of_the_acknowledged_message() -> None:
     bench = Bench()
     bench.lead()
     sent_at = bench.now
@@ -183,7 +183,7 @@ def test_a_stalled_leader_that_wakes_with_a_full_socket_does_not_say_that_it_lea
     assert bench.machine.role is Role.FOLLOWER
 
 
-def test_after_its_own_stall_a_follower_hears_what_waits_before_it_judges() -> None:
+def test_a_stalled_follower_reads_pending_messages_before_timing_out() -> None:
     bench = follower(1)
     bench.sleep(5000)
     bench.give(Stalled(5_000_000))
@@ -194,7 +194,7 @@ def test_after_its_own_stall_a_follower_hears_what_waits_before_it_judges() -> N
     assert bench.take(VoteRequest) == []
 
 
-def test_a_leader_that_wakes_and_is_answered_stays_one_that_is_not_answered_steps_down() -> None:
+def test_a_stalled_leader_steps_down_unless_acknowledged() -> None:
     for answered in (True, False):
         bench = Bench()
         term = bench.lead()
@@ -208,7 +208,7 @@ def test_a_leader_that_wakes_and_is_answered_stays_one_that_is_not_answered_step
         assert bench.machine.term == term
 
 
-def test_a_leader_without_a_majoritys_answers_steps_down() -> None:
+def test_a_leader_without_responses_from_a_majority_steps_down() -> None:
     bench = Bench()
     bench.lead()
     bench.propose(1)
@@ -219,7 +219,7 @@ def test_a_leader_without_a_majoritys_answers_steps_down() -> None:
     assert [(o.ticket, o.result) for o in bench.outcomes] == [(1, Result.UNKNOWN)]
 
 
-def test_a_leader_whose_writer_stands_still_hands_over_and_does_not_campaign() -> None:
+def test_a_leader_with_a_stalled_writer_hands_over_and_does_not_campaign() -> None:
     """RF1c: heartbeats would go on, and nothing would commit."""
     bench = Bench()
     term = bench.lead()
@@ -241,7 +241,7 @@ def test_a_leader_whose_writer_stands_still_hands_over_and_does_not_campaign() -
 # -- transfer (RF8) -------------------------------------------------------------------------------------------------
 
 
-def test_a_transfer_gives_up_lease_and_proposals_and_waits_for_the_heir() -> None:
+def test_a_transfer_suspends_lease_and_proposals_and_waits_for_the_successor() -> None:
     bench = Bench()
     term = bench.lead()
     bench.write()
@@ -273,7 +273,7 @@ def test_a_leader_that_is_not_deposed_steps_down_all_the_same() -> None:
     assert bench.machine.role is not Role.LEADER
 
 
-def test_an_heir_that_is_gone_is_not_waited_for() -> None:
+def test_a_lost_successor_is_not_waited_for() -> None:
     """All brokers of a cluster are stopped at once: the last one has nobody to wait for."""
     bench = Bench()
     term = bench.lead()
@@ -289,7 +289,7 @@ def test_an_heir_that_is_gone_is_not_waited_for() -> None:
     assert bench.machine.role is not Role.LEADER
 
 
-def test_heirs_that_come_and_go_do_not_lengthen_a_transfer() -> None:
+def test_changing_successors_do_not_lengthen_a_transfer() -> None:
     bench = Bench()
     bench.lead()
     bench.give(TransferRequest())
@@ -309,7 +309,7 @@ def test_a_second_request_does_not_lengthen_a_transfer() -> None:
     assert bench.machine.role is not Role.LEADER
 
 
-def test_a_probe_that_is_not_answered_is_repeated_without_its_entries() -> None:
+def test_an_unacknowledged_probe_is_repeated_without_its_entries() -> None:
     bench = Bench(boot=LoadedState(term=1, entries=log(1, 1)))
     bench.lead()
     assert [len(m.entries) for m in bench.take(Append, 1)] == [1]

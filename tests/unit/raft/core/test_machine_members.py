@@ -37,7 +37,7 @@ def test_a_proposal_at_a_follower_fails_at_once_with_the_leaders_name() -> None:
     assert [(o.ticket, o.result, o.leader) for o in bench.outcomes] == [(7, Result.NOT_LEADER, 1)]
 
 
-def test_ten_thousand_proposals_without_a_leader_are_all_answered() -> None:
+def test_ten_thousand_proposals_without_a_leader_all_fail() -> None:
     bench = Bench()
     for ticket in range(10_000):
         bench.propose(ticket)
@@ -57,7 +57,7 @@ def test_proposals_that_cannot_commit_are_bounded_by_bytes_and_each_ends_once() 
     assert bench.machine.status().pending_proposals == 0
 
 
-def test_what_nobody_waits_for_any_more_takes_room_until_it_is_committed() -> None:
+def test_abandoned_proposals_count_until_they_are_committed() -> None:
     """Followers that answer and cannot write: proposals expire, and their entries stay in log and journal."""
     bench = Bench(max_pending_bytes=10 * 612)
     bench.lead()
@@ -75,7 +75,7 @@ def test_what_nobody_waits_for_any_more_takes_room_until_it_is_committed() -> No
     assert bench.machine.log.last_index == 12
 
 
-def test_a_new_leader_counts_what_it_found_uncommitted() -> None:
+def test_a_new_leader_counts_inherited_uncommitted_entries() -> None:
     """Else the log would grow by as much with each change of leaders."""
     bench = Bench(boot=LoadedState(term=1, entries=log(*[1] * 20)), max_pending_bytes=10 * 612)
     bench.lead()
@@ -98,7 +98,7 @@ def test_a_command_at_the_limit_passes_and_over_it_is_refused() -> None:
     assert [(o.ticket, o.result) for o in bench.outcomes] == [(2, Result.TOO_LARGE), (1, Result.COMMITTED)]
 
 
-def test_a_deposed_leader_answers_unknown_once_and_not_success() -> None:
+def test_a_deposed_leader_reports_an_unknown_outcome_once() -> None:
     """Also when the command is cut later, or a snapshot takes its place."""
     bench = Bench()
     term = bench.lead()
@@ -160,7 +160,7 @@ def test_a_wiped_node_comes_back_by_the_five_steps() -> None:
     assert bench.machine.full
 
 
-def test_a_wiped_node_waits_for_everybody() -> None:
+def test_a_wiped_node_waits_for_all_peers() -> None:
     bench = wiped(5)
     bench.wait(1)
     for peer in (1, 2, 3):
@@ -201,7 +201,7 @@ def test_a_leader_does_not_count_a_rejoining_node() -> None:
     assert bench.commit == 1
 
 
-def test_a_lower_incarnation_or_a_second_life_of_one_is_sent_into_rejoin() -> None:
+def test_a_lower_or_duplicate_incarnation_must_rejoin() -> None:
     bench = Bench()
     bench.give(PeerDown(1), PeerUp(1, 3, b"life three", False))
     bench.give(PeerDown(1), PeerUp(1, 2, b"life two..", False))
@@ -212,7 +212,7 @@ def test_a_lower_incarnation_or_a_second_life_of_one_is_sent_into_rejoin() -> No
     assert bench.take(RejoinDemand) == []
 
 
-def test_a_life_that_has_rejoined_is_not_sent_back_again() -> None:
+def test_a_rejoined_process_does_not_rejoin_again() -> None:
     bench = Bench()
     bench.give(PeerDown(1), PeerUp(1, 3, b"life three", False))
     bench.give(PeerDown(1), PeerUp(1, 2, life(1), False))
@@ -246,7 +246,7 @@ def test_an_operator_can_end_a_rejoin_for_which_one_broker_is_missing() -> None:
     assert (bench.machine.full, bench.machine.term, bench.machine.vote) == (True, 6 + UNSEEN_TERMS, 0)
 
 
-def test_an_operators_word_does_not_stand_for_a_copy_of_the_metadata() -> None:
+def test_an_operator_override_still_needs_a_copy_of_the_metadata() -> None:
     """With nobody, or only with others that lost theirs, a new cluster would begin in the place of the old one."""
     bench = Bench(boot=LoadedState(full=False, loss_accepted=True))
     bench.wait(ALONE_MS + 1000)

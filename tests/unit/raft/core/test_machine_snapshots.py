@@ -37,7 +37,7 @@ def test_a_snapshot_moves_the_commit_index_only_when_it_is_installed() -> None:
     assert [reply.matched for reply in bench.take(AppendReply)][-2:] == [5, 6]
 
 
-def test_a_snapshot_that_the_log_agrees_with_cuts_nothing_and_vouches_for_nothing_behind_it() -> None:
+def test_a_matching_snapshot_neither_truncates_nor_verifies_later_entries() -> None:
     bench = Bench(boot=LoadedState(term=2, entries=log(*[1] * 9)))
     bench.receive(1, chunk(2, 5, 1, b"state"))
     assert bench.terms == [1] * 9
@@ -105,7 +105,7 @@ def answer(bench: Bench, offset: int) -> None:
     bench.receive(1, SnapshotReply(message.term, message.index, message.crc, offset, message.sent_at, False))
 
 
-def test_a_transfer_asks_how_far_the_peer_is_and_goes_on_there() -> None:
+def test_a_transfer_resumes_at_the_peers_offset() -> None:
     bench = leader_with_snapshot(300)
     assert [len(m.data) for m in bench.sent if isinstance(m, SnapshotChunk)] == [] and bench.sent
     first = [m for _, m in bench.sent if isinstance(m, SnapshotChunk)]

@@ -21,7 +21,7 @@ def transferring(target: int | None = None) -> Bench:
     return bench
 
 
-def test_a_transfer_is_finished_only_when_the_successor_is_heard() -> None:
+def test_a_transfer_finishes_only_on_contact_from_the_successor() -> None:
     bench = transferring()
     assert not bench.machine.transfer_finished()
     bench.receive(2, AppendReply(2, False, 1, 0, 0, 0, bench.now, False))  # the new term, before the vote request
@@ -67,7 +67,7 @@ def test_the_follower_that_responded_last_is_preferred() -> None:
     assert not bench.take(TimeoutNow, 1)
 
 
-def test_a_peer_that_connects_during_the_election_is_asked_for_its_vote() -> None:
+def test_a_peer_that_connects_during_the_election_gets_a_vote_request() -> None:
     bench = follower(1)
     bench.give(PeerDown(2))
     bench.receive(1, TimeoutNow(1))

@@ -179,7 +179,7 @@ def test_a_crash_during_a_start_changes_nothing() -> None:
     assert n > 10
 
 
-def test_what_a_kill_left_in_the_page_cache_counts_only_when_it_is_on_the_disk() -> None:
+def test_page_cache_data_left_by_a_kill_counts_only_once_synced() -> None:
     """RF3a: kill in the middle of a group, start, power cut: what the start has shown is still there."""
     for n in range(1, 5):
         fs = filled(2)
@@ -231,7 +231,7 @@ def test_a_rewritten_journal_is_no_last_group() -> None:
 
 
 @pytest.mark.parametrize("name", ["journal", "term", "snapshot"])
-def test_a_missing_file_is_refused_with_what_to_do(name: str) -> None:
+def test_a_missing_file_is_refused_with_advice(name: str) -> None:
     fs = filled(9)
     fs.unlink(f"{DIRECTORY}/{name}")
     before = fs.all_files()
@@ -314,7 +314,7 @@ def test_an_empty_directory_is_a_node_that_must_rejoin() -> None:
 
 
 @pytest.mark.parametrize("also", [[], ["journal"], ["journal", "term"], ["journal", "term", "snapshot", "hints"]])
-def test_without_a_marker_a_node_rejoins_with_what_it_has(also: list[str]) -> None:
+def test_without_a_marker_a_node_rejoins_with_its_existing_log(also: list[str]) -> None:
     fs = filled(9)
     for name in ["marker", *also]:
         fs.unlink(f"{DIRECTORY}/{name}")
@@ -355,7 +355,7 @@ def fault(kind: str) -> Callable[[SimFileSystem], None]:
 
 
 @pytest.mark.parametrize("kind", ["append", "sync"])
-def test_a_failed_write_is_the_end_and_is_not_retried(kind: str) -> None:
+def test_a_failed_write_is_fatal_and_not_retried(kind: str) -> None:
     """RF2."""
     fs = filled(2)
     store, _ = opened(fs)
@@ -419,7 +419,7 @@ def test_a_disk_that_fills_within_a_step_lets_the_step_be_done_again(kind: str) 
     assert (AppendGroup in refused) == (kind == "append")
 
 
-def test_a_snapshot_whose_journal_could_not_be_cut_is_no_end_either() -> None:
+def test_a_failed_journal_trim_after_a_snapshot_is_not_fatal() -> None:
     fs = filled(6)
     store, _ = opened(fs)
     size = fs.file_size(f"{DIRECTORY}/journal")

@@ -64,7 +64,7 @@ def filled(fs: SimFileSystem, *, snapshot: int = 0, clean: bool = False) -> None
 @pytest.mark.parametrize("snapshot", [0, 1, 3])
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("power_cut", [True, False])
-def test_what_was_written_comes_back(snapshot: int, clean: bool, power_cut: bool) -> None:
+def test_round_trip(snapshot: int, clean: bool, power_cut: bool) -> None:
     fs = SimFileSystem()
     filled(fs, snapshot=snapshot, clean=clean)
     if power_cut:
@@ -97,14 +97,14 @@ def test_a_missing_file_is_refused(name: str) -> None:
     assert fs.all_files() == before
 
 
-def test_missing_hints_are_no_damage() -> None:
+def test_missing_hints_are_not_corruption() -> None:
     fs = SimFileSystem()
     filled(fs)
     fs.unlink(f"{DIRECTORY}/hints")
     assert state(opened(fs)[1]) == commands(6)
 
 
-def test_a_journal_cut_at_a_group_is_noticed_by_the_hint() -> None:
+def test_a_journal_truncated_at_a_group_is_noticed_by_the_hint() -> None:
     fs = SimFileSystem()
     store, _ = opened(fs)
     store.execute(append(1, 2))
@@ -201,7 +201,7 @@ def test_a_flip_of_any_byte_is_refused_or_harmless(clean: bool) -> None:
                 assert name == "hints" or (name == "journal" and clean)
 
 
-def test_a_flip_in_the_last_group_without_a_hint_cuts_only_that_group() -> None:
+def test_a_flip_in_the_last_group_without_a_hint_truncates_only_that_group() -> None:
     fs = SimFileSystem()
     filled(fs)
     fs.unlink(f"{DIRECTORY}/hints")

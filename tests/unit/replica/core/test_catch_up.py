@@ -56,7 +56,7 @@ def take_in(bench: Bench) -> int:
             bench.ack(3, last.next_offset, round=push.round)
 
 
-def test_who_is_far_behind_is_sent_no_more_than_that() -> None:
+def test_a_lagging_follower_is_limited_to_the_throttle_rate() -> None:
     bench = lagging(RATE)
     sent = take_in(bench)
     began = bench.now.seconds
@@ -73,7 +73,7 @@ def test_without_a_limit_everything_goes_at_once() -> None:
     assert take_in(lagging(0)) >= RECORDS * RECORD
 
 
-def test_who_is_in_sync_is_never_held_back() -> None:
+def test_an_in_sync_follower_is_never_throttled() -> None:
     bench = lagging(RATE)
     take_in(bench)
     assert bench.shared.throttle.is_exhausted(bench.now.seconds)
@@ -83,7 +83,7 @@ def test_who_is_in_sync_is_never_held_back() -> None:
     assert not any(push.data for push in bench.pushes(3))
 
 
-def test_who_is_about_to_be_in_sync_is_held_back_no_more() -> None:
+def test_a_nearly_in_sync_follower_is_not_throttled() -> None:
     """Acknowledgements wait for it from the proposal on (L5)."""
     bench = Bench(1, "os", catch_up=1)
     bench.show(isr=(1, 2), partition_epoch=9)
@@ -104,7 +104,7 @@ def test_who_is_about_to_be_in_sync_is_held_back_no_more() -> None:
     assert [len(push.data) > 0 for push in bench.pushes(3)] == [True]
 
 
-def test_what_is_read_for_a_follower_counts_before_it_is_read() -> None:
+def test_bytes_for_a_follower_count_before_they_are_read() -> None:
     """Else all partitions of a broker that comes back would be read at once."""
     bench = Bench(1, "os", catch_up=RATE)
     bench.show(isr=(1, 2), partition_epoch=9)
@@ -130,7 +130,7 @@ def spend(bench: Bench, size: int) -> None:
     bench.shared.throttle.take(size)
 
 
-def test_a_follower_that_needs_long_for_a_push_is_not_sent_all_again_and_again() -> None:
+def test_a_slow_follower_is_not_sent_the_same_data_repeatedly() -> None:
     """It answers in time, by its own measure: what it has said counts, whatever was asked again meanwhile."""
     bench = lagging(0)
     coming = deque(bench.pushes(3))
@@ -157,7 +157,7 @@ def test_a_follower_that_needs_long_for_a_push_is_not_sent_all_again_and_again()
     assert sent < 1.1 * RECORDS * RECORD
 
 
-def test_a_follower_is_asked_again_only_when_it_has_dealt_with_what_it_was_sent() -> None:
+def test_a_follower_is_probed_only_after_it_has_processed_earlier_pushes() -> None:
     """Over TCP nothing is lost but with the connection: what is not answered yet waits its turn there."""
     bench = lagging(0)
     link = bench.shared.links[3] = Link(1, 1, 0.0)
@@ -173,7 +173,7 @@ def test_a_follower_is_asked_again_only_when_it_has_dealt_with_what_it_was_sent(
     assert [push.prev_offset for push in bench.pushes(3)] == [-1]
 
 
-def test_a_peer_that_has_much_to_deal_with_is_sent_no_more() -> None:
+def test_a_peer_with_a_large_backlog_is_sent_no_more() -> None:
     bench = lagging(0)
     bench.run()
     link = bench.shared.links[3] = Link(1, 1, 0.0)
@@ -189,7 +189,7 @@ def test_a_peer_that_has_much_to_deal_with_is_sent_no_more() -> None:
     assert any(push.data for push in bench.pushes(3))
 
 
-def test_what_somebody_waits_for_takes_no_room_from_who_catches_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_awaited_pushes_do_not_use_the_catch_up_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     """A follower of many partitions is in sync with those that are written all the time, and lacks much of others."""
     monkeypatch.setattr(links, "CATCH_UP_BYTES", MIB)
     bench = lagging(0)
@@ -207,7 +207,7 @@ def test_what_somebody_waits_for_takes_no_room_from_who_catches_up(monkeypatch: 
     assert take_in(bench) >= MIB
 
 
-def test_a_follower_that_is_gone_is_looked_after_only_now_and_then(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreachable_follower_is_checked_only_occasionally(monkeypatch: pytest.MonkeyPatch) -> None:
     """A broker may lead thousands of partitions, and ticks 40 times a second."""
     bench = Bench(1, "os")
     engine = ReplicationEngine(bench.shared, bench.now)
@@ -223,7 +223,7 @@ def test_a_follower_that_is_gone_is_looked_after_only_now_and_then(monkeypatch: 
     assert 10 / RESEND_SECONDS <= len(looks) <= 3 * 10 / RESEND_SECONDS
 
 
-def test_partitions_that_wait_for_a_peer_look_one_after_the_other() -> None:
+def test_partitions_waiting_for_a_peer_retry_at_staggered_times() -> None:
     """It may never answer, and thousands may wait for it."""
     link = Link(1, 1, 0.0)
     turns = [link.next_turn(5.0) for _ in range(3_000)]
@@ -233,7 +233,7 @@ def test_partitions_that_wait_for_a_peer_look_one_after_the_other() -> None:
     assert link.next_turn(8.0) == 8.0 + ROOM_SECONDS, "another connection begins anew"
 
 
-def test_partitions_that_wait_for_the_throttle_look_one_after_the_other() -> None:
+def test_partitions_waiting_for_the_throttle_retry_at_staggered_times() -> None:
     link, due = Link(1, 1, 0.0), []
     for _ in range(3):
         bench = Bench(1, "os", catch_up=1024 * MIB)
@@ -247,7 +247,7 @@ def test_partitions_that_wait_for_the_throttle_look_one_after_the_other() -> Non
     assert due == pytest.approx([ROOM_SECONDS + number * TURN_SECONDS for number in range(3)])
 
 
-def test_what_a_worker_is_taking_away_is_not_read_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_data_that_a_worker_is_deleting_is_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """L10, F6: whoever is behind the new start begins anew there, and is told of the producers before it."""
     bench = Bench(1, "os")
     bench.show(isr=(1, 2), partition_epoch=9)

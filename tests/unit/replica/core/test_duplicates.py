@@ -86,7 +86,7 @@ async def test_a_duplicate_is_acknowledged_like_the_original(bench: Bench) -> No
     assert await outcome(later) == at(2, 8)
 
 
-async def test_old_duplicates_are_told_without_an_offset(bench: Bench) -> None:
+async def test_old_duplicates_are_acknowledged_without_an_offset(bench: Bench) -> None:
     partition = await bench.partition()
     for first in range(7):
         await outcome(produce(partition, numbered(first)))
@@ -95,7 +95,7 @@ async def test_old_duplicates_are_told_without_an_offset(bench: Bench) -> None:
     assert partition.log_end_offset == 7
 
 
-async def test_an_old_duplicate_is_told_when_it_is_safe(bench: Bench) -> None:
+async def test_an_old_duplicate_is_acknowledged_when_it_is_safe(bench: Bench) -> None:
     partition = await bench.partition()
     await outcome(produce(partition, numbered(0, pid=9)))
     bench.flusher.holding = True
@@ -132,7 +132,7 @@ async def test_a_request_that_is_partly_known(bench: Bench) -> None:
         (numbered(1, pid=6), UnknownProducer),
     ],
 )
-async def test_what_is_refused_writes_nothing(bench: Bench, batch: bytearray, error: type[Exception]) -> None:
+async def test_a_refused_request_writes_nothing(bench: Bench, batch: bytearray, error: type[Exception]) -> None:
     """All or nothing per partition."""
     partition = await bench.partition()
     await outcome(produce(partition, numbered(0, epoch=1)))
@@ -143,7 +143,7 @@ async def test_what_is_refused_writes_nothing(bench: Bench, batch: bytearray, er
 
 
 @pytest.mark.parametrize("acks", [0, 1])
-async def test_numbers_need_all_acknowledgements(bench: Bench, acks: int) -> None:
+async def test_sequence_numbers_require_acks_all(bench: Bench, acks: int) -> None:
     """P1."""
     partition = await bench.partition()
     with pytest.raises(InvalidRequest):
@@ -151,7 +151,7 @@ async def test_numbers_need_all_acknowledgements(bench: Bench, acks: int) -> Non
     assert partition.log_end_offset == 0
 
 
-async def test_queued_appends_are_judged_in_their_turn(bench: Bench) -> None:
+async def test_queued_appends_are_validated_in_their_turn(bench: Bench) -> None:
     """While a worker has the log, a batch, its repetition and the next one wait; each meets the state that the one
     before it has left."""
     partition = await bench.partition()

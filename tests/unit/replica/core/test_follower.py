@@ -40,7 +40,7 @@ def filled(bench: Bench, *batches: bytes, watermark: int = 0) -> None:
     bench.acks()
 
 
-def test_what_is_pushed_is_appended_flushed_and_acknowledged(bench: Bench) -> None:
+def test_a_push_is_appended_flushed_and_acknowledged(bench: Bench) -> None:
     bench.push(batch(0, 1, 2), batch(2, 1), high_watermark=2)
     steps = bench.run()
     assert isinstance(steps[0], BeginEpoch) and isinstance(steps[-1], Sync)
@@ -57,7 +57,7 @@ def test_nothing_is_acknowledged_before_the_flush(bench: Bench) -> None:
     assert bench.acks()[-1].matched == 2
 
 
-def test_without_group_it_is_acknowledged_at_once_and_flushed_is_told() -> None:
+def test_without_group_flush_the_ack_is_immediate_and_the_flush_is_reported() -> None:
     bench = Bench(2, "os")
     bench.push(batch(0, 1))
     bench.run()
@@ -75,7 +75,7 @@ def test_f1_other_epochs_and_senders_are_refused(bench: Bench) -> None:
     assert bench.log.log_end_offset == 0
 
 
-def test_f2_records_beyond_leso_go(bench: Bench) -> None:
+def test_f2_records_beyond_leso_are_truncated(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1, 3))
     bench.show(leader_epoch=2)
     bench.push(prev=(0, 1), epoch=2, first_own=1)
@@ -83,14 +83,14 @@ def test_f2_records_beyond_leso_go(bench: Bench) -> None:
     assert bench.log.log_end_offset == 1 and bench.acks()[-1].matched == 1
 
 
-def test_f3_a_gap_is_told(bench: Bench) -> None:
+def test_f3_a_gap_is_reported(bench: Bench) -> None:
     filled(bench, batch(0, 1))
     bench.push(batch(5, 1), prev=(4, 1))
     [ack] = bench.acks()
     assert (ack.code, ack.at, ack.asked) == (GAP, 1, 4)
 
 
-def test_f3_divergence_is_told_with_the_run_and_its_epoch(bench: Bench) -> None:
+def test_f3_divergence_is_reported_with_the_run_and_its_epoch(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), batch(2, 1))
     bench.show(leader_epoch=3)
     bench.push(batch(3, 3), prev=(2, 2), epoch=3, first_own=3)
@@ -99,7 +99,7 @@ def test_f3_divergence_is_told_with_the_run_and_its_epoch(bench: Bench) -> None:
     assert bench.log.log_end_offset == 3
 
 
-def test_f4_present_is_skipped_other_epochs_are_cut(bench: Bench) -> None:
+def test_f4_existing_batches_are_skipped_and_other_epochs_truncated(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), batch(2, 1))
     bench.show(leader_epoch=3)
     bench.push(batch(0, 1), batch(1, 2), batch(2, 3), epoch=3, first_own=2)
@@ -108,7 +108,7 @@ def test_f4_present_is_skipped_other_epochs_are_cut(bench: Bench) -> None:
     assert bench.acks()[-1].matched == 3
 
 
-def test_f4_nothing_is_cut_because_a_push_is_short(bench: Bench) -> None:
+def test_f4_nothing_is_truncated_because_a_push_is_short(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), batch(2, 1))
     bench.push(batch(0, 1))
     assert bench.run() == []
@@ -122,7 +122,7 @@ def test_f4_several_epochs_in_one_push(bench: Bench) -> None:
     assert [tuple(entry) for entry in bench.log.leader_epochs.entries] == [(1, 0), (3, 1), (5, 3)]
 
 
-def test_an_epoch_that_wrote_nothing_gives_way(bench: Bench) -> None:
+def test_an_empty_epoch_is_replaced(bench: Bench) -> None:
     filled(bench, batch(0, 1))
     bench.log.begin_epoch(4)
     bench.show(leader_epoch=5)
@@ -131,7 +131,7 @@ def test_an_epoch_that_wrote_nothing_gives_way(bench: Bench) -> None:
     assert [tuple(entry) for entry in bench.log.leader_epochs.entries] == [(1, 0), (2, 1)]
 
 
-def test_f5_below_the_high_watermark_the_process_ends(bench: Bench) -> None:
+def test_f5_truncation_below_the_high_watermark_ends_the_process(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), watermark=2)
     bench.show(leader_epoch=2)
     bench.push(prev=(0, 1), epoch=2, first_own=1)
@@ -139,7 +139,7 @@ def test_f5_below_the_high_watermark_the_process_ends(bench: Bench) -> None:
     assert bench.log.log_end_offset == 2
 
 
-def test_f5_a_damaged_header_is_no_reason_to_end(bench: Bench) -> None:
+def test_f5_a_damaged_header_is_not_fatal(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), batch(2, 1), watermark=2)
     at = len(batch(0, 1)) + 24  # last_offset_delta of the second batch: it seems to reach beyond the cut
     bench.fs.overwrite(f"{bench.log.directory}/{0:020d}.log", at, b"\x01")
@@ -150,7 +150,7 @@ def test_f5_a_damaged_header_is_no_reason_to_end(bench: Bench) -> None:
     assert bench.log.log_end_offset == 3
 
 
-def test_f5_after_an_unclean_recovery_the_copy_is_put_aside(bench: Bench) -> None:
+def test_f5_after_an_unclean_recovery_the_replica_is_quarantined(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), watermark=2)
     bench.show(leader_epoch=2, recovery_epoch=2)
     bench.push(batch(0, 2), epoch=2)
@@ -158,7 +158,7 @@ def test_f5_after_an_unclean_recovery_the_copy_is_put_aside(bench: Bench) -> Non
     assert bench.log.log_end_offset == 1 and bench.log.leader_epochs.latest == 2
 
 
-def test_f6_behind_the_start_of_the_leader_it_begins_there(bench: Bench) -> None:
+def test_f6_a_follower_below_the_leaders_log_start_restarts_there(bench: Bench) -> None:
     filled(bench, batch(0, 1))
     bench.push(batch(9, 1), prev=(8, 1), log_start=5)
     assert bench.acks()[-1].code == GAP
@@ -214,7 +214,7 @@ def test_f6_a_tombstone_horizon_restarts_once(bench: Bench) -> None:
     assert bench.run() == []
 
 
-def test_f6_an_empty_copy_learns_the_horizon_where_it_begins(bench: Bench) -> None:
+def test_f6_an_empty_replica_learns_the_horizon_at_its_start(bench: Bench) -> None:
     """It stands at the batch that holds the leader's start, 1: the horizon has to come with what it takes (S8)."""
     bench.push(bytes(hole_batch(0, 5, 1)), batch(6, 1), log_start=1, horizon=6, generation=2)
     assert isinstance(bench.run()[0], Reset)
@@ -222,7 +222,7 @@ def test_f6_an_empty_copy_learns_the_horizon_where_it_begins(bench: Bench) -> No
     assert (bench.log.log_start_offset, bench.log.log_end_offset) == (1, 7)
 
 
-def test_f3_a_hole_is_clipped_to_what_is_missing(bench: Bench) -> None:
+def test_f3_a_hole_is_clipped_to_the_missing_range(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1))
     bench.push(bytes(hole_batch(0, 5, 1)), batch(6, 1))
     bench.run()
@@ -243,14 +243,14 @@ def test_f3_a_hole_is_matched_offset_by_offset(bench: Bench) -> None:
     assert [entry.epoch for entry in bench.log.leader_epochs.entries] == [1, 3]
 
 
-def test_l10_the_start_follows_what_is_matched(bench: Bench) -> None:
+def test_l10_the_log_start_follows_the_matched_offset(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), batch(2, 1))
     bench.push(prev=(1, 1), log_start=2, high_watermark=3)
     bench.run()
     assert bench.log.log_start_offset == 2 and bench.acks()[-1].log_start == 2
 
 
-def test_i10_what_was_held_is_void_in_the_next_epoch(bench: Bench) -> None:
+def test_i10_held_pushes_are_dropped_in_the_next_epoch(bench: Bench) -> None:
     bench.push(batch(0, 1))  # waits for its epoch to be durable
     assert len(bench.out.steps) == 1
     bench.show(leader_epoch=2)
@@ -266,7 +266,7 @@ def test_damaged_pushes_are_dropped(bench: Bench) -> None:
     assert bench.acks() == [] and bench.out.steps == [] and bench.out.fatal is None
 
 
-def test_a_flush_from_before_a_truncation_counts_for_nothing() -> None:
+def test_a_flush_from_before_a_truncation_is_ignored() -> None:
     bench = Bench(2)
     filled(bench, batch(0, 1))
     bench.push(batch(1, 1), batch(2, 1), prev=(0, 1))
@@ -286,7 +286,7 @@ def test_a_flush_from_before_a_truncation_counts_for_nothing() -> None:
 
 
 @pytest.mark.parametrize("full", [False, True])
-def test_a_flush_that_is_told_during_a_truncation_counts_for_nothing(full: bool) -> None:
+def test_a_flush_reported_during_a_truncation_is_ignored(full: bool) -> None:
     """A worker writes the new generation meanwhile: a checkpoint of that moment would claim records that are cut, and
     the log would be refused after a kill. If a full disk refuses the cut, what is left is flushed once more."""
     bench = Bench(2)
@@ -310,7 +310,7 @@ def test_a_flush_that_is_told_during_a_truncation_counts_for_nothing(full: bool)
 
 
 @pytest.mark.parametrize("lacking", [("leader-epochs",), ("log.state",), ("leader-epochs", "log.state")])
-def test_a_cut_that_a_full_disk_has_interrupted_is_finished_by_going_on(lacking: tuple[str, ...]) -> None:
+def test_a_truncation_interrupted_by_a_full_disk_is_resumed(lacking: tuple[str, ...]) -> None:
     """It ended the process. The records of epoch 1 stay, those of epoch 3 go."""
     bench = Bench(2)
     filled(bench, batch(0, 1), batch(1, 1))
@@ -331,7 +331,7 @@ def test_a_cut_that_a_full_disk_has_interrupted_is_finished_by_going_on(lacking:
     assert log.log_end_offset == 3 and log.leader_epochs.entries == ((1, 0), (4, 2))
 
 
-def test_a_push_that_waits_for_the_disk_keeps_no_more_than_itself(bench: Bench) -> None:
+def test_a_queued_push_does_not_retain_its_whole_frame(bench: Bench) -> None:
     """I18: the pushes of many partitions share a frame's payload, each holds a few."""
     payloads = []
     for number in range(8):
@@ -350,9 +350,7 @@ def test_a_push_that_waits_for_the_disk_keeps_no_more_than_itself(bench: Bench) 
 
 
 @pytest.mark.parametrize(("epoch", "code"), [(1, OK), (0, FENCED), (2, NOT_READY)])
-def test_a_push_that_comes_before_its_log_is_open_is_judged_as_soon_as_it_is(
-    bench: Bench, epoch: int, code: int
-) -> None:
+def test_a_push_that_precedes_its_log_is_handled_once_the_log_is_open(bench: Bench, epoch: int, code: int) -> None:
     """The leader of a new topic may know of it first; its first records do not wait until it asks again."""
     engine = ReplicationEngine(bench.shared, bench.now)
     push = PartitionPush(*TP, epoch, 0, -1, -1, 0, 0, 0, 0, 0)
@@ -387,7 +385,7 @@ def test_few_and_small_early_pushes_are_kept_and_not_for_long(bench: Bench) -> N
 
 
 @pytest.mark.parametrize("kept_by_engine", [True, False])
-def test_a_push_that_comes_while_a_new_log_is_marked_unflushed_is_judged_right_after(kept_by_engine: bool) -> None:
+def test_a_push_during_the_unflushed_marking_is_handled_afterwards(kept_by_engine: bool) -> None:
     """Found by a benchmark: the first records of a new topic with flush.policy=os waited for half a second."""
     bench = Bench(2, "os")
     engine = ReplicationEngine(bench.shared, bench.now)

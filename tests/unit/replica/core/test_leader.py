@@ -60,7 +60,7 @@ def test_acks_one_waits_for_the_own_disk_and_needs_the_lease(bench: Bench) -> No
     assert bench.answers() == {"a": (0, 1)}
 
 
-def test_p3_a_repeated_batch_is_answered_as_the_first_time(bench: Bench) -> None:
+def test_p3_a_repeated_batch_gets_the_original_response(bench: Bench) -> None:
     for _ in range(2):
         bench.produce("a", producer=(7, 0, 0))
     bench.run()
@@ -73,7 +73,7 @@ def test_p3_a_repeated_batch_is_answered_as_the_first_time(bench: Bench) -> None
     assert bench.answers() == {"gap": "OutOfOrderSequence"}
 
 
-def test_p3_a_new_leader_answers_a_copy_only_when_it_is_committed(bench: Bench) -> None:
+def test_p3_a_new_leader_acknowledges_a_duplicate_only_once_committed(bench: Bench) -> None:
     bench.produce("a", producer=(7, 0, 0))
     bench.run()
     bench.show(leader_epoch=2)
@@ -121,7 +121,7 @@ def test_l2_a_full_disk_refuses_and_resigns(bench: Bench) -> None:
     assert bench.log.log_end_offset == 2
 
 
-def test_l1_waiters_are_told_that_the_outcome_is_unknown(bench: Bench) -> None:
+def test_l1_waiters_get_an_unknown_outcome(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.show(leader_epoch=2, leader=2)
@@ -180,7 +180,7 @@ def test_l3_a_steady_stream_needs_no_pushes_for_the_high_watermark(bench: Bench)
     assert [push.high_watermark for push in bench.pushes(2) if not push.data] == [1, 10]
 
 
-def test_l3_what_was_just_appended_is_pushed_as_it_is(bench: Bench) -> None:
+def test_l3_a_fresh_append_is_pushed_unchanged(bench: Bench) -> None:
     """One buffer for all followers, and no read; who is behind is read to."""
     bench.produce("a")
     bench.run()
@@ -205,7 +205,7 @@ def test_l3_appends_of_one_moment_share_a_push(bench: Bench) -> None:
     assert [header.next_offset for _, header in pushed_batches(push)] == [2, 3]
 
 
-def test_l3_what_is_not_answered_is_asked_for_again(bench: Bench) -> None:
+def test_l3_an_unacknowledged_push_is_retried(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     assert [len(push.data) > 0 for push in bench.pushes(2)] == [True]
@@ -216,7 +216,7 @@ def test_l3_what_is_not_answered_is_asked_for_again(bench: Bench) -> None:
     assert [(push.prev_offset, len(push.data) > 0, push.round) for push in bench.pushes(2)] == [(-1, True, 1)]
 
 
-def test_f3_the_leader_goes_on_where_the_epochs_part(bench: Bench) -> None:
+def test_f3_the_leader_resumes_where_the_epochs_diverge(bench: Bench) -> None:
     for value in "ab":
         bench.produce(value)
     bench.run()
@@ -239,7 +239,7 @@ def test_a_nack_of_an_earlier_round_moves_nothing(bench: Bench) -> None:
     assert bench.pushes(2) == []
 
 
-def test_l4_acks_of_other_epochs_and_lives_do_not_count(bench: Bench) -> None:
+def test_l4_acks_of_other_epochs_and_incarnations_do_not_count(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.ack(2, 1)
@@ -251,7 +251,7 @@ def test_l4_acks_of_other_epochs_and_lives_do_not_count(bench: Bench) -> None:
     assert bench.answers() == {"a": (0, 1)}
 
 
-def test_l4_match_is_what_is_flushed(bench: Bench) -> None:
+def test_l4_match_is_the_flushed_offset(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.ack(2, 1)
@@ -275,7 +275,7 @@ def test_l5_an_unresolved_proposal_counts(bench: Bench) -> None:
     assert bench.log.high_watermark == 1 and bench.answers() == {"a": (0, 1)}
 
 
-def test_l7_who_lags_for_five_seconds_leaves(bench: Bench) -> None:
+def test_l7_a_follower_lagging_five_seconds_leaves_the_isr(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.ack(2, 1)
@@ -285,7 +285,7 @@ def test_l7_who_lags_for_five_seconds_leaves(bench: Bench) -> None:
     assert [proposal.isr for proposal in bench.out.isr_proposals] == [[1, 2]]
 
 
-def test_l7_who_lags_does_not_join_though_it_has_the_high_watermark(bench: Bench) -> None:
+def test_l7_a_lagging_follower_does_not_join_despite_the_high_watermark(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.ack(2, 1)
@@ -301,7 +301,7 @@ def test_l7_who_lags_does_not_join_though_it_has_the_high_watermark(bench: Bench
     assert all(3 not in proposal.isr for proposal in bench.out.isr_proposals)
 
 
-def test_l6_after_a_change_to_group_flushes_are_asked_for() -> None:
+def test_l6_after_a_change_to_group_flushes_are_requested() -> None:
     bench = Bench(1, "os")
     for peer in (2, 3):
         bench.ack(peer, 0)
@@ -321,7 +321,7 @@ def test_l6_after_a_change_to_group_flushes_are_asked_for() -> None:
     assert bench.answers() == {"b": (1, 2)}
 
 
-def test_l6_a_copy_is_answered_only_while_m_are_in_sync() -> None:
+def test_l6_a_duplicate_is_acknowledged_only_while_m_are_in_sync() -> None:
     """I9: M was raised after the record was committed; its copy was admitted before."""
     bench = Bench(1, "os")
     bench.show(isr=(1, 2), partition_epoch=5)
@@ -339,7 +339,7 @@ def test_l6_a_copy_is_answered_only_while_m_are_in_sync() -> None:
     assert bench.answers() == {"a": (0, 1)}
 
 
-def test_f6_a_push_from_the_start_says_which_producers_stood_there(bench: Bench) -> None:
+def test_f6_a_push_from_the_log_start_carries_producer_state(bench: Bench) -> None:
     """P5: those before the start, not what is left of them behind it."""
     bench.produce("r0", producer=(7, 0, 0))
     bench.produce("r1", count=2, producer=(7, 0, 1))
@@ -361,7 +361,7 @@ def test_f6_a_push_from_the_start_says_which_producers_stood_there(bench: Bench)
     ]
 
 
-def test_f6_every_push_from_the_start_says_which_producers_stood_there(bench: Bench) -> None:
+def test_f6_every_push_from_the_log_start_carries_producer_state(bench: Bench) -> None:
     """P5: also to a follower of which nothing is asked anew, with and without records."""
     bench.commit(FenceBroker(2, 1))  # so that it does not join
     bench.shared.image = bench.machine.image
@@ -382,7 +382,7 @@ def test_f6_every_push_from_the_start_says_which_producers_stood_there(bench: Be
     assert [row[0] for row in decode_snapshot(bytes(pushes[0].producers), "push", 1)] == [7]
 
 
-def test_l10_delete_records_is_answered_by_all(bench: Bench) -> None:
+def test_l10_delete_records_waits_for_all_replicas(bench: Bench) -> None:
     bench.produce("a", count=3)
     bench.run()
     for peer in (2, 3):
@@ -436,7 +436,7 @@ def test_c2_a_new_leader_does_not_know_the_end_yet(bench: Bench) -> None:
         leader.latest_offset(2, bench.now)
 
 
-def test_s5_damage_stops_the_leader_until_nobody_counts_on_it(bench: Bench) -> None:
+def test_s5_corruption_stops_the_leader_until_no_replica_depends_on_it(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.log.checkpoint()
@@ -463,7 +463,7 @@ def test_a_failed_flush_ends_the_process(bench: Bench) -> None:
     assert bench.out.fatal is not None
 
 
-def test_what_a_follower_was_sent_before_it_took_part_is_sent_again_at_its_first_word() -> None:
+def test_pushes_sent_before_a_follower_was_ready_are_resent_at_first_contact() -> None:
     """B1: until then it drops everything; the leader has known of its new life for longer."""
     bench = Bench(1)
     engine = ReplicationEngine(bench.shared, bench.now)

@@ -62,7 +62,7 @@ acks = st.builds(
 
 @settings(deadline=None, max_examples=100)
 @given(st.lists(pushes, max_size=4), st.lists(acks, max_size=4), st.integers(1, 2**62), st.integers(0, 2**62))
-def test_there_and_back(sent: list[PartitionPush], told: list[PartitionAck], seq: int, echo: int) -> None:
+def test_round_trip(sent: list[PartitionPush], told: list[PartitionAck], seq: int, echo: int) -> None:
     frame = PeerFrame(3, 7, seq, echo, tuple(sent), tuple(told))
     metadata, parts = encode_frame(frame)
     assert decode_frame(metadata, b"".join(parts)) == frame
@@ -139,12 +139,12 @@ def head(
         head(acks=[(*ACK[:5], -2, *ACK[6:])]),
     ],
 )
-def test_what_does_not_fit_is_refused(content: bytes) -> None:
+def test_out_of_range_frames_are_refused(content: bytes) -> None:
     with pytest.raises(InvalidRequest):
         decode_frame(content, b"")
 
 
-def test_what_was_refused_would_fit() -> None:
+def test_the_refused_frames_are_otherwise_valid() -> None:
     assert decode_frame(head(pushes=[PUSH], acks=[ACK]), b"").acks == (PartitionAck(*ACK),)
 
 
@@ -194,6 +194,6 @@ def test_batches_that_no_leader_sends(push: PartitionPush) -> None:
         pushed_batches(push)
 
 
-def test_nacks_say_where_to_go_on() -> None:
+def test_nacks_say_where_to_resume() -> None:
     ack = PartitionAck(1, 0, 3, 5, DIVERGED, at=4, epoch=2, asked=9)
     assert ack.matched == ack.flushed == -1 and ack.id == (1, 0)

@@ -20,7 +20,7 @@ def filled(tails: Tails, sizes: list[int]) -> tuple[Tail, bytes]:
 
 @settings(deadline=None, max_examples=100)
 @given(st.lists(st.integers(1, 50), min_size=1, max_size=20), st.integers(1, 200), st.data())
-def test_it_gives_what_was_appended(sizes: list[int], most: int, data: st.DataObject) -> None:
+def test_appended_batches_are_returned(sizes: list[int], most: int, data: st.DataObject) -> None:
     tail, everything = filled(Tails(), sizes)
     starts = [sum(sizes[:number]) for number in range(len(sizes))]
     dropped = data.draw(st.sampled_from([*starts, len(everything)]))
@@ -36,7 +36,7 @@ def test_it_gives_what_was_appended(sizes: list[int], most: int, data: st.DataOb
         assert first <= len(piece.data) <= max(most, first)
 
 
-def test_followers_that_are_equally_far_get_the_same_buffer() -> None:
+def test_followers_at_the_same_offset_share_a_buffer() -> None:
     tail, _ = filled(Tails(), [5, 5, 5])
     first = tail.read(5, 100)
     assert first == BatchRange(b"\x01" * 5 + b"\x02" * 5, 5, 15)
@@ -57,7 +57,7 @@ def test_all_tails_together_keep_the_newest() -> None:
     assert tails.size == 0 and one.read(60, 10) is None
 
 
-def test_a_small_part_of_something_large_does_not_keep_it() -> None:
+def test_a_small_slice_does_not_retain_a_large_buffer() -> None:
     tail, whole = Tails().new(), bytearray(1000)
     tail.add(memoryview(whole)[:10], 0, 1)
     tail.add(memoryview(whole)[100:700], 1, 2)

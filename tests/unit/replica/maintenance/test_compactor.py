@@ -135,7 +135,7 @@ async def test_only_the_newest_of_each_key_stays(broker: Broker) -> None:
     assert not broker.fatal
 
 
-async def test_what_was_compacted_is_there_after_a_restart(broker: Broker) -> None:
+async def test_compaction_survives_a_restart(broker: Broker) -> None:
     async with broker.running():
         partition = await broker.create("t")
         await fill(partition, 120)
@@ -219,7 +219,7 @@ async def test_a_topic_deleted_meanwhile(broker: Broker, monkeypatch: pytest.Mon
     assert not broker.fatal
 
 
-async def test_a_full_disk_is_told_and_waited_for(
+async def test_a_full_disk_is_reported_and_waited_for(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with broker.running() as manager:
@@ -266,7 +266,7 @@ async def test_damage_found_by_a_pass(broker: Broker) -> None:
     assert not broker.fatal
 
 
-async def test_asked_for_it_compacts_what_the_strategy_would_leave(broker: Broker) -> None:
+async def test_a_requested_pass_overrides_the_strategy(broker: Broker) -> None:
     async with broker.running() as manager:
         partition = await broker.create("t", min_cleanable_dirty_ratio="1", min_compaction_lag_ms="0")
         await fill(partition, 60)
@@ -288,7 +288,7 @@ async def test_asked_for_it_compacts_what_the_strategy_would_leave(broker: Broke
         assert compactor.running is None
 
 
-async def test_asked_for_it_leaves_what_is_too_young(broker: Broker) -> None:
+async def test_a_requested_pass_skips_young_segments(broker: Broker) -> None:
     async with broker.running() as manager:
         partition = await broker.create("t", min_compaction_lag_ms="1h")
         broker.clock.advance(1_700_000_000 - broker.clock.wall_ms() / 1000)
@@ -301,7 +301,7 @@ async def test_asked_for_it_leaves_what_is_too_young(broker: Broker) -> None:
         assert partition.log.size_bytes == size
 
 
-async def test_wishes_come_first_and_one_at_a_time(broker: Broker) -> None:
+async def test_requested_passes_come_first_and_one_at_a_time(broker: Broker) -> None:
     async with broker.running() as manager:
         first, second = await broker.create("a"), await broker.create("b")
         await fill(first, 60)
@@ -364,7 +364,7 @@ async def test_logs_that_are_gone_are_forgotten(broker: Broker) -> None:
         assert manager.compactor.history.of(partition.id).ended == 0
 
 
-async def test_what_is_used_up_of_the_bandwidth_is_told(broker: Broker) -> None:
+async def test_bandwidth_use_is_reported(broker: Broker) -> None:
     async with broker.running(CompactionSettings(bytes_per_second=1)) as manager:
         assert not manager.compactor.bandwidth_is_used_up()
         partition = await broker.create("t")

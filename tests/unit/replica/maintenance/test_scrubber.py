@@ -67,7 +67,7 @@ async def test_a_flipped_bit_is_found_without_any_reader(sim: Bench, fs: SimFile
     assert scrub.read_bytes == before, "a copy that is known to be damaged is not read again and again"
 
 
-async def test_a_restart_goes_on_where_the_last_life_was(
+async def test_scrubbing_resumes_after_a_restart(
     sim: Bench, fs: SimFileSystem, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(scrubber, "ROUND_SECONDS", 0.0)  # one segment a life
@@ -81,7 +81,7 @@ async def test_a_restart_goes_on_where_the_last_life_was(
     assert await Scrubber(sim.context, fs, WEEKLY).round([partition]) == 0
 
 
-async def test_a_damaged_file_of_times_costs_only_work(sim: Bench, fs: SimFileSystem) -> None:
+async def test_a_damaged_scrub_times_file_only_causes_a_rescrub(sim: Bench, fs: SimFileSystem) -> None:
     partition = await filled(sim)
     count = len(partition.log.segments) - 1
     assert await Scrubber(sim.context, fs, WEEKLY).round([partition]) == count
@@ -99,7 +99,7 @@ async def test_a_clock_that_was_ahead_delays_nothing(sim: Bench, fs: SimFileSyst
     assert await scrub.round([partition]) == count
 
 
-async def test_what_was_just_written_waits(bench: Bench, tmp_path: Path) -> None:
+async def test_recently_written_data_is_not_scrubbed_yet(bench: Bench, tmp_path: Path) -> None:
     """A real disk says when; the clock stands long before that."""
     partition = await filled(bench)
     assert await Scrubber(bench.context, bench.context.logs._fs, WEEKLY).round([partition]) == 0

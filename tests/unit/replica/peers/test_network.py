@@ -91,7 +91,7 @@ def frame(sender: int, seq: int = 1, data: Buffer = b"") -> PeerFrame:
     return PeerFrame(sender, 1, seq, 0, (push,) if data else ())
 
 
-async def test_a_call_is_answered(wires: Wires) -> None:
+async def test_a_call_gets_a_response(wires: Wires) -> None:
     body, payload = await wires.brokers[1].network.call(2, Method.FORWARD, b"ask", [b"ab", b"cd"], timeout=TIMEOUT)
     assert (body, bytes(payload)) == (b"4:ask", b"abcd!")
     assert wires.brokers[1].network.calls_in_flight == 0
@@ -121,7 +121,7 @@ async def test_a_bug_of_the_peer_is_an_error_and_the_link_stands(wires: Wires) -
     assert wires.brokers[1].network.connected(2)
 
 
-async def test_calls_begin_in_order_and_answers_overtake(wires: Wires) -> None:
+async def test_calls_begin_in_order_and_responses_may_overtake(wires: Wires) -> None:
     begun: list[bytes] = []
     gate = asyncio.Event()
 
@@ -149,7 +149,7 @@ async def test_nothing_is_sent_without_a_link(wires: Wires) -> None:
     assert network.calls_in_flight == 0
 
 
-async def test_a_cut_ends_calls_as_unknown_and_a_late_answer_goes_nowhere(wires: Wires) -> None:
+async def test_a_disconnect_ends_calls_as_unknown_and_a_late_response_is_dropped(wires: Wires) -> None:
     gate = asyncio.Event()
 
     async def late(peer: int, method: int, body: bytes, payload: memoryview) -> Served:
@@ -175,7 +175,7 @@ async def test_a_cut_ends_calls_as_unknown_and_a_late_answer_goes_nowhere(wires:
     assert answers == []
 
 
-async def test_no_answer_in_time(wires: Wires) -> None:
+async def test_no_response_in_time(wires: Wires) -> None:
     wires.peers.muted.add((2, 1))
     with pytest.raises(RequestTimedOut, match="may have taken effect"):
         await wires.brokers[1].network.call(2, 1, b"", timeout=0.05)
@@ -193,7 +193,7 @@ async def test_too_much_unsent_is_busy(wires: Wires) -> None:
     assert network.calls_in_flight == 0
 
 
-async def test_an_answer_that_cannot_leave_ends_the_link(wires: Wires) -> None:
+async def test_an_unsendable_response_closes_the_link(wires: Wires) -> None:
     one, two = wires.brokers[1], wires.brokers[2]
     wires.peers.stuck.add((2, 1))
     with pytest.raises(OutcomeUnknown):
@@ -202,7 +202,7 @@ async def test_an_answer_that_cannot_leave_ends_the_link(wires: Wires) -> None:
     assert (await two.next())[0] == "lost"
 
 
-async def test_an_answer_that_is_too_large_is_an_error(wires: Wires) -> None:
+async def test_a_response_that_is_too_large_is_an_error(wires: Wires) -> None:
     async def serve(*_: object) -> Served:
         return b"", [bytes(MAX_PEER_PAYLOAD), b"1"]
 
@@ -225,7 +225,7 @@ async def test_a_cancelled_call_leaves_nothing(wires: Wires) -> None:
     assert network.calls_in_flight == 0
 
 
-async def test_a_stop_answers_what_is_served(wires: Wires) -> None:
+async def test_a_stop_completes_calls_being_served(wires: Wires) -> None:
     async def forever(*_: object) -> Served:
         await asyncio.Event().wait()
         return b"", []
@@ -249,7 +249,7 @@ async def test_frames_arrive_in_order(wires: Wires) -> None:
     assert [await two.next() for _ in sent] == [("frame", 1, each) for each in sent]
 
 
-async def test_a_frame_in_anothers_name_is_refused(wires: Wires) -> None:
+async def test_a_frame_with_a_false_sender_is_refused(wires: Wires) -> None:
     with pytest.raises(InvalidRequest, match="sender id 3 came from broker 1"):
         wires.brokers[2].network.peer_message(1, b"".join(parts_of(frame(3))))
 
@@ -262,7 +262,7 @@ def parts_of(each: PeerFrame) -> list[Buffer]:
 
 
 @pytest.mark.parametrize("kind", [PeerKind.ANSWER, PeerKind.ERROR])
-async def test_answers_to_nothing_change_nothing(wires: Wires, kind: PeerKind) -> None:
+async def test_unsolicited_responses_are_ignored(wires: Wires, kind: PeerKind) -> None:
     network = wires.brokers[1].network
     head = b"" if kind is PeerKind.ANSWER else b"\xa1dcode\x01"
     network.peer_message(2, b"".join(encode_message(kind, 77, 1, head)))
@@ -272,7 +272,7 @@ async def test_answers_to_nothing_change_nothing(wires: Wires, kind: PeerKind) -
         network.peer_message(2, b"")
 
 
-async def test_only_the_peer_that_was_asked_can_answer(wires: Wires) -> None:
+async def test_only_the_called_peer_can_respond(wires: Wires) -> None:
     network = wires.brokers[1].network
     wires.peers.muted.add((2, 1))
     call = asyncio.create_task(network.call(2, 1, b"", timeout=TIMEOUT))
@@ -282,7 +282,7 @@ async def test_only_the_peer_that_was_asked_can_answer(wires: Wires) -> None:
     assert (await call)[0] == b"true"
 
 
-async def test_calls_under_way_are_bounded(wires: Wires) -> None:
+async def test_calls_in_flight_are_bounded(wires: Wires) -> None:
     calls = InFlightCalls(asyncio.get_running_loop().create_future)
     begun = [calls.begin(2, 10)[0] for _ in range(MAX_PEER_CALLS)]
     with pytest.raises(BrokerBusy):
@@ -313,7 +313,7 @@ async def test_calls_served_are_bounded(wires: Wires) -> None:
     gate.set()
 
 
-def test_a_quota_takes_and_gives() -> None:
+def test_a_quota_is_acquired_and_released() -> None:
     quota = Quota()
     assert quota.take(MAX_PEER_CALL_BYTES)
     assert not quota.take(1)
@@ -323,7 +323,7 @@ def test_a_quota_takes_and_gives() -> None:
     assert (quota.count, quota.size) == (2, 1)
 
 
-async def test_a_third_broker_and_a_refused_one(wires: Wires) -> None:
+async def test_a_third_broker_connects_and_is_later_refused(wires: Wires) -> None:
     three = await wires.start(3)
     assert {(await three.next())[:2] for _ in range(2)} == {("connected", 1), ("connected", 2)}
     for peer in (1, 2):

@@ -78,7 +78,7 @@ def chain_of(count: int) -> list[bytes]:
     return [chain.line(Event(CHANGE, who=f"User:{number}", about="orders"), number) for number in range(count)]
 
 
-def test_a_chain_that_was_not_touched_is_whole() -> None:
+def test_an_unmodified_chain_verifies() -> None:
     lines = chain_of(10)
     found = verify([("a", b"".join(lines[:4])), ("b", b"".join(lines[4:]))])
     assert (found.first, found.last, found.torn, found.faults) == (1, 10, False, ())
@@ -88,7 +88,7 @@ def test_a_chain_that_was_not_touched_is_whole() -> None:
 
 @pytest.mark.parametrize("at", range(1, 9))
 @pytest.mark.parametrize("how", ["changed", "left out", "twice", "swapped", "rewritten"])
-def test_every_change_shows(how: str, at: int) -> None:
+def test_every_change_is_detected(how: str, at: int) -> None:
     lines = chain_of(10)
     if how == "changed":
         lines[at] = lines[at].replace(b"orders", b"others")
@@ -103,7 +103,7 @@ def test_every_change_shows(how: str, at: int) -> None:
     assert verify([("a", b"".join(lines))]).faults
 
 
-def test_a_beginning_that_was_taken_out_shows() -> None:
+def test_a_removed_beginning_is_detected() -> None:
     """Old files go whole, so what is left of one cannot begin in its middle."""
     lines = chain_of(10)
     name = f"/data/audit/{1:020}.jsonl"
@@ -112,20 +112,20 @@ def test_a_beginning_that_was_taken_out_shows() -> None:
     assert not verify([(f"/data/audit/{3:020}.jsonl", b"".join(lines[2:]))]).faults
 
 
-def test_a_log_that_was_emptied_is_not_whole() -> None:
+def test_an_emptied_log_fails_verification() -> None:
     assert verify([("a", b"")]).faults
     assert verify([]).faults
     assert not verify([("a", chain_of(1)[0][:20])]).faults  # its first line is being written
 
 
-def test_an_end_that_was_cut_off_has_another_head() -> None:
+def test_a_truncated_log_has_another_head() -> None:
     lines = chain_of(10)
     whole, cut = (verify([("a", b"".join(found))]) for found in (lines, lines[:-1]))
     assert not cut.faults
     assert cut.head != whole.head
 
 
-def test_it_goes_on_where_it_ended() -> None:
+def test_the_chain_continues_after_a_restart() -> None:
     rig = Rig()
     rig.log.start("broker 1")
     rig.note(LOGIN_OF_ANN)
@@ -191,7 +191,7 @@ def test_a_flood_of_other_names_does_not_fill_the_log() -> None:
     assert not rig.log._repeats._refused.keys() - {("10.0.0.9", "")}
 
 
-def test_a_user_who_is_refused_all_the_time_hides_nobody_else() -> None:
+def test_a_repeatedly_refused_user_hides_no_other_user() -> None:
     rig = Rig()
     for number in range(2 * MOST_REFUSED):
         rig.note(Event(DENIED, "User:bob", "10.0.0.9:1", "fetch", f"User:bob may not read topic t{number}"))
@@ -200,13 +200,13 @@ def test_a_user_who_is_refused_all_the_time_hides_nobody_else() -> None:
     assert [line.who for line in rig.lines()[-2:]] == ["User:bob", "User:eve"]
 
 
-def test_changes_are_never_told_together() -> None:
+def test_changes_are_never_merged() -> None:
     repeats = EventDeduplicator()
     same = Event(CHANGE, "User:ann", "10.0.0.1:1", "alter_acls")
     assert [event for _ in range(3) for event in repeats.take(same, 5)] == [same] * 3
 
 
-def test_what_is_remembered_has_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tracked_refusals_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.security.audit.log.MAX_REPEATED", 10)
     repeats = EventDeduplicator()
     told = [event for number in range(100) for event in repeats.take(Event(LOGIN, str(number)), 5)]
@@ -225,7 +225,7 @@ def test_events_that_find_no_room_are_counted() -> None:
     assert len(rig.lines()) == MAX_QUEUED + 1
 
 
-def test_a_full_disk_leaves_a_gap_that_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_leaves_a_gap_that_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     rig = Rig()
     rig.note(Event(CHANGE, about="before"))
 
@@ -241,7 +241,7 @@ def test_a_full_disk_leaves_a_gap_that_is_told(monkeypatch: pytest.MonkeyPatch) 
     assert verify(contents(rig.fs, "/data")).faults == ()
 
 
-def test_long_names_are_cut() -> None:
+def test_long_names_are_truncated() -> None:
     line = Chain().line(Event(LOGIN, "x" * 100_000), 0)
     assert len(line) < 2_000
     assert msgspec.json.decode(line)["who"] == "x" * 1_000

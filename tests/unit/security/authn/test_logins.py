@@ -96,14 +96,14 @@ def test_a_login_ends_with_its_time(cluster: Cluster) -> None:
     assert over(cluster, open_ones) == {"password", "certificate"}
 
 
-def test_a_token_that_is_good_for_less_than_before_is_shown_again(cluster: Cluster) -> None:
+def test_reducing_a_tokens_scopes_ends_its_sessions(cluster: Cluster) -> None:
     open_ones = sessions(cluster)
     token = cluster.view.tokens["ab" * 8]
     cluster.change(tokens={token.token_id: msgspec.structs.replace(token, scopes=(Operation.DESCRIBE,))})
     assert over(cluster, open_ones) == {"token"}
 
 
-def test_a_certificate_of_nobody_is_nobody(cluster: Cluster) -> None:
+def test_a_certificate_of_an_unknown_user_gives_no_login(cluster: Cluster) -> None:
     assert cluster.logins.by_certificate(HERE, None) is None
     assert cluster.logins.by_certificate(HERE, {**CERTIFICATE, "subject": ((("commonName", "bob"),),)}) is None
 
@@ -140,7 +140,7 @@ def test_no_cookie_is_good_without_a_secret(cluster: Cluster) -> None:
     assert cluster.logins.by_cookie(cluster.logins.cookie(cluster.enter())) is None
 
 
-def test_strangers_are_asked_unless_there_are_rules_for_them(cluster: Cluster) -> None:
+def test_anonymous_clients_must_log_in_unless_acls_cover_them(cluster: Cluster) -> None:
     assert cluster.logins.asks()
     cluster.change(acls=(*cluster.view.acls, Acl(ANONYMOUS, Operation.READ, ResourceKind.TOPIC, "news")))
     assert not cluster.logins.asks()
@@ -148,7 +148,7 @@ def test_strangers_are_asked_unless_there_are_rules_for_them(cluster: Cluster) -
     assert not cluster.logins.asks()
 
 
-def test_who_sees_how_the_cluster_is(cluster: Cluster) -> None:
+def test_access_to_cluster_status(cluster: Cluster) -> None:
     logins = cluster.logins
     assert logins.sees_cluster(cluster.enter())
     assert not logins.sees_cluster(None)
@@ -159,7 +159,7 @@ def test_who_sees_how_the_cluster_is(cluster: Cluster) -> None:
     assert not logins.sees_cluster(cluster.enter())
 
 
-def test_a_broker_that_starts_does_not_take_missing_rules_for_none(cluster: Cluster) -> None:
+def test_a_starting_broker_does_not_treat_unloaded_acls_as_none(cluster: Cluster) -> None:
     """Metrics and reasons were told to everybody until the metadata was there; valid tokens were called false."""
     known, cluster.view = cluster.view, NO_SECURITY
     starting = True
@@ -176,7 +176,7 @@ def test_a_broker_that_starts_does_not_take_missing_rules_for_none(cluster: Clus
     assert logins[0].sees_cluster(None)
 
 
-def test_failures_cost_time_where_they_happen(cluster: Cluster) -> None:
+def test_failures_delay_logins_from_their_source(cluster: Cluster) -> None:
     logins = cluster.logins
     for _ in range(FREE):
         logins.failed(HERE, "anna")
@@ -192,7 +192,7 @@ def test_failures_cost_time_where_they_happen(cluster: Cluster) -> None:
     assert cluster.told[0] == ("refused", "anna") and ("paused", "anna") in cluster.told
 
 
-def test_a_false_token_keeps_nobody_out(cluster: Cluster) -> None:
+def test_an_invalid_token_locks_out_no_user(cluster: Cluster) -> None:
     """A program that goes on with an old one shares its address with others."""
     for _ in range(100):
         with pytest.raises(AuthenticationFailed):
@@ -228,7 +228,7 @@ def test_a_client_that_repeats_an_old_password_never_pauses_logins() -> None:
         now += attempts.penalty(HERE, "anna", now) + 0.1
 
 
-def test_nobody_keeps_out_the_users_of_a_proxy() -> None:
+def test_users_behind_a_proxy_cannot_be_locked_out() -> None:
     """All have its address. A stranger behind it who fails now and then shut everybody out."""
     attempts = LoginBackoff()
     attempts.succeeded("10.0.0.9:1", "anna")
@@ -258,7 +258,7 @@ def test_failures_take_a_bounded_amount_of_memory() -> None:
     assert len(attempts._known) == len(attempts._welcome) == MAX_REMEMBERED
 
 
-def test_names_that_nobody_can_have_are_not_remembered_whole(cluster: Cluster) -> None:
+def test_impossible_names_are_not_stored_in_full(cluster: Cluster) -> None:
     """Strangers choose them, and ten thousand of 4,000 characters are a lot of memory."""
     for _ in range(FREE):
         cluster.logins.failed(HERE, "\U0001f600" * 4_000)
@@ -279,5 +279,5 @@ def test_names_that_nobody_can_have_are_not_remembered_whole(cluster: Cluster) -
         ("[::ffff:10.0.0.1]:5", "10.0.0.1"),
     ],
 )
-def test_places(remote: str, place: str) -> None:
+def test_source_networks(remote: str, place: str) -> None:
     assert source_network(remote) == place

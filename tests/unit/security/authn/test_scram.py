@@ -58,7 +58,7 @@ def test_the_vector_of_rfc_7677() -> None:
     assert both.server.user == "user"
 
 
-def test_a_wrong_password_and_an_unknown_user_are_answered_alike() -> None:
+def test_a_wrong_password_and_an_unknown_user_get_the_same_response() -> None:
     words = []
     for user, password in (("user", "pen"), ("nobody", "pencil")):
         with pytest.raises(AuthenticationFailed) as refused:
@@ -126,7 +126,7 @@ def test_a_failed_login_cannot_go_on() -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 4, 43])
-def test_part_of_a_proof_is_none(cut: int) -> None:
+def test_a_partial_proof_is_refused(cut: int) -> None:
     both = login()
     proof = both.client.final(both.server.first(both.client.first()))
     with pytest.raises(AuthenticationFailed):
@@ -139,13 +139,13 @@ def test_part_of_a_proof_is_none(cut: int) -> None:
      b"n,,m=needed,n=user,r=" + b"r" * 20, FIRST + b",x=more", b"n,,n=us=er,r=" + b"r" * 20, b"\xff" * 30,
      b"n,,n=" + b"u" * MAX_MESSAGE + b",r=" + b"r" * 20],
 )  # fmt: skip
-def test_first_messages_that_are_none(message: bytes) -> None:
+def test_invalid_first_messages(message: bytes) -> None:
     with pytest.raises(AuthenticationFailed):
         login().server.first(message)
 
 
 @pytest.mark.parametrize("message", [b"", b"c=biws", b"c=biws,r=x,p=", b"c=b!ws,r=x,p=x", b"p=x,r=x,c=biws", b"\xff"])
-def test_final_messages_that_are_none(message: bytes) -> None:
+def test_invalid_final_messages(message: bytes) -> None:
     server = login().server
     server.first(FIRST)
     with pytest.raises(AuthenticationFailed):
@@ -167,7 +167,7 @@ def test_challenges_that_a_client_refuses(challenge: bytes, why: str) -> None:
 
 
 @pytest.mark.parametrize("nonce", [CLIENT_NONCE, "another" + CLIENT_NONCE])
-def test_a_client_wants_its_own_nonce_and_more(nonce: str) -> None:
+def test_the_server_nonce_must_extend_the_client_nonce(nonce: str) -> None:
     with pytest.raises(AuthenticationFailed, match="nonce"):
         login().client.final(f"r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096".encode())
 
@@ -181,19 +181,19 @@ def test_a_server_that_does_not_know_the_credential_is_found_out() -> None:
         login().client.check(b"v=")  # before anything was proven
 
 
-def test_names_with_the_signs_of_the_protocol() -> None:
+def test_names_with_protocol_delimiters() -> None:
     users = {"a=b,c": USERS["user"]}
     server = ScramServer(users.get, SECRET, SERVER_NONCE)
     assert Login(ScramClient("a=b,c", "pencil", CLIENT_NONCE), server).run() == "a=b,c"
 
 
-def test_nonces_that_are_no_nonces() -> None:
+def test_invalid_nonces() -> None:
     for nonce in ("", "short", "with,comma" * 3, "with space " * 3):
         with pytest.raises(ValueError, match="a nonce must have"):
             ScramClient("user", "pencil", nonce)
 
 
-def test_what_is_stored_does_not_log_in() -> None:
+def test_the_stored_verifier_cannot_log_in() -> None:
     credential = make_credential("pencil", SALT, 4096)
     assert isinstance(credential, ScramCredential)
     assert b"pencil" not in msgspec.msgpack.encode(credential)
@@ -209,6 +209,6 @@ def test_saslprep_as_rfc_4013_shows_it(typed: str, prepared: str) -> None:
 
 
 @pytest.mark.parametrize("typed", ["\u0007", "\u0627\u0031", "", "\u00ad"])
-def test_what_saslprep_forbids(typed: str) -> None:
+def test_saslprep_prohibited_input(typed: str) -> None:
     with pytest.raises(UsageError):
         saslprep(typed)

@@ -23,7 +23,7 @@ def test_a_token_is_good_until_it_expires() -> None:
     assert check_token(SecurityView(tokens={TOKEN.token_id: for_ever}), TEXT, 10**15) is for_ever
 
 
-def test_all_refusals_sound_alike() -> None:
+def test_all_refusals_are_identical() -> None:
     said = set()
     for view, text, now in (
         (VIEW, token_text(TOKEN.token_id, bytes(32)), 0),
@@ -38,6 +38,6 @@ def test_all_refusals_sound_alike() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "flyq_", TEXT[:-1], TEXT + "A", TEXT.replace("_", "-", 1), TEXT + "\n", "ä" * 70])
-def test_what_is_no_token(text: str) -> None:
+def test_invalid_tokens(text: str) -> None:
     with pytest.raises(AuthenticationFailed, match="malformed token"):
         check_token(VIEW, text, 0)

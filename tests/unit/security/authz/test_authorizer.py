@@ -42,7 +42,7 @@ def test_default_deny_once_security_is_on() -> None:
                 assert allowed(NO_SECURITY, principal, operation, CLUSTER, kind)
 
 
-def test_a_rule_is_about_one_principal_operation_and_resource() -> None:
+def test_an_acl_covers_one_principal_operation_and_resource() -> None:
     found = view(Acl(ANN, READ, TOPIC, "orders"))
     assert allowed(found, ANN, READ, "orders")
     assert not allowed(found, BOB, READ, "orders")
@@ -58,7 +58,7 @@ def test_patterns() -> None:
     assert allowed(found, BOB, READ, "anything")
 
 
-def test_a_denial_wins_over_every_allowance() -> None:
+def test_deny_overrides_every_allow() -> None:
     found = view(
         Acl(ANN, Operation.ALL, TOPIC, "*"),
         Acl(ANN, WRITE, TOPIC, "audit"),
@@ -72,14 +72,14 @@ def test_a_denial_wins_over_every_allowance() -> None:
     assert decide(found, ANN, WRITE, TOPIC, "audit").reason == "matched ACL: deny User:ann write on topic audit"
 
 
-def test_every_user_is_not_anonymous() -> None:
+def test_the_user_wildcard_excludes_anonymous() -> None:
     found = view(Acl("User:*", READ, TOPIC, "news"), Acl(ANONYMOUS, DESCRIBE, TOPIC, "news"))
     assert allowed(found, ANN, READ, "news")
     assert not allowed(found, ANONYMOUS, READ, "news")
     assert allowed(found, ANONYMOUS, DESCRIBE, "news")
 
 
-def test_who_may_use_may_see() -> None:
+def test_any_operation_implies_describe() -> None:
     for operation in (READ, WRITE, Operation.DELETE, Operation.ALTER):
         assert allowed(view(Acl(ANN, operation, TOPIC, "t")), ANN, DESCRIBE, "t")
     assert not allowed(view(Acl(ANN, Operation.CREATE, TOPIC, "t")), ANN, DESCRIBE, "t")
@@ -87,7 +87,7 @@ def test_who_may_use_may_see() -> None:
     assert allowed(view(Acl(ANN, READ, TOPIC, "t"), Acl(ANN, DESCRIBE, TOPIC, "t", allow=False)), ANN, READ, "t")
 
 
-def test_somewhere() -> None:
+def test_permission_on_any_resource() -> None:
     one = view(
         Acl(ANN, WRITE, TOPIC, "orders"), Acl(BOB, Operation.ALL, TOPIC, "*"), Acl(BOB, WRITE, TOPIC, "x", False, False)
     )
@@ -100,7 +100,7 @@ def test_somewhere() -> None:
     assert not may_somewhere(none, ANN, WRITE, TOPIC)
 
 
-def test_a_changed_rule_counts_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_changed_acl_takes_effect_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     present = view(Acl(ANN, READ, TOPIC, "orders"))
     authorizer = Authorizer(lambda: present)
     assert authorizer.allows(ANN, READ, TOPIC, "orders")
@@ -111,7 +111,7 @@ def test_a_changed_rule_counts_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     assert not authorizer.allows(ANN, READ, TOPIC, "orders")
 
 
-def test_what_is_remembered_has_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_decision_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(authorizer_module, "MAX_REMEMBERED", 10)
     present = view(Acl(ANN, READ, TOPIC, "orders"))
     authorizer = Authorizer(lambda: present)

@@ -29,7 +29,7 @@ def test_a_node_certificate_names_exactly_its_identity() -> None:
     certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(authority.certificate))
 
 
-def test_what_is_told_of_a_certificate() -> None:
+def test_certificate_description() -> None:
     authority = create_authority("c-1", NOW)
     subject, end = validity(authority.certificate)
     assert "FlyQ c-1" in subject
@@ -103,7 +103,7 @@ def test_another_authority_is_refused_by_either_end(tmp_path: Path) -> None:
         handshake(theirs.tls(1, authority=ours.file), ours.tls(0))
 
 
-def test_the_past_and_the_future_are_refused(tmp_path: Path) -> None:
+def test_expired_and_not_yet_valid_certificates_are_refused(tmp_path: Path) -> None:
     authority = TestAuthority(tmp_path)
     for moment in (now() - datetime.timedelta(days=20 * 365), now() + datetime.timedelta(days=2)):
         pair = issue_node(authority.pair, Identity("cluster-1", 1), moment)

@@ -68,7 +68,7 @@ SHOWN = {
         ("URI=x:1 -> one", "one"),
     ],
 )
-def test_who_a_certificate_stands_for(rule: str, user: str | None) -> None:
+def test_certificate_principal(rule: str, user: str | None) -> None:
     assert certificate_user(SHOWN, [parse_rule(rule)]) == user
 
 
@@ -79,12 +79,12 @@ def test_the_first_rule_that_fits_decides() -> None:
 
 
 @pytest.mark.parametrize("rule", ["", "CN", "CN=", "XX=*", "CN=*a*", "CN=a -> ü", "CN=a -> "])
-def test_what_is_no_rule(rule: str) -> None:
+def test_invalid_mapping_rules(rule: str) -> None:
     with pytest.raises(ConfigError):
         parse_rule(rule)
 
 
-def test_a_verifier_comes_back() -> None:
+def test_a_verifier_round_trips() -> None:
     credential = make_credential("pencil", b"salt" * 4)
     line = write_verifier("anna", credential)
     assert line.startswith("anna:SCRAM-SHA-256$16384:") and "pencil" not in line

@@ -31,13 +31,13 @@ def test_owners_take_turns(threads: FairThreads) -> None:
         held.set()
 
 
-def test_an_error_is_the_callers_and_the_thread_goes_on(threads: FairThreads) -> None:
+def test_an_error_reaches_the_caller_and_the_thread_continues(threads: FairThreads) -> None:
     with pytest.raises(ValueError, match="invalid literal"):
         threads.of("a").submit(int, "x").result(30)
     assert threads.of("a").submit(int, "7").result(30) == 7
 
 
-def test_what_waits_at_the_end_is_cancelled(threads: FairThreads) -> None:
+def test_queued_work_is_cancelled_on_close(threads: FairThreads) -> None:
     begun, held = threading.Event(), threading.Event()
 
     def hold() -> bool:

@@ -64,7 +64,7 @@ def refusal(check: Check, rules: str, *values: bytes | None) -> RejectedByValida
     return caught.value
 
 
-def test_a_function_of_the_users(check: Check) -> None:
+def test_a_user_defined_function(check: Check) -> None:
     check("python:no_cards", b"fine", b"fine, too")
     error = refusal(check, "key-required,python:no_cards", b"fine", b"4111 1111")
     assert error.message == "python:no_cards: record 1 of the batch for topic orders is rejected: holds a card number"
@@ -103,7 +103,7 @@ def test_a_json_schema(check: Check) -> None:
         ("no-plug-in", "has no such validator"),
     ],
 )
-def test_whatever_they_do_the_batch_is_refused_and_the_next_one_judged(
+def test_a_misbehaving_validator_fails_only_its_batch(
     check: Check, rule: str, says: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FLYQ_PASSWORD", "secret")
@@ -112,7 +112,7 @@ def test_whatever_they_do_the_batch_is_refused_and_the_next_one_judged(
     check("python:no_cards", b"value")
 
 
-def test_a_file_that_changes_counts_at_once(tmp_path: Path) -> None:
+def test_a_file_that_changes_takes_effect_at_once(tmp_path: Path) -> None:
     isolation = Isolation(ValidationSettings(str(tmp_path)))
     data = build_batch([Message(b"v")], now_ms=1)
     try:
@@ -134,14 +134,14 @@ def test_without_a_directory_there_are_no_files() -> None:
         isolation.close()
 
 
-def test_a_helper_ends_with_whoever_asks_it() -> None:
+def test_a_helper_ends_with_its_parent() -> None:
     helper = Helper("flyq.security.validation.worker", ("", "1", str(64 * MIB)))
     helper._socket.close()
     assert helper._process.wait(30) == 0
     helper.end()
 
 
-def test_a_helper_that_nobody_waits_for_ends_by_itself(tmp_path: Path) -> None:
+def test_an_abandoned_helper_ends_by_itself(tmp_path: Path) -> None:
     """Its broker was killed while it worked."""
     (tmp_path / "endless.py").write_text(FILES["endless.py"])
     helper = Helper("flyq.security.validation.worker", (str(tmp_path), "0.1", str(64 * MIB)))

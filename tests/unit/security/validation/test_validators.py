@@ -35,7 +35,7 @@ def batch(*keys: bytes | None) -> bytearray:
     return build_batch([Message(b"v", key) for key in keys], now_ms=1)
 
 
-def test_no_names_no_chain() -> None:
+def test_no_validator_names_give_no_chain() -> None:
     assert chain_of("") is None
 
 
@@ -79,7 +79,7 @@ def test_a_body_that_cannot_be_decoded_rejects() -> None:
         ValidatorChain(["key-required"]).check("orders", data, [(0, parse_header(data))])
 
 
-def test_names_are_judged_with_the_nearest_one() -> None:
+def test_an_unknown_name_suggests_the_nearest() -> None:
     check_validator_names("")
     check_validator_names("key-required,utf8-keys")
     with pytest.raises(InvalidConfig, match="key-required"):
@@ -123,7 +123,7 @@ def test_records_may_have_a_largest_size() -> None:
         ("json-shema:orders", "json-schema"),
     ],
 )
-def test_rules_that_cannot_be_are_refused_when_they_are_set(rule: str, says: str) -> None:
+def test_invalid_rules_are_refused_when_set(rule: str, says: str) -> None:
     with pytest.raises(InvalidConfig, match=says):
         check_validator_names(f"key-required,{rule}")
 
@@ -132,6 +132,6 @@ def test_rules_with_arguments_are_accepted() -> None:
     check_validator_names("header-required:trace-id,record-size:64KiB,json-schema:orders,python:no_cards")
 
 
-def test_only_what_is_our_own_runs_in_the_broker() -> None:
+def test_only_built_in_validators_run_in_the_broker() -> None:
     chains = {rules: chain_of(rules) for rules in ("key-required,record-size:9", "key-required,python:x", "plug-in")}
     assert [chain and chain.isolated for chain in chains.values()] == [False, True, True]

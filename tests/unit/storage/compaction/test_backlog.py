@@ -53,7 +53,7 @@ def test_the_active_segment_is_held_back() -> None:
     assert verdict(found, config())[0] == DUE
 
 
-def test_what_a_pass_has_seen_is_clean() -> None:
+def test_compacted_segments_are_clean() -> None:
     found = look(300, 100, 10, clean=10)
     assert (found.clean, found.dirty, found.cleanable, found.ratio) == (300, 110, 100, 0.25)
     state, reason = verdict(found, config())
@@ -74,7 +74,7 @@ def test_above_the_high_watermark() -> None:
     assert not nothing.may_run
 
 
-def test_too_young_and_what_stands_behind_it() -> None:
+def test_a_young_segment_blocks_later_ones() -> None:
     settings = config(min_compaction_lag_ms=10_000)
     found = look(100, 100, 100, 5, settings=settings, newest=NOW - 10_001)
     # the first two are old enough: at NOW - 10,001 and NOW - 10,000
@@ -123,7 +123,7 @@ def test_an_unknown_strategy() -> None:
         look(100, 5, settings=config(compaction_strategy="none-such"))
 
 
-def test_on_demand_all_that_may_be() -> None:
+def test_on_demand_all_eligible_segments_are_selected() -> None:
     segments = (SegmentInfo(0, 10, 100, 0, True), SegmentInfo(10, 20, 1, 0, True))
     assert segments_on_demand(CompactionView(segments, 10, -1, False)) == 2
     assert segments_on_demand(CompactionView(segments, 20, -1, False)) == 0

@@ -15,7 +15,7 @@ keys = st.one_of(st.binary(max_size=13), st.sampled_from([b"", b"\0", b"\0\0", b
 
 @settings(deadline=None)
 @given(st.lists(st.lists(keys, min_size=1, max_size=20), max_size=20), st.integers(0, 2**40), keys)
-def test_it_is_a_dictionary(batches: list[list[bytes]], base: int, other: bytes) -> None:
+def test_the_map_acts_like_a_dict(batches: list[list[bytes]], base: int, other: bytes) -> None:
     found, known, offset = KeyMap(base, 1000, SALT), {}, base
     for batch in batches:
         newest = {key: offset + at for at, key in enumerate(batch)}
@@ -27,7 +27,7 @@ def test_it_is_a_dictionary(batches: list[list[bytes]], base: int, other: bytes)
     assert len(found) == len(known)
 
 
-def test_full_to_the_last_place() -> None:
+def test_the_map_fills_to_capacity() -> None:
     found = KeyMap(0, 40, SALT)
     assert found.capacity == 30
     for number in range(30):
@@ -41,7 +41,7 @@ def test_full_to_the_last_place() -> None:
         found.put({b"one more": 101})
 
 
-def test_short_keys_stand_for_themselves_whatever_their_end() -> None:
+def test_short_keys_with_trailing_zeros_stay_distinct() -> None:
     found = KeyMap(0, 100, SALT)
     found.put({b"a": 1, b"a\0": 2, b"a\0\0": 3, b"": 4})
     assert found.newest([b"a", b"a\0", b"a\0\0", b"", b"\0"]) == [1, 2, 3, 4, -1]
@@ -51,6 +51,6 @@ def test_the_largest_batch_fits_the_least_budget() -> None:
     assert slots_for(LEAST_COMPACTION_KEY_BYTES, 2**31) * 3 // 4 >= MAX_RECORDS_PER_BATCH
 
 
-def test_no_larger_than_what_it_covers_needs() -> None:
+def test_the_map_is_no_larger_than_its_range_needs() -> None:
     assert slots_for(2**30, 30) * SLOT_SIZE < 1000
     assert KeyMap(0, slots_for(2**30, 30), SALT).capacity >= 30

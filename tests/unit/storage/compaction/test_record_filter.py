@@ -121,7 +121,7 @@ def test_a_superseded_tombstone_needs_no_horizon() -> None:
     assert thinner.horizon == 0
 
 
-def test_what_is_behind_the_keys_that_fit_is_not_touched() -> None:
+def test_records_beyond_the_key_map_are_untouched() -> None:
     written, _ = thinned([batch(0, A), batch(1, A, A), batch(3, A)], below=1)
     assert shape(written) == [(0, 1, [0]), (1, 3, [1, 2]), (3, 4, [3])]
 
@@ -131,7 +131,7 @@ def test_records_without_a_key_stay() -> None:
     assert shape(written) == [(0, 2, [0]), (2, 3, [2]), (3, 4, [3])]
 
 
-def test_a_batch_that_nobody_can_decode_stays() -> None:
+def test_an_undecodable_batch_stays() -> None:
     bad = batch(0, A, A)
     bad[61:64] = b"\xff\xff\xff"
     header = parse_header(bad)
@@ -149,7 +149,7 @@ def test_a_batch_that_nobody_can_decode_stays() -> None:
     ),
     st.sets(st.integers(0, 60)),
 )
-def test_twice_is_as_good_as_once(contents: list[list[tuple[bytes | None, bytes | None]]], chosen: set[int]) -> None:
+def test_filtering_is_idempotent(contents: list[list[tuple[bytes | None, bytes | None]]], chosen: set[int]) -> None:
     old, written_at = [], {}
     offset = 0
     for number, records in enumerate(contents):
@@ -168,7 +168,7 @@ def test_twice_is_as_good_as_once(contents: list[list[tuple[bytes | None, bytes 
     assert [bytes(w.data) for w in twice] == [bytes(w.data) for w in once]
 
 
-def test_a_thin_batch_keeps_what_others_count_by() -> None:
+def test_a_thinned_batch_keeps_its_header_fields() -> None:
     for codec in range(5):
         data = encode_batch(
             [5, 9, 7], [b"a", b"b", None], [b"1", None, b"3"], [(("h", b"v"),), None, None],

@@ -59,7 +59,7 @@ def test_the_youngest_stay_untouched() -> None:
         (view(), 0.0, 0),
     ],
 )
-def test_once_enough_is_dirty(seen: CompactionView, ratio: float, chosen: int) -> None:
+def test_compaction_starts_at_the_dirty_ratio(seen: CompactionView, ratio: float, chosen: int) -> None:
     assert segments_to_compact(seen, config(min_cleanable_dirty_ratio=ratio), NOW) == chosen
 
 

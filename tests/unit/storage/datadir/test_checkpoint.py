@@ -31,7 +31,7 @@ def test_points_are_read_back_after_a_power_cut(fs: SimFileSystem) -> None:
     assert read_checkpoint(fs, "/d") == (POINTS, "")
 
 
-def test_a_damaged_checkpoint_is_told_and_not_used(fs: SimFileSystem) -> None:
+def test_a_damaged_checkpoint_is_reported_and_not_used(fs: SimFileSystem) -> None:
     write_checkpoint(fs, "/d", POINTS)
     for _ in range(30):
         twin = fs.fork(_)

@@ -71,7 +71,7 @@ def test_content_of_another_shape_is_damage(fs: SimFileSystem, content: object) 
         read_directory_meta(fs, "/d")
 
 
-def test_damage_and_a_failing_disk_are_told_apart(fs: SimFileSystem) -> None:
+def test_damage_and_a_failing_disk_are_distinguished(fs: SimFileSystem) -> None:
     write_directory_meta(fs, "/d", "c1", 1)
     fs.fail("read", path=DIRECTORY_META)
     with pytest.raises(StorageFailed, match="check the disk"):
@@ -89,7 +89,7 @@ def test_partitions_without_a_directory_meta_are_damage(fs: SimFileSystem) -> No
         check_directory_meta(fs, "/d", "c1", 1)
 
 
-def test_locking_makes_the_directory_and_names_what_stands_in_the_way(fs: SimFileSystem) -> None:
+def test_locking_creates_the_directory_and_names_obstacles(fs: SimFileSystem) -> None:
     lock = lock_data_directory(fs, "/new/deep")
     with pytest.raises(DataFolderLocked):
         lock_data_directory(fs, "/new/deep")
@@ -149,7 +149,7 @@ def test_only_log_files_hold_records(fs: SimFileSystem) -> None:
     assert holds_records(fs, "/d/orders-0")
 
 
-def test_directories_are_set_aside_under_free_names(fs: SimFileSystem) -> None:
+def test_directories_are_quarantined_under_unused_names(fs: SimFileSystem) -> None:
     for number in (1, 2):
         fs.make_dirs("/d/orders-0")
         fs.open_append("/d/orders-0/file").append([b"%d" % number])

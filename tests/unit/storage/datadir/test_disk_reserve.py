@@ -24,7 +24,7 @@ def fill(fs: SimFileSystem, left: int) -> None:
     file.close()
 
 
-def test_the_ballast_is_made_once_and_takes_a_share_of_small_disks() -> None:
+def test_the_disk_reserve_is_made_once_and_takes_a_share_of_small_disks() -> None:
     fs = directory(50 * MIB)
     room = DiskReserve(fs, "/d", 64 * MIB)
     room.look()
@@ -34,7 +34,7 @@ def test_the_ballast_is_made_once_and_takes_a_share_of_small_disks() -> None:
     assert fs.operations == operations
 
 
-def test_no_reserve_no_ballast() -> None:
+def test_no_reserve_creates_no_file() -> None:
     fs = directory(50 * MIB)
     DiskReserve(fs, "/d", 0).look()
     assert not fs.exists(BALLAST)
@@ -54,7 +54,7 @@ def test_a_disk_without_space_for_it_is_full_until_there_is() -> None:
     assert fs.exists(BALLAST)
 
 
-def test_a_full_disk_gives_the_ballast_free_and_ends_when_it_is_back() -> None:
+def test_a_full_disk_releases_the_reserve_until_it_can_be_restored() -> None:
     fs = directory(50 * MIB)
     room = DiskReserve(fs, "/d", 64 * MIB)
     room.look()
@@ -73,7 +73,7 @@ def test_a_full_disk_gives_the_ballast_free_and_ends_when_it_is_back() -> None:
     assert fs.exists(BALLAST)
 
 
-def test_space_that_comes_back_without_a_ballast_is_enough_when_none_is_wanted() -> None:
+def test_space_that_comes_back_without_a_disk_reserve_is_enough_when_none_is_wanted() -> None:
     fs = directory(50 * MIB)
     room = DiskReserve(fs, "/d", 0)
     fill(fs, 1000)
@@ -85,7 +85,7 @@ def test_space_that_comes_back_without_a_ballast_is_enough_when_none_is_wanted()
     assert not room.full
 
 
-def test_a_ballast_that_cannot_be_made_leaves_nothing_behind() -> None:
+def test_a_disk_reserve_that_cannot_be_made_leaves_nothing_behind() -> None:
     fs = directory(50 * MIB)
     fs.fail("append", 1, 28, BALLAST)
     room = DiskReserve(fs, "/d", 64 * MIB)
@@ -96,7 +96,7 @@ def test_a_ballast_that_cannot_be_made_leaves_nothing_behind() -> None:
     assert not room.full
 
 
-def test_a_ballast_of_which_a_kill_left_only_a_part_is_completed() -> None:
+def test_a_partial_reserve_file_left_by_a_kill_is_completed() -> None:
     """Found in review: 14 of 21 MB were taken for the whole, for good."""
     parts = set()
     for seed in range(6):
@@ -114,7 +114,7 @@ def test_a_ballast_of_which_a_kill_left_only_a_part_is_completed() -> None:
     assert True in parts
 
 
-def test_a_part_of_a_ballast_is_not_enough_but_counts_towards_the_whole() -> None:
+def test_a_part_of_a_disk_reserve_is_not_enough_but_counts_towards_the_whole() -> None:
     fs = directory(8 * MIB)
     fs.reserve(BALLAST, MIB // 2)
     fill(fs, MIB + MIB // 2 - 1)
@@ -127,7 +127,7 @@ def test_a_part_of_a_ballast_is_not_enough_but_counts_towards_the_whole() -> Non
     assert fs.file_size(BALLAST) == MIB
 
 
-def test_a_ballast_larger_than_is_wanted_today_stays() -> None:
+def test_an_oversized_reserve_file_stays() -> None:
     fs = directory(8 * MIB)
     fs.reserve(BALLAST, 2 * MIB)
     room = DiskReserve(fs, "/d", MIB)

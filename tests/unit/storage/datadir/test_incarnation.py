@@ -24,7 +24,7 @@ def directory(seed: int = 0) -> SimFileSystem:
     return fs
 
 
-def test_the_first_life_is_number_one_and_has_lost_nothing() -> None:
+def test_the_first_incarnation_is_number_one_and_has_no_losses() -> None:
     life = begin(directory())
     assert (life.previous, life.incarnation, life.was_clean) == (0, 1, False)
     assert life.lossy.partitions == NOBODY and life.notes == []
@@ -181,7 +181,7 @@ def test_a_damaged_marker_makes_every_partition_suspect() -> None:
     assert any("/d/unflushed" in note for note in life.notes)
 
 
-def test_every_life_since_the_last_register_is_named_with_its_nonce() -> None:
+def test_every_incarnation_since_the_last_register_is_named_with_its_nonce() -> None:
     """B1: Register names all lives that may be the one the cluster knows."""
     fs = directory()
     life = begin(fs)

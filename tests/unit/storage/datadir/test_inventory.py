@@ -14,7 +14,7 @@ def directory(fs: SimFileSystem, name: str, identity: PartitionIdentity | None) 
         write_identity(fs, f"/d/{name}", identity)
 
 
-def test_own_directories_are_found_and_others_set_aside() -> None:
+def test_own_directories_are_found_and_others_quarantined() -> None:
     fs = SimFileSystem()
     orders, far = PartitionIdentity("c1", 5, "orders", 0), PartitionIdentity("c1", 5, "orders", 12)
     directory(fs, "orders-0", orders)

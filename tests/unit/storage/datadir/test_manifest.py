@@ -32,7 +32,7 @@ def test_entries_are_kept_over_a_power_cut() -> None:
     assert A in again and B not in again and len(again) == 2
 
 
-def test_striking_what_is_not_there_writes_nothing() -> None:
+def test_removing_a_missing_entry_writes_nothing() -> None:
     fs = directory()
     manifest = Manifest.create(fs, "/d", {A: "orders"})
     before = fs.operations

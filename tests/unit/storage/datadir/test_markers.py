@@ -40,7 +40,7 @@ def test_a_new_marker_is_empty_and_changes_are_durable(fs: SimFileSystem) -> Non
     assert fs.list_dir("/d") == []
 
 
-def test_adding_what_is_in_already_costs_nothing(fs: SimFileSystem) -> None:
+def test_adding_an_existing_entry_costs_nothing(fs: SimFileSystem) -> None:
     marker = load(fs)
     marker.add([A, B])
     before = fs.operations

@@ -23,7 +23,7 @@ class Active:
         self.clean = True
 
 
-def test_the_longest_unused_falls_out() -> None:
+def test_the_least_recently_used_file_is_evicted() -> None:
     cache, opened = FileCache(2), []
     tokens = [Token() for _ in range(3)]
 
@@ -80,7 +80,7 @@ def test_a_failed_eviction_flush_fails_the_owners_next_sync() -> None:
         first.sync()
 
 
-def test_what_is_forgotten_while_it_is_opened_is_not_kept() -> None:
+def test_a_file_forgotten_while_opening_is_not_cached() -> None:
     """Found in review: a deleted segment's descriptor held its bytes on the disk until 512 others were opened."""
     cache, token = FileCache(), Token()
 
@@ -92,7 +92,7 @@ def test_what_is_forgotten_while_it_is_opened_is_not_kept() -> None:
     assert cache.peek(token) is None and len(cache) == 0
 
 
-def test_what_is_opened_after_it_was_forgotten_is_not_kept() -> None:
+def test_a_file_opened_after_it_was_forgotten_is_not_cached() -> None:
     """A reader may still hold a segment that was retired and is about to be unlinked."""
     cache, token = FileCache(), Token()
     cache.forget(token)

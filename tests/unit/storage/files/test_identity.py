@@ -17,7 +17,7 @@ from tests.unit.storage.log_helpers import IDENTITY
 FS = OsFileSystem()
 
 
-def test_identity_comes_back(tmp_path: Any) -> None:
+def test_identity_round_trips(tmp_path: Any) -> None:
     write_identity(FS, str(tmp_path), IDENTITY)
     assert read_identity(FS, str(tmp_path)) == IDENTITY
     check_identity(FS, str(tmp_path), IDENTITY)
@@ -33,13 +33,13 @@ def test_identity_comes_back(tmp_path: Any) -> None:
         PartitionIdentity("cluster", 7, "bills", 0),
     ],
 )
-def test_another_identity_is_foreign(tmp_path: Any, other: PartitionIdentity) -> None:
+def test_another_identity_is_rejected(tmp_path: Any, other: PartitionIdentity) -> None:
     write_identity(FS, str(tmp_path), IDENTITY)
     with pytest.raises(ForeignFolder, match="belongs to cluster cluster"):
         check_identity(FS, str(tmp_path), other)
 
 
-def test_a_directory_without_or_with_a_damaged_identity_is_foreign(tmp_path: Any) -> None:
+def test_a_missing_or_damaged_identity_is_rejected(tmp_path: Any) -> None:
     with pytest.raises(ForeignFolder):
         read_identity(FS, str(tmp_path))
     for content in (b"", b"FQPM", encode_checked(b"FQPM", {"topic": 3}), encode_checked(b"FQLS", {})):

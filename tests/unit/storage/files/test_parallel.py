@@ -14,14 +14,14 @@ def test_results_keep_their_order() -> None:
     assert parallel_map(lambda n: n, [], threads=4) == []
 
 
-def test_several_run_at_once_and_one_runs_here() -> None:
+def test_several_run_concurrently_and_one_runs_inline() -> None:
     both = threading.Barrier(2, timeout=10)
     parallel_map(lambda _: both.wait(), [1, 2], threads=2)
     assert parallel_map(lambda _: threading.current_thread(), [1], threads=4) == [threading.current_thread()]
     assert set(parallel_map(lambda _: threading.current_thread(), [1, 2], threads=1)) == {threading.current_thread()}
 
 
-def test_an_error_is_raised_when_those_under_way_have_ended() -> None:
+def test_an_error_is_raised_when_those_in_flight_have_ended() -> None:
     begun, failed, ended = threading.Event(), threading.Event(), []
 
     def work(number: int) -> None:

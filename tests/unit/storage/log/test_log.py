@@ -146,7 +146,7 @@ def test_read_is_bounded_by_bytes_and_up_to(tmp_path: Any) -> None:
         assert error.value.details == {"start": 0, "end": 40}
 
 
-def test_a_batch_larger_than_asked_comes_whole(tmp_path: Any) -> None:
+def test_a_batch_larger_than_requested_comes_whole(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 2)
     put(log, batch(1, 300_000))
@@ -196,7 +196,7 @@ def test_a_segment_is_rolled_by_size_and_age(tmp_path: Any) -> None:
     assert check.log_end_offset == 3
 
 
-def test_sync_reports_what_was_there_before(tmp_path: Any) -> None:
+def test_sync_reports_earlier_appends(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 5)
     assert log.flushed_offset == 0
@@ -279,7 +279,7 @@ def test_a_new_segment_costs_the_same_in_a_long_log(tmp_path: Any, monkeypatch: 
 
 @pytest.mark.parametrize("again", [False, True])
 @pytest.mark.parametrize("change", ["truncate_to", "reset_to"])
-def test_a_full_disk_refuses_a_cut_before_anything_has_changed(
+def test_a_full_disk_refuses_a_truncation_before_anything_has_changed(
     tmp_path: Any, monkeypatch: MonkeyPatch, change: str, again: bool
 ) -> None:
     """It was fatal: a follower on a full disk ended when its leader asked it to cut. `again`: after a restart, when the
@@ -308,7 +308,9 @@ def test_a_full_disk_refuses_a_cut_before_anything_has_changed(
 
 
 @pytest.mark.parametrize("change", ["truncate_to", "reset_to"])
-def test_a_cut_that_may_have_begun_has_to_be_finished(tmp_path: Any, monkeypatch: MonkeyPatch, change: str) -> None:
+def test_a_truncation_that_may_have_begun_has_to_be_finished(
+    tmp_path: Any, monkeypatch: MonkeyPatch, change: str
+) -> None:
     """The new state has its name, and may or may not be durable: appends behind it could be lost."""
     log = new_log(tmp_path)
     fill(log, 6)

@@ -65,7 +65,7 @@ def test_truncate_goes_to_the_start_of_the_batch(tmp_path: Any) -> None:
     assert reopen(log).log_end_offset == 20
 
 
-def test_truncate_cuts_epochs(tmp_path: Any) -> None:
+def test_truncate_removes_later_epochs(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 10)
     log.begin_epoch(2)
@@ -104,7 +104,7 @@ def test_truncate_inside_the_batch_of_the_log_start_moves_it_back(tmp_path: Any)
     assert (again.log_start_offset, again.log_end_offset) == (10, 10)
 
 
-def test_log_start_hides_what_is_below_and_is_durable(tmp_path: Any) -> None:
+def test_log_start_hides_earlier_records_and_is_durable(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 200)
     log.begin_epoch(2)
@@ -264,7 +264,7 @@ def fill_up(fs: SimFileSystem, after: int, *, for_long: bool) -> None:
 
 @pytest.mark.parametrize("for_long", [True, False])
 @pytest.mark.parametrize("change", [truncate, reset], ids=lambda change: change.__name__)
-def test_a_disk_that_fills_up_during_a_cut_refuses_it_or_lets_it_stand(
+def test_a_disk_that_fills_during_a_truncation_refuses_or_completes_it(
     change: Callable[[Log], None], for_long: bool
 ) -> None:
     """It ended the broker once the cut was decided. Now that is finished before the next append."""
@@ -306,7 +306,7 @@ def test_a_disk_that_fills_up_during_a_cut_refuses_it_or_lets_it_stand(
     assert outcomes == [True] + [False] * 5 and waiting
 
 
-def test_what_a_reset_is_told_of_producers_waits_for_room_too() -> None:
+def test_producer_state_of_a_reset_waits_for_space_too() -> None:
     fs = SimFileSystem(1)
     fs.make_dirs("/data")
     log = Log.create(fs, "/data/p-0", IDENTITY, config(), ManualClock(NOW))

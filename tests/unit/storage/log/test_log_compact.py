@@ -91,7 +91,7 @@ def prepared_of(log: Log) -> tuple[CompactionPass, Iterator[Prepared], Prepared]
     return done, rewritten, next(rewritten)
 
 
-def test_a_pass(log: Log) -> None:
+def test_a_compaction_pass(log: Log) -> None:
     fill(log)
     before = len(log.segments)
     done = compact(log)
@@ -103,7 +103,7 @@ def test_a_pass(log: Log) -> None:
     assert not log.compaction_view(NOW).dirty_bytes
 
 
-def test_a_segment_of_which_nothing_goes_is_not_written(log: Log) -> None:
+def test_an_unchanged_segment_is_not_rewritten(log: Log) -> None:
     for number in range(60):
         append(log, b"k%d" % number, bytes(200))
     log.roll()
@@ -113,7 +113,7 @@ def test_a_segment_of_which_nothing_goes_is_not_written(log: Log) -> None:
     assert (done.report.written_bytes, done.report.segments_after, log.compacted_to) == (0, 0, 60)
 
 
-def test_what_has_become_small_becomes_one(log: Log) -> None:
+def test_small_segments_are_merged(log: Log) -> None:
     fill(log)
     compact(log)
     append(log, b"other", b"1")
@@ -124,7 +124,7 @@ def test_what_has_become_small_becomes_one(log: Log) -> None:
     assert [len(prepared.sources) for prepared in done.rewrite()] == [2]
 
 
-def test_only_what_is_below_the_high_watermark(log: Log) -> None:
+def test_only_records_below_the_high_watermark_are_compacted(log: Log) -> None:
     fill(log)
     log.roll()
     append(log, b"k0", b"new")
@@ -203,7 +203,7 @@ def test_a_lost_state_file_forgets_no_horizon(log: Log, fs: SimFileSystem) -> No
     assert offsets(found) == [96, 97, 98, 99]
 
 
-def test_a_swap_that_was_promised_is_done_by_the_next_start(log: Log, fs: SimFileSystem) -> None:
+def test_a_committed_swap_is_completed_at_the_next_start(log: Log, fs: SimFileSystem) -> None:
     fill(log)
     _, _, prepared = prepared_of(log)
     log._commit_swap(prepared)
@@ -214,7 +214,7 @@ def test_a_swap_that_was_promised_is_done_by_the_next_start(log: Log, fs: SimFil
     assert not [path for path in fs.all_files() if path.endswith(".swap")]
 
 
-def test_a_swap_that_was_not_promised_leaves_nothing(log: Log, fs: SimFileSystem) -> None:
+def test_an_uncommitted_swap_leaves_nothing(log: Log, fs: SimFileSystem) -> None:
     fill(log)
     before = offsets(log)
     prepared_of(log)
@@ -241,7 +241,7 @@ def test_a_log_that_has_changed_takes_no_swap(log: Log, fs: SimFileSystem, chang
     assert not [path for path in fs.all_files() if path.endswith(".swap")]
 
 
-def test_a_pass_over_what_is_gone_is_abandoned(log: Log) -> None:
+def test_a_pass_over_deleted_segments_is_abandoned(log: Log) -> None:
     fill(log)
     done = begin(log)
     done.learn()
@@ -270,7 +270,7 @@ def test_a_full_disk_changes_nothing(log: Log, fs: SimFileSystem) -> None:
     assert offsets(log) == [96, 97, 98, 99]
 
 
-def test_a_state_that_could_not_say_done_is_settled_before_the_next_pass(
+def test_an_unfinished_swap_state_is_resolved_before_the_next_pass(
     log: Log, fs: SimFileSystem, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(log)
@@ -281,7 +281,7 @@ def test_a_state_that_could_not_say_done_is_settled_before_the_next_pass(
     assert read_state(fs, DIRECTORY).pending == ""
 
 
-def test_damage_is_told(log: Log, fs: SimFileSystem) -> None:
+def test_damage_is_reported(log: Log, fs: SimFileSystem) -> None:
     fill(log)
     fs.flip_bit(f"{DIRECTORY}/{0:020d}.log", 100)
     with pytest.raises(CorruptLog, match="checksum"):

@@ -71,7 +71,7 @@ def test_a_missing_and_a_damaged_file(log: Log) -> None:
     assert log.verify_indexes(0, ALL) == ([], -1)
 
 
-def test_what_is_found_wrong_is_built_anew(log: Log) -> None:
+def test_an_invalid_index_is_rebuilt(log: Log) -> None:
     segment = log._segments.all[1]
     right = segment.index.raw()
     replaced(segment, OFFSETS.entry.pack(1, 5), b"")
@@ -92,7 +92,7 @@ def test_entries_that_name_no_batch(log: Log, entry: tuple[int, int], said: str)
     assert said in index_fault(segment)
 
 
-def test_times_that_promise_too_much(log: Log) -> None:
+def test_overstated_index_timestamps(log: Log) -> None:
     segment = log._segments.all[0]
     _, positions = segment.built_index(log._indexes.choice).raw()
     relative = TIMES.entry.unpack_from(positions, len(positions) - TIMES.entry.size)[1]
@@ -174,13 +174,13 @@ def test_rebuilding_on_request(log: Log) -> None:
     assert [segment.index.raw() for segment in log._segments.all] == before
 
 
-def test_a_segment_that_was_cut_has_its_index_already(log: Log) -> None:
+def test_a_segment_that_was_truncated_has_its_index_already(log: Log) -> None:
     log.rebuild_indexes()
     log.truncate_to(1)
     assert len(log.segments) == 1 and told(log) == (0, 0, 0)
 
 
-def test_without_room_it_is_in_memory_and_said(log: Log) -> None:
+def test_without_space_the_index_stays_in_memory_and_is_reported(log: Log) -> None:
     segment = log._segments.all[0]
     segment.index = segment.built_index(log._indexes.choice)
     assert isinstance(segment.index, ActiveIndex)
@@ -198,7 +198,7 @@ def test_a_damaged_log_is_not_an_index_fault(log: Log) -> None:
         log.verify_indexes(0, ALL)
 
 
-def test_of_a_closed_log(log: Log) -> None:
+def test_index_of_a_closed_log(log: Log) -> None:
     log.close(True)
     for call in (lambda: log.verify_indexes(0, ALL), log.rebuild_indexes):
         with pytest.raises(LogClosed):

@@ -151,7 +151,7 @@ def test_without_room_for_the_rest_nothing_changes():
     assert trim(log)
 
 
-def test_a_swap_that_finds_the_disk_full_is_tried_again():
+def test_a_swap_that_finds_the_disk_full_is_retried():
     fs, log = forty()
     log.advance_log_start(60)
     prepared = prepare(log)
@@ -199,7 +199,7 @@ def retained_from(log, *, disk_low=False, **settings):
     return 0 if limits is None else log.locate_retained(limits)
 
 
-def test_retention_bytes_keeps_what_it_promises_and_at_most_one_batch_more():
+def test_retention_bytes_keeps_its_size_and_at_most_one_batch_more():
     _, log = forty(128 * KIB)
     for promised in (4 * MIB, 3 * MIB + 1, 2 * MIB, MIB, 200 * KIB):
         log.advance_log_start(retained_from(log, retention_bytes=promised))

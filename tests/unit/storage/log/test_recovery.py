@@ -40,7 +40,7 @@ def content(directory: str) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("cut", [1, 12, 60, 61, 100, 108])
-def test_a_torn_tail_is_cut_at_any_byte(tmp_path: Any, cut: int) -> None:
+def test_a_torn_tail_is_truncated_at_any_byte(tmp_path: Any, cut: int) -> None:
     log = new_log(tmp_path, BIG)
     fill(log, 10)
     size = log.size_bytes
@@ -55,7 +55,7 @@ def test_a_torn_tail_is_cut_at_any_byte(tmp_path: Any, cut: int) -> None:
 
 
 @pytest.mark.parametrize("zeros", [1, 61, 4096, 100_000])
-def test_a_zero_filled_tail_is_cut(tmp_path: Any, zeros: int) -> None:
+def test_a_zero_filled_tail_is_truncated(tmp_path: Any, zeros: int) -> None:
     log = new_log(tmp_path, BIG)
     fill(log, 10)
     with open(last_file(log), "ab") as file:
@@ -66,7 +66,7 @@ def test_a_zero_filled_tail_is_cut(tmp_path: Any, zeros: int) -> None:
 
 
 @pytest.mark.parametrize("at", [0, 8, 12, 16, 17, 23, 60, 80])
-def test_a_bit_flip_behind_the_recovery_point_cuts_and_before_it_refuses(tmp_path: Any, at: int) -> None:
+def test_a_bit_flip_truncates_after_the_recovery_point_and_fails_before_it(tmp_path: Any, at: int) -> None:
     log = new_log(tmp_path, BIG)
     fill(log, 100)
     size = log.size_bytes // 100
@@ -86,7 +86,7 @@ def test_a_bit_flip_behind_the_recovery_point_cuts_and_before_it_refuses(tmp_pat
     check_dense(again)
 
 
-def test_whole_batches_are_not_cut_before_there_is_room_to_keep_them() -> None:
+def test_whole_batches_are_not_truncated_before_there_is_room_to_keep_them() -> None:
     """Found in review: 99,981 of 214,000 bytes fitted on the disk, and the others were cut as if they were kept too."""
     fs, path = SimFileSystem(), "/d/orders-0/00000000000000000000.log"
     fs.make_dirs("/d")
@@ -277,7 +277,7 @@ def test_the_active_index_spares_the_scan(tmp_path: Any) -> None:
     check_dense(again)
 
 
-def test_a_lost_state_file_is_rebuilt_and_told(tmp_path: Any) -> None:
+def test_a_lost_state_file_is_rebuilt_and_reported(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 100)
     overwrite(f"{log.directory}/log.state", 20, b"\xff\xff")
@@ -288,7 +288,7 @@ def test_a_lost_state_file_is_rebuilt_and_told(tmp_path: Any) -> None:
 
 
 @pytest.mark.parametrize("how", ["missing", "damaged"])
-def test_a_lost_epoch_file_is_rebuilt_and_told(tmp_path: Any, how: str) -> None:
+def test_a_lost_epoch_file_is_rebuilt_and_reported(tmp_path: Any, how: str) -> None:
     log = new_log(tmp_path)
     fill(log, 60)
     log.begin_epoch(4)
@@ -304,7 +304,7 @@ def test_a_lost_epoch_file_is_rebuilt_and_told(tmp_path: Any, how: str) -> None:
     check_dense(again)
 
 
-def test_a_wrong_epoch_in_the_tail_is_cut(tmp_path: Any) -> None:
+def test_a_wrong_epoch_in_the_tail_is_truncated(tmp_path: Any) -> None:
     log = new_log(tmp_path, BIG)
     fill(log, 10)
     overwrite(last_file(log), 109 * 8 + 12, (7).to_bytes(4, "big"))

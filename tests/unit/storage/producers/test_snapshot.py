@@ -84,7 +84,7 @@ def test_a_clean_close_saves_the_scan(tmp_path: Path) -> None:
     assert path.stat().st_mtime_ns == before, "nothing was appended: it is not written again"
 
 
-def test_what_was_deleted_is_still_known(tmp_path: Path) -> None:
+def test_producers_of_deleted_segments_are_still_known(tmp_path: Path) -> None:
     """I13: state at the log's start, and the log."""
     log = new_log(tmp_path)
     put(log, numbered(0, pid=1))
@@ -138,7 +138,7 @@ def test_a_truncation_takes_the_state_back(tmp_path: Path) -> None:
         assert log.producers.facts() == states[count]
 
 
-def test_a_reset_takes_over_what_the_leader_knows(tmp_path: Path) -> None:
+def test_a_reset_adopts_the_leaders_producer_state(tmp_path: Path) -> None:
     """F6."""
     leader, follower = new_log(tmp_path / "a"), new_log(tmp_path / "b")
     put(leader, numbered(0), numbered(1), numbered(0, pid=9))
@@ -152,7 +152,7 @@ def test_a_reset_takes_over_what_the_leader_knows(tmp_path: Path) -> None:
     assert again.producers.facts() == {} == reopen(again).producers.facts()
 
 
-def test_a_new_copy_is_told_what_stood_at_the_start(tmp_path: Path) -> None:
+def test_a_new_replica_gets_the_producer_state_at_the_log_start(tmp_path: Path) -> None:
     """F6, P5: of batches that push older ones out of the window, and of a newer epoch, a copy must know nothing: they
     may be cut yet, and then it must be as it was."""
     leader, follower = new_log(tmp_path / "a"), new_log(tmp_path / "b")

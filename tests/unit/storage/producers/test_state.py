@@ -38,7 +38,7 @@ def test_sequences_wrap_to_zero() -> None:
 
 
 @pytest.mark.parametrize("batch", [(1, 1, 0, 1, 9), (1, 0, 5, 1, 9), (1, 0, 0, 1, 9)])
-def test_what_does_not_continue_begins_a_new_window(batch: tuple[int, int, int, int, int]) -> None:
+def test_a_discontinuous_batch_starts_a_new_window(batch: tuple[int, int, int, int, int]) -> None:
     """A new epoch, and what a follower meets when a producer expired on its leader only."""
     table = filled((1, 0, 0, 2, 0), batch)
     assert table.facts()[1] == (batch[1], ((batch[2], batch[2], 9),))
@@ -90,7 +90,7 @@ def test_a_snapshot_gives_the_same_state(batches: list[tuple[int, int, int, int,
     assert loaded.rows(later) == table.rows(now)
 
 
-def test_what_a_log_that_starts_later_must_know() -> None:
+def test_producer_state_for_a_later_log_start() -> None:
     """F6: what stood there; who is forgotten by now is left out, and idle is as now known (P4)."""
     then = filled((1, 0, 0, 1, 0), (2, 3, 0, 1, 5), (4, 0, 0, 1, 6))
     table = filled((1, 0, 0, 1, 0), (2, 3, 0, 1, 5), (2, 4, 0, 1, 20), (3, 0, 0, 1, 21))
@@ -107,7 +107,7 @@ GOOD = b"\0\0\0\0\0\0\0\1" + bytes(8)
     [(1, 0, 0, b""), (1, 0, 0, GOOD[:-1]), (1, 0, 0, GOOD * 6), (-1, 0, 0, GOOD), (1, -1, 0, GOOD), (1, 40000, 0, GOOD),
      (1, 0, -1, GOOD), (1, 0, 0, b"\xff" * 16)],
 )  # fmt: skip
-def test_rows_that_cannot_be_are_refused(row: tuple[int, int, int, bytes]) -> None:
+def test_invalid_rows_are_refused(row: tuple[int, int, int, bytes]) -> None:
     ProducerTable().load([(1, 0, 0, GOOD)], 0)
     with pytest.raises(ValueError):
         ProducerTable().load([row], 0)

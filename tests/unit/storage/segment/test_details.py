@@ -14,7 +14,7 @@ from tests.unit.storage.log.test_log_compact import fill as fill_keys
 from tests.unit.storage.log_helpers import NOW, config, everything, fill, new_log, reopen
 
 
-def test_where_compaction_has_not_been(tmp_path: Path) -> None:
+def test_uncompacted_segments(tmp_path: Path) -> None:
     log = new_log(tmp_path)
     fill(log, 100)
     found = log.segment_details(10)
@@ -28,7 +28,7 @@ def test_where_compaction_has_not_been(tmp_path: Path) -> None:
     log.close(True)
 
 
-def test_what_is_open_and_mapped(tmp_path: Path) -> None:
+def test_open_and_mapped_files(tmp_path: Path) -> None:
     log = new_log(tmp_path)
     fill(log, 100)
     log = reopen(log, clean=True)

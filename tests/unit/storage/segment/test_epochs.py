@@ -22,7 +22,7 @@ def cache(tmp_path: Any) -> LeaderEpochCache:
     return cache
 
 
-def test_look_ups(cache: LeaderEpochCache) -> None:
+def test_epoch_lookups(cache: LeaderEpochCache) -> None:
     assert [cache.epoch_at(offset) for offset in (0, 9, 10, 19, 20, 999)] == [1, 1, 4, 4, 5, 5]
     assert cache.span(9) == (1, 10) and cache.span(25) == (5, NO_END)
     assert [cache.run_start(offset) for offset in (5, 10, 30)] == [0, 10, 20]
@@ -32,7 +32,7 @@ def test_look_ups(cache: LeaderEpochCache) -> None:
     assert cache.latest == 5
 
 
-def test_it_is_durable(cache: LeaderEpochCache, tmp_path: Any) -> None:
+def test_epochs_are_durable(cache: LeaderEpochCache, tmp_path: Any) -> None:
     assert LeaderEpochCache.load(OsFileSystem(), str(tmp_path)).entries == ENTRIES
 
 
@@ -45,7 +45,7 @@ def test_begin_refuses_older_and_replaces_empty_epochs(cache: LeaderEpochCache) 
     assert cache.entries == (*ENTRIES[:2], EpochEntry(7, 20))
 
 
-def test_cuts(cache: LeaderEpochCache) -> None:
+def test_truncation(cache: LeaderEpochCache) -> None:
     assert not cache.cut_end(21)
     assert cache.cut_end(20) and cache.entries == ENTRIES[:2]
     assert not cache.cut_start(10)  # the epoch of record 9 stays known (L10)
@@ -63,7 +63,7 @@ def test_damage_is_found(cache: LeaderEpochCache, tmp_path: Any, at: int) -> Non
         LeaderEpochCache.load(OsFileSystem(), str(tmp_path))
 
 
-def test_after_a_failed_write_the_epoch_is_in_doubt(cache: LeaderEpochCache, monkeypatch: MonkeyPatch) -> None:
+def test_after_a_failed_write_the_epoch_is_unverified(cache: LeaderEpochCache, monkeypatch: MonkeyPatch) -> None:
     def full(file: OsFile) -> None:
         raise OSError(28, "full")
 

@@ -30,7 +30,7 @@ def pack(kind: IndexKind, entries: list[tuple[int, int]]) -> bytes:
 
 @settings(max_examples=60, deadline=None)
 @given(kinds, rows)
-def test_a_sealed_file_comes_back(kind: IndexKind, entries: list[tuple[int, int]]) -> None:
+def test_a_sealed_file_round_trips(kind: IndexKind, entries: list[tuple[int, int]]) -> None:
     data = encode_sealed(kind, pack(kind, entries), FOOTER)
     found = decode_sealed(kind, data)
     assert found is not None
@@ -77,7 +77,7 @@ def test_a_torn_journal_gives_whole_blocks(
 
 @settings(max_examples=100, deadline=None)
 @given(kinds, st.binary(max_size=400))
-def test_garbage_is_nothing(kind: IndexKind, garbage: bytes) -> None:
+def test_garbage_gives_no_entries(kind: IndexKind, garbage: bytes) -> None:
     assert decode_sealed(kind, garbage) is None
     assert decode_journal(kind, garbage, journal_seed(kind, 0, "x")).entries == b""
 

@@ -26,7 +26,7 @@ def chosen(settings: TopicConfig, partition: int = 0, **at: int) -> bool:
     return index_choice(settings, partition)[1](START._replace(**at))
 
 
-def test_names() -> None:
+def test_strategy_names() -> None:
     built_in = {"per-batch", "sparse-bytes", "sparse-records", "sparse-time"}
     assert built_in <= set(INDEX_STRATEGIES.names())
     with pytest.raises(InvalidConfig, match="did you mean 'per-batch'"):

@@ -50,7 +50,7 @@ def test_segments_go_when_their_newest_record_is_too_old() -> None:
     assert chosen(segments, retention_ms=0) == 3  # the active one never goes
 
 
-def test_a_younger_segment_keeps_the_older_ones_behind_it() -> None:
+def test_a_younger_segment_protects_later_segments() -> None:
     assert chosen(log_of(500, 10, 500, 0), retention_ms=100) == 1
     assert chosen(log_of(10, 500, 500, 0), retention_ms=100) == 0
 
@@ -108,7 +108,7 @@ def test_the_choice_is_carried_out_in_steps() -> None:
     assert segments_to_delete(log, NOW) == (0, 0, False)
 
 
-def test_a_greedy_plug_in_gets_only_what_may_go(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_greedy_plug_in_deletes_only_eligible_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     class Everything:
         def choose(self, segments: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int) -> int:
             return 10**6

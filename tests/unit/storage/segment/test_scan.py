@@ -102,7 +102,7 @@ def test_select_bounds() -> None:
     assert pick(50, 10**9, 106) == (STARTS[3], STARTS[3], 7, 7, 0)  # the limit stands inside the batch
 
 
-def test_select_says_what_it_needs() -> None:
+def test_select_reports_the_bytes_it_needs() -> None:
     short = GOOD[: STARTS[2] + 100]
     assert pick(0, 10**9, 1000, short) == (0, STARTS[2], 0, 6, 0)
     assert pick(6, 10**9, 1000, short) == (STARTS[2], STARTS[2], 6, 6, STARTS[3] - STARTS[2])

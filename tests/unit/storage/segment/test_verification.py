@@ -36,7 +36,7 @@ def ignore(_: int) -> None:
     """No pace."""
 
 
-def test_what_is_whole(log: Log) -> None:
+def test_an_intact_segment(log: Log) -> None:
     for info in log.segments[:-1]:
         read: list[int] = []
         assert log.verify_sealed(info.base_offset, read.append)
@@ -54,7 +54,7 @@ def test_a_flipped_bit_anywhere(fs: SimFileSystem, log: Log, at: int) -> None:
     assert log.verify_sealed(0, ignore)
 
 
-def test_a_file_that_is_gone_or_lacks_its_end(fs: SimFileSystem, log: Log) -> None:
+def test_a_missing_or_truncated_file(fs: SimFileSystem, log: Log) -> None:
     first, second = log.segments[:2]
     log._segments.all[0].retire()  # closes it: an open file can still be read
     log._segments.all[0].retired = False
@@ -92,7 +92,9 @@ CHANGES: dict[str, Callable[[Log], object]] = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_change_before_its_file_is_open_is_no_damage(log: Log, monkeypatch: pytest.MonkeyPatch, change: str) -> None:
+def test_a_change_before_its_file_is_open_is_not_corruption(
+    log: Log, monkeypatch: pytest.MonkeyPatch, change: str
+) -> None:
     real = log_module.verify
 
     def late(*args: object) -> None:
@@ -104,7 +106,7 @@ def test_a_change_before_its_file_is_open_is_no_damage(log: Log, monkeypatch: py
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_change_while_it_is_read_is_no_damage(fs: SimFileSystem, change: str) -> None:
+def test_a_change_while_it_is_read_is_not_corruption(fs: SimFileSystem, change: str) -> None:
     config = msgspec.structs.replace(CONFIG, segment_bytes=4 * MIB)
     log = Log.create(fs, "/data/big", IDENTITY, config, ManualClock(NOW))
     for _ in range(60):

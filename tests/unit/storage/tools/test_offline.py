@@ -75,7 +75,7 @@ def test_verify_names_what_is_damaged(log: Log) -> None:
         list(iter_batches(FS, find_segments(FS, path)[0]))
 
 
-def test_verify_tells_a_torn_tail_from_damage(log: Log) -> None:
+def test_verify_distinguishes_a_torn_tail_from_damage(log: Log) -> None:
     os.truncate(f"{log.directory}/{log.segments[-1].base_offset:020d}.log", log.segments[-1].size - 3)
     assert kinds(log) == ["tail"]
     points = {log.identity.partition_id: log.recovery_point}

@@ -160,14 +160,14 @@ async def turns(count: int = 30) -> None:
 # -- produce ----------------------------------------------------------------------------------------------
 
 
-async def test_what_is_led_here_is_answered_in_the_call(cluster: Cluster) -> None:
+async def test_local_partitions_are_served_synchronously(cluster: Cluster) -> None:
     message = m.ProduceRequest([m.ProducePartition(TOPIC, 0, len(batch()))])
     request = Request(apis.PRODUCE, 1, 7, message, memoryview(bytearray(batch())), Peer())
     assert isinstance(cluster.pipelines[1](request), Reply)
     assert cluster.calls[1].made == []
 
 
-async def test_who_leads_judges_who_asked_and_not_who_passed_it_on(cluster: Cluster) -> None:
+async def test_the_leader_authorizes_the_original_principal(cluster: Cluster) -> None:
     """Access control: the first broker refuses; one that would not is not believed."""
     rule = Acl("User:ann", Operation.WRITE, ResourceKind.TOPIC, "orders")
     cluster.security = SecurityView(enabled=True, acls=(rule,), index=1)
@@ -203,20 +203,20 @@ async def test_a_request_is_forwarded_once_with_its_principal(cluster: Cluster) 
     assert [(r.peer.principal, r.peer.forward) for r in seen] == [("ann", False)]
 
 
-async def test_a_mixed_request_is_cut_and_its_answer_has_its_order(cluster: Cluster) -> None:
+async def test_a_mixed_request_is_split_and_the_response_keeps_its_order(cluster: Cluster) -> None:
     reply = await cluster.produce(2, 0, 1, 3)
     assert [(r.partition, r.error) for r in reply.message.partitions] == [(2, 0), (0, 0), (1, 0), (3, NotLeader.code)]
     for n in (0, 1, 2):
         assert cluster.partitions[n].produced == [(batch(b"p%d" % n), -1)]
 
 
-async def test_what_nobody_leads_says_why(cluster: Cluster) -> None:
+async def test_a_leaderless_partition_reports_the_reason(cluster: Cluster) -> None:
     (result,) = (await cluster.produce(3)).message.partitions
     assert result.error == NotLeader.code and "no replica is known to hold every acknowledged record" in result.message
     assert cluster.calls[1].made == []
 
 
-async def test_a_smart_client_is_told_where_the_leader_is(cluster: Cluster) -> None:
+async def test_a_smart_client_gets_a_leader_hint(cluster: Cluster) -> None:
     message = m.ProduceRequest([m.ProducePartition(TOPIC, 1, len(batch()))])
     reply = await cluster.ask(apis.PRODUCE, message, batch(), peer=Peer(forward=False))
     (result,) = reply.message.partitions
@@ -247,7 +247,7 @@ async def test_requests_keep_their_order(cluster: Cluster) -> None:
     assert [data for data, _ in cluster.partitions[1].produced] == [batch(value) for value in values]
 
 
-async def test_without_acknowledgement_there_is_no_answer(cluster: Cluster) -> None:
+async def test_without_acknowledgement_there_is_no_response(cluster: Cluster) -> None:
     assert await cluster.produce(0, 1, 2, acks=0) is None
     assert await cluster.produce(1, acks=0) is None
     assert [len(cluster.partitions[n].produced) for n in (0, 1, 2)] == [1, 2, 1]
@@ -255,7 +255,7 @@ async def test_without_acknowledgement_there_is_no_answer(cluster: Cluster) -> N
     assert await cluster.produce(1, acks=0) is None
 
 
-async def test_a_smart_client_hears_of_the_wrong_leader_without_asking_for_answers(cluster: Cluster) -> None:
+async def test_a_smart_client_learns_of_the_wrong_leader_with_acks_0(cluster: Cluster) -> None:
     """acks=0: else it would go on until its metadata is old."""
     message = m.ProduceRequest([m.ProducePartition(TOPIC, 1, len(batch()))], 0)
     with pytest.raises(NotLeader) as caught:
@@ -272,7 +272,7 @@ async def test_a_smart_client_hears_of_the_wrong_leader_without_asking_for_answe
         (BrokerBusy("full"), BrokerBusy, None),
     ],
 )
-async def test_a_leader_that_does_not_answer(
+async def test_an_unresponsive_leader(
     cluster: Cluster, error: FlyqError, told: type[FlyqError], outcome: str | None
 ) -> None:
     cluster.calls[1].errors[2] = error
@@ -282,14 +282,14 @@ async def test_a_leader_that_does_not_answer(
     assert "broker 2" in there.message or told is BrokerBusy
 
 
-async def test_sizes_that_disagree_go_nowhere(cluster: Cluster) -> None:
+async def test_inconsistent_sizes_are_not_forwarded(cluster: Cluster) -> None:
     message = m.ProduceRequest([m.ProducePartition(TOPIC, 1, 3), m.ProducePartition(TOPIC, 0, 3)])
     with pytest.raises(InvalidRequest):
         await cluster.ask(apis.PRODUCE, message, b"1234567")
     assert cluster.calls[1].made == []
 
 
-async def test_too_many_who_wait_are_told_to_come_back(cluster: Cluster) -> None:
+async def test_too_many_waiters_get_a_retriable_error(cluster: Cluster) -> None:
     forwarding = cluster.pipelines[1].forwarding
     assert isinstance(forwarding, Forwarding)
     forwarding._in_flight = MOST_FORWARDS
@@ -301,7 +301,7 @@ async def test_too_many_who_wait_are_told_to_come_back(cluster: Cluster) -> None
     assert forwarding._in_flight == 0
 
 
-async def test_the_receiving_side_is_bounded_and_gives_its_room_back(cluster: Cluster) -> None:
+async def test_the_receiving_side_is_bounded_and_releases_its_memory(cluster: Cluster) -> None:
     there = cluster.pipelines[2].forwarding
     assert there is not None
     there._received = RECEIVED_BYTES
@@ -312,13 +312,13 @@ async def test_the_receiving_side_is_bounded_and_gives_its_room_back(cluster: Cl
     assert there._received == 0
 
 
-async def test_nobody_without_a_name_is_forwarded(cluster: Cluster) -> None:
+async def test_a_request_without_a_principal_is_not_forwarded(cluster: Cluster) -> None:
     with pytest.raises(NotAuthorized):
         await cluster.ask(apis.PRODUCE, m.ProduceRequest([m.ProducePartition(TOPIC, 1, 0)]), peer=Peer(principal=""))
     assert cluster.calls[1].made == []
 
 
-async def test_what_is_not_about_partitions_is_not_forwarded(cluster: Cluster) -> None:
+async def test_only_partition_requests_are_forwarded(cluster: Cluster) -> None:
     message = m.DeleteTopicsRequest(["orders"])
     request = Request(apis.DELETE_TOPICS, 1, 1, message, memoryview(b""), Peer())
     with pytest.raises(InvalidRequest, match="delete_topics"):
@@ -362,7 +362,7 @@ async def test_a_long_poll_ends_with_the_first_records_anywhere(cluster: Cluster
     assert all(not pipeline.forwarding._waiting for pipeline in cluster.pipelines.values())  # type: ignore[union-attr]
 
 
-async def test_who_waits_holds_no_records(cluster: Cluster) -> None:
+async def test_a_waiting_fetch_holds_no_records(cluster: Cluster) -> None:
     """Less than min_bytes: it is looked at, and brought when the time is over."""
     cluster.partitions[1].append(b"abc")
     reply = await cluster.fetch(1, max_wait_ms=60, min_bytes=1000)
@@ -375,7 +375,7 @@ async def test_a_fetch_without_waiting_is_one_call(cluster: Cluster) -> None:
     assert [(r.size, r.error) for r in reply.message.partitions] == [(0, 0)] and len(cluster.calls[1].made) == 1
 
 
-async def test_an_error_is_told_at_once(cluster: Cluster) -> None:
+async def test_an_error_is_reported_at_once(cluster: Cluster) -> None:
     cluster.calls[1].errors[3] = BrokerUnreachable("no link")
     cluster.partitions[1].append(b"abc")
     reply = await asyncio.wait_for(cluster.fetch(0, 1, 2, max_wait_ms=60_000), 5)
@@ -396,14 +396,14 @@ async def test_reads_of_one_leader_take_turns(cluster: Cluster) -> None:
     assert calls.most == READS_PER_LEADER
 
 
-async def test_nothing_is_brought_while_answers_pile_up(cluster: Cluster) -> None:
+async def test_nothing_is_fetched_while_responses_pile_up(cluster: Cluster) -> None:
     cluster.partitions[1].append(b"abc")
     cluster.pipelines[1].forwarding._fetches.allowance = lambda: 64 * 1024  # type: ignore[union-attr]
     (result,) = (await cluster.fetch(1)).message.partitions
     assert result.error == BrokerBusy.code and cluster.calls[1].made == []
 
 
-async def test_a_broker_that_stops_lets_nobody_wait(cluster: Cluster) -> None:
+async def test_stopping_ends_all_waits(cluster: Cluster) -> None:
     task = cluster.fetch(0, 1, max_wait_ms=60_000)
     await turns()
     cluster.pipelines[1].stop()
@@ -419,7 +419,7 @@ async def test_a_leader_without_lease_says_so(cluster: Cluster) -> None:
     assert [r.lease for r in reply.message.partitions] == [False]
 
 
-async def test_damage_that_the_cluster_mends_is_one_that_passes(cluster: Cluster) -> None:
+async def test_repairable_corruption_is_a_retriable_error(cluster: Cluster) -> None:
     """S5: another replica will lead; the client goes on trying."""
     cluster.partitions[1].append(b"a")
 
@@ -475,7 +475,7 @@ async def test_logs_are_described_by_their_leaders(cluster: Cluster, fake_partit
     assert [r.log_end_offset for r in alone.message.partitions] == [5] * 4
 
 
-async def test_a_broker_is_asked_for_another(cluster: Cluster) -> None:
+async def test_a_request_for_another_broker_is_forwarded(cluster: Cluster) -> None:
     def ask(broker: int | None, api: apis.Api = apis.DESCRIBE_PARTITIONS) -> Any:
         message = c.DescribePartitionsRequest(led_only=True)
         request = Request(api, 1, 7, message, memoryview(b""), Peer("r", "dialed", 1, "ann"), broker=broker)

@@ -25,7 +25,7 @@ OFFSETS = st.lists(
 
 @settings(deadline=None)
 @given(OFFSETS)
-def test_what_is_written_is_read(offsets: list[FileOffset]) -> None:
+def test_round_trip(offsets: list[FileOffset]) -> None:
     assert parse_offsets(csv_text(offsets).encode()) == offsets
     read = parse_offsets(msgspec.json.encode(json_document(offsets)))
     assert sorted(read) == sorted(offsets)
@@ -67,7 +67,7 @@ def test_one_group_is_a_document() -> None:
         (b"{" * 100_000, "JSON"),
     ],
 )
-def test_what_is_wrong_is_told(data: bytes, told: str) -> None:
+def test_invalid_files_are_reported(data: bytes, told: str) -> None:
     with pytest.raises(UsageError, match=told):
         parse_offsets(data)
 

@@ -27,7 +27,7 @@ TP = TopicPartition("orders", 0)
         (ResetTarget(ResetKind.TIME, 1000), Bounds(3, 10, None), 5, 10, 10),
     ],
 )
-def test_goals(goal: ResetTarget, bounds: Bounds, before: int | None, after: int, asked: int) -> None:
+def test_target_offsets(goal: ResetTarget, bounds: Bounds, before: int | None, after: int, asked: int) -> None:
     current = {} if before is None else {TP: CurrentOffset(before, 77)}
     [move] = plan(goal, {TP: bounds}, current)
     assert (move.tp, move.before, move.after, move.requested) == (TP, before, after, asked)
@@ -35,12 +35,12 @@ def test_goals(goal: ResetTarget, bounds: Bounds, before: int | None, after: int
     assert move.lag == bounds.end - after
 
 
-def test_a_file_says_where() -> None:
+def test_a_file_gives_the_target_offsets() -> None:
     [move] = plan(ResetTarget(ResetKind.FILE), {TP: Bounds(0, 10)}, {}, {TP: (4, b"note")})
     assert (move.after, move.metadata, move.entry) == (4, b"note", 0)
 
 
-def test_a_shift_needs_something_to_shift() -> None:
+def test_a_shift_needs_a_committed_offset() -> None:
     other = TopicPartition("orders", 1)
     bounds = {TP: Bounds(0, 10), other: Bounds(0, 10)}
     assert [move.tp for move in plan(ResetTarget(ResetKind.SHIFT, 1), bounds, {other: CurrentOffset(1, 5)})] == [other]

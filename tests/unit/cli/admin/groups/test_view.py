@@ -35,7 +35,7 @@ def test_lag_and_owners() -> None:
     assert member["assigned"] == [{"topic": "#9", "partition": 0}, {"topic": "orders", "partition": 1}]
 
 
-def test_a_partition_that_cannot_be_asked_is_said_to_be_so() -> None:
+def test_an_unreachable_partition_is_shown_as_such() -> None:
     found = {(b"g\n", TopicPartition("orders", 0)): BrokerUnreachable("broker 3 is gone")}
     document = group_document(info(), NAMES, found, 0)
     assert (document["lag_records"], document["lag_seconds"]) == (None, None)
@@ -59,7 +59,7 @@ def test_lag_in_seconds(standing: OffsetLag | None, seconds: float | None) -> No
     assert lag_seconds(standing, 1_000) == seconds
 
 
-def test_a_position_is_asked_for_once() -> None:
+def test_a_position_is_requested_once() -> None:
     a, b = TopicPartition("a", 0), TopicPartition("b", 0)
     assert split_lag_requests([{a: 5, b: -1}, {a: 5}, {a: 7, b: 0}]) == [{a: 5, b: 0}, {a: 7}]
     assert split_lag_requests([]) == []

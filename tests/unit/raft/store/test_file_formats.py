@@ -26,7 +26,7 @@ def test_round_trips() -> None:
 @pytest.mark.parametrize(
     ("data", "decode"), [(encode_snapshot(SNAPSHOT), decode_snapshot), (encode_marker(MARKER), decode_marker)]
 )
-def test_every_flip_cut_and_extra_byte_is_refused(data: bytes, decode: Callable[[bytes, str], object]) -> None:
+def test_every_flip_truncation_and_extra_byte_is_refused(data: bytes, decode: Callable[[bytes, str], object]) -> None:
     for at in range(len(data)):
         for bit in range(8):
             bad = bytearray(data)
@@ -74,7 +74,7 @@ def test_a_hint_without_room_is_left_out_and_the_old_ones_stay(opened: bool) -> 
 
 
 @pytest.mark.parametrize("kind", ["append", "sync", "rename"])
-def test_a_disk_that_fails_under_a_hint_is_told(kind: str) -> None:
+def test_a_disk_that_fails_under_a_hint_is_reported(kind: str) -> None:
     """RF2: the medium is bad, whatever the file."""
     fs = SimFileSystem(1)
     hints = Hints(fs, "/hints", "c")

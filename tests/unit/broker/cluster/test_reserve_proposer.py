@@ -48,28 +48,28 @@ GROWS: list[Any] = [CreateTopic("t", 1, 1, {}, 0)]
 
 
 @pytest.mark.parametrize("command", GOES_ON, ids=lambda command: type(command).__name__)
-async def test_what_lets_the_cluster_go_on_has_the_ballast_s_room(command: Any) -> None:
+async def test_essential_commands_may_use_the_disk_reserve(command: Any) -> None:
     node = FullDisk()
     assert (await proposer(node)(encode_command(command))).index == 7
     assert (node.asked, node.freed) == (2, 1)
 
 
 @pytest.mark.parametrize("command", [*map(encode_command, GROWS), b"no command"])
-async def test_what_only_grows_has_not(command: bytes) -> None:
+async def test_other_commands_may_not_use_the_disk_reserve(command: bytes) -> None:
     node = FullDisk()
     with pytest.raises(StorageFull):
         await proposer(node)(command)
     assert (node.asked, node.freed) == (1, 0)
 
 
-async def test_without_a_ballast_the_disk_is_full() -> None:
+async def test_without_a_disk_reserve_the_disk_is_full() -> None:
     node = FullDisk(ballast=False)
     with pytest.raises(StorageFull):
         await proposer(node)(encode_command(FenceBroker(1, 5)))
     assert (node.asked, node.freed) == (2, 1)
 
 
-async def test_a_disk_with_room_keeps_its_ballast() -> None:
+async def test_a_disk_with_room_keeps_its_disk_reserve() -> None:
     node = FullDisk()
     node.room = True
     await proposer(node)(encode_command(FenceBroker(1, 5)))

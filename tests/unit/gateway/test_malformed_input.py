@@ -58,7 +58,7 @@ async def test_mutated_conversations(door: Any, seed: int) -> None:
     assert (await door.get("/livez"))[0] == 200
 
 
-async def test_the_upgrade_may_be_cut_anywhere(door: Any) -> None:
+async def test_the_upgrade_may_be_split_anywhere(door: Any) -> None:
     data = UPGRADE + HELLO
     for cut in range(1, len(data), 3):
         reader, writer = await door.connect()

@@ -97,7 +97,7 @@ def test_a_crash_between_the_two_index_files_loses_no_time(fs: SimFileSystem) ->
 
 @pytest.mark.parametrize("bit", range(8))
 @pytest.mark.parametrize("byte", range(23, 27))
-def test_a_lying_offset_delta_is_damage_not_silence(fs: SimFileSystem, byte: int, bit: int) -> None:
+def test_a_false_offset_delta_is_reported_as_corruption(fs: SimFileSystem, byte: int, bit: int) -> None:
     """A batch that claimed to reach beyond the log's end was never served, and the reader got nothing for ever."""
     log = new_log(fs)
     append(log, NOW, NOW, NOW)
@@ -128,7 +128,7 @@ def test_a_high_watermark_beyond_a_lost_tail_does_not_come_back(fs: SimFileSyste
     assert (log.log_end_offset, log.high_watermark) == (4, 1)
 
 
-def test_names_that_only_the_page_cache_had_are_made_durable_before_they_are_built_upon(fs: SimFileSystem) -> None:
+def test_unsynced_names_are_made_durable_before_use(fs: SimFileSystem) -> None:
     """A kill between making a segment and syncing the folder, then a power cut after more was flushed."""
     for step in range(1, 20):
         for seed in range(5):

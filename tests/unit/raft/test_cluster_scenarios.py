@@ -69,7 +69,7 @@ def test_a_cluster_elects_once_and_commits() -> None:
     c.heal()
 
 
-def test_a_new_cluster_waits_for_no_leader_of_before_and_a_restarted_one_does() -> None:
+def test_only_a_restarted_cluster_waits_for_a_previous_leader() -> None:
     """RF8: a lease that a node helped to give may still run; in term 0 there was none."""
     c = Cluster(7, world=quiet(3))
     c.run_for(700)
@@ -95,7 +95,7 @@ def test_the_leader_is_killed_and_another_one_leads_soon() -> None:
     c.heal()
 
 
-def test_the_power_of_all_fails_and_nothing_is_lost() -> None:
+def test_a_cluster_wide_power_failure_loses_nothing() -> None:
     c = cluster()
     for _ in range(5):
         count = acknowledged(c)
@@ -106,7 +106,7 @@ def test_the_power_of_all_fails_and_nothing_is_lost() -> None:
     c.heal()
 
 
-def test_a_node_that_was_cut_off_for_30_seconds_comes_back_without_an_election() -> None:
+def test_a_node_isolated_for_30_seconds_returns_without_an_election() -> None:
     c = cluster()
     before, first = term(c), leading(c)
     away = followers(c)[0]
@@ -119,7 +119,7 @@ def test_a_node_that_was_cut_off_for_30_seconds_comes_back_without_an_election()
     c.heal()
 
 
-def test_a_follower_that_does_not_hear_the_leader_but_is_heard_disturbs_nobody() -> None:
+def test_a_follower_that_can_send_but_not_receive_causes_no_election() -> None:
     c = cluster()
     before, first = term(c), leading(c)
     deaf = followers(c)[0]
@@ -129,7 +129,7 @@ def test_a_follower_that_does_not_hear_the_leader_but_is_heard_disturbs_nobody()
     c.heal()
 
 
-def test_a_leader_that_nobody_hears_gives_up() -> None:
+def test_a_leader_that_cannot_send_steps_down() -> None:
     c = cluster()
     first = leading(c)
     for other in followers(c):
@@ -155,7 +155,7 @@ def test_slow_disks_still_elect(fsync_ms: int) -> None:
     c.heal()
 
 
-def test_a_leader_whose_disk_stands_still_makes_room_for_another() -> None:
+def test_a_leader_with_a_stalled_disk_is_replaced() -> None:
     """RF1c."""
     c = cluster()
     first = leading(c)
@@ -192,7 +192,7 @@ def test_a_clean_handover_takes_no_election_timeout() -> None:
     c.heal()
 
 
-def test_a_failing_disk_ends_a_node_and_no_promise_leaves() -> None:
+def test_a_failing_disk_stops_a_node_before_it_acknowledges() -> None:
     c = cluster()
     for kind in ("append", "sync"):
         node = followers(c)[0]
@@ -254,12 +254,12 @@ def late_reply() -> Cluster:
     return c
 
 
-def test_an_answer_of_an_older_term_changes_nothing() -> None:
+def test_a_response_of_an_older_term_changes_nothing() -> None:
     """RF6."""
     late_reply().heal()
 
 
-def test_an_answer_of_an_older_term_would_count_what_is_not_there() -> None:
+def test_accepting_an_older_terms_response_would_count_missing_entries() -> None:
     """The same with the rule switched off."""
     with pytest.raises(AssertionError, match="its disk has it not"), OLD_REPLIES_COUNT.applied():
         late_reply()
@@ -296,7 +296,7 @@ def test_a_wiped_node_does_not_help_an_old_leader_to_forget() -> None:
     c.heal()
 
 
-def test_a_wiped_node_that_asked_only_some_would_have_helped() -> None:
+def test_a_wiped_node_that_polls_only_some_peers_would_be_unsafe() -> None:
     """The same with the rule switched off: what the two others committed is replaced."""
     with pytest.raises(AssertionError), REJOIN_ASKS_ONE_PEER.applied():
         forgotten_majority()

@@ -71,7 +71,7 @@ def test_backoff_is_repeatable() -> None:
     assert [one.delay(i) for i in range(9)] == [two.delay(i) for i in range(9)]
 
 
-def test_events_are_counted_told_and_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_events_are_counted_reported_and_logged(caplog: pytest.LogCaptureFixture) -> None:
     seen: list[StateEvent] = []
     notifier = Notifier(seen.append)
     with caplog.at_level(logging.DEBUG, "flyq.client"):
@@ -85,7 +85,7 @@ def test_events_are_counted_told_and_logged(caplog: pytest.LogCaptureFixture) ->
     assert [r.levelname for r in caplog.records] == ["DEBUG", "WARNING"]
 
 
-def test_a_hook_that_raises_harms_nobody(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_hook_that_raises_is_harmless(caplog: pytest.LogCaptureFixture) -> None:
     def hook(event: StateEvent) -> None:
         raise ZeroDivisionError
 
@@ -113,7 +113,7 @@ def test_a_hook_that_raises_harms_nobody(caplog: pytest.LogCaptureFixture) -> No
         (ConsumerSettings, {"fetch_max_bytes": 1 << 40}),
     ],
 )
-def test_settings_that_make_no_sense(kind: Any, values: dict[str, Any]) -> None:
+def test_invalid_settings(kind: Any, values: dict[str, Any]) -> None:
     with pytest.raises(UsageError) as caught:
         kind(**values)
     assert next(iter(values)) in caught.value.message
@@ -148,7 +148,7 @@ def test_producers_are_idempotent_with_all_acknowledgements(acks: Any, asked: bo
     [{"acks": 1, "enable_idempotence": True}, {"acks": 0, "enable_idempotence": True}, {"enable_idempotence": "no"},
      {"delivery_timeout_ms": 8_640_001}],
 )  # fmt: skip
-def test_what_an_idempotent_producer_cannot_have(wrong: dict[str, Any]) -> None:
+def test_settings_that_conflict_with_idempotence(wrong: dict[str, Any]) -> None:
     """P4: a delivery timeout of more than a tenth of what brokers remember."""
     with pytest.raises(UsageError):
         ProducerSettings(**wrong)
