@@ -80,7 +80,9 @@ class BindingIndex:
 
     def __init__(self, bindings: Sequence[AclBinding]) -> None:
         self._rows = [astuple(binding) for binding in bindings]
-        self._prefix_lengths = {len(one.resource_name) for one in bindings if one.resource_pattern_type == _PREFIXED}
+        self._prefix_lengths = {
+            len(candidate.resource_name) for candidate in bindings if candidate.resource_pattern_type == _PREFIXED
+        }
         self._tables: dict[tuple[bool, ...], dict[tuple[object, ...], list[int]]] = {}
 
     def find(self, wanted: AclFilter) -> list[int]:
@@ -94,13 +96,13 @@ class BindingIndex:
             for code in (wanted.resource_type_filter, wanted.operation, wanted.permission_type)
         )
         rest = wanted.principal_filter, wanted.host_filter, operation, permission
-        return sorted(at for pattern in patterns for at in self._lookup((kind, *pattern, *rest)))
+        return sorted(index for pattern in patterns for index in self._lookup((kind, *pattern, *rest)))
 
     def _lookup(self, fields: tuple[object, ...]) -> Sequence[int]:
         """`fields` are in the order of `AclBinding`; None matches any value."""
         specified = tuple(field is not None for field in fields)
         if specified not in self._tables:
             table = self._tables[specified] = {}
-            for at, row in enumerate(self._rows):
-                table.setdefault(tuple(compress(row, specified)), []).append(at)
+            for index, row in enumerate(self._rows):
+                table.setdefault(tuple(compress(row, specified)), []).append(index)
         return self._tables[specified].get(tuple(compress(fields, specified)), ())

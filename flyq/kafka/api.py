@@ -93,10 +93,10 @@ def api(
     """
 
     def serve(call: Call, reader: Reader) -> Result:
-        result = handler(call, decode(request, call.version, call.flexible, reader.data[reader.at :]))
-        return later(call, result) if inspect.isawaitable(result) else _encode(call, result, throttled)
+        result = handler(call, decode(request, call.version, call.flexible, reader.data[reader.position :]))
+        return encode_when_ready(call, result) if inspect.isawaitable(result) else _encode(call, result, throttled)
 
-    async def later(call: Call, result: Awaitable[R]) -> Body:
+    async def encode_when_ready(call: Call, result: Awaitable[R]) -> Body:
         if large:
             response = _with_throttle(call, await result, throttled)
             return [await asyncio.to_thread(encode, response, call.version, call.flexible)]

@@ -71,4 +71,4 @@ def _api_versions(call: Call, request: ApiVersionsRequest) -> ApiVersionsRespons
 API_VERSIONS = api(
     18, "ApiVersions", (0, 4), 3, ApiVersionsRequest, ApiVersionsResponse, _api_versions, throttled=False
 )
-APIS: dict[int, Api] = {one.key: one for family in ((API_VERSIONS,), *_FAMILIES) for one in family}
+APIS: dict[int, Api] = {declared.key: declared for family in ((API_VERSIONS,), *_FAMILIES) for declared in family}

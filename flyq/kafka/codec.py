@@ -83,8 +83,8 @@ def fields(kind: type[Message], version: int) -> tuple[Field, ...]:
         hint = hints[name]
         versions = next((note for note in get_args(hint) if isinstance(note, V)), V())
         if versions.first <= version <= versions.last:
-            bare = get_args(hint)[0] if get_origin(hint) is Annotated else hint
-            nullable = NoneType in get_args(bare) and version >= versions.nullable
+            base_type = get_args(hint)[0] if get_origin(hint) is Annotated else hint
+            nullable = NoneType in get_args(base_type) and version >= versions.nullable
             found.append(Field(name, _kind(hint), nullable, versions.tag))
     return tuple(found)
 

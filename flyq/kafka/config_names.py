@@ -50,8 +50,8 @@ _SOURCES = {"topic": 1, "dynamic": 2, "cluster": 3, "broker": 4, "default": 5, "
 _BOOLEAN, _STRING, _INT, _LONG, _DOUBLE, _LIST = 1, 2, 3, 5, 6, 7
 _TYPES = {"min.cleanable.dirty.ratio": _DOUBLE, SESSION_MS: _INT, HEARTBEAT_MS: _INT} | dict.fromkeys(LISTS, _LIST)
 _LONG_SUFFIXES = (*BROKER_CONFIG_KEYS, ".ms", ".messages", "retention.bytes", "unflushed.bytes")
-_NEVER = {"max.compaction.lag.ms": FOREVER, "flush.messages": MAX_FLUSH_MESSAGES}
-_KAFKA_DEFAULTS = {key: ConfigValue(known.default, "default") for key, known in KAFKA_ONLY_KEYS.items()}
+_UNLIMITED_VALUES = {"max.compaction.lag.ms": FOREVER, "flush.messages": MAX_FLUSH_MESSAGES}
+_KAFKA_DEFAULTS = {key: ConfigValue(kafka_key.default, "default") for key, kafka_key in KAFKA_ONLY_KEYS.items()}
 
 
 def config_entries(
@@ -61,8 +61,8 @@ def config_entries(
     entries = []
     for key, config in ({**_KAFKA_DEFAULTS, **configs} if resource_type == TOPIC else configs).items():
         name, source = KAFKA_NAMES[resource_type].get(key, key), _SOURCES[config.origin]
-        never = _NEVER.get(key, MAX_DURATION_MS if key.endswith(".ms") else LONG_MAX)
-        value = LONG_MAX if config.value == str(never) else config.value
+        unlimited = _UNLIMITED_VALUES.get(key, MAX_DURATION_MS if key.endswith(".ms") else LONG_MAX)
+        value = LONG_MAX if config.value == str(unlimited) else config.value
         entry = ConfigEntry(name, value, config_source=source, config_type=_type(key, value))
         if synonyms:
             entry.synonyms = [

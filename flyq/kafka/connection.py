@@ -91,7 +91,7 @@ class KafkaConnection(BaseServerConnection):
         self._counts = counts
         self._tasks = tasks
         self._exchanges: deque[_Exchange] = deque()
-        self._admitted = ""  # the principal whose connection quota was checked
+        self._admitted_principal = ""  # the principal whose connection quota was checked
         self._expired: Login | None = None
         self._in_sequence = True  # False once a response was skipped; later ones must then not be sent
 
@@ -207,7 +207,7 @@ class KafkaConnection(BaseServerConnection):
         reader = Reader(frame.payload, api.is_flexible(version))
         exchange.response_header, size = reader.unpack(_HEADER)
         client_id = reader.take(max(size, 0))
-        if not self._admitted:
+        if not self._admitted_principal:
             self.peer.client_id = str(client_id[:255], "utf-8", "replace")
             self._admit()
         if not api.versions[0] <= version <= api.versions[1]:
@@ -229,11 +229,11 @@ class KafkaConnection(BaseServerConnection):
         return api.serve(call, reader)
 
     def _admit(self) -> None:
-        self._admitted = self.peer.principal
+        self._admitted_principal = self.peer.principal
         self._registry.admit(self._assembler, self.peer)
 
     def _finish(self, exchange: _Exchange, result: Body | Exception) -> None:
-        if self._admitted != self.peer.principal:
+        if self._admitted_principal != self.peer.principal:
             try:
                 self._admit()
             except QuotaExceeded as error:

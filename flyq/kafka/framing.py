@@ -27,19 +27,19 @@ class KafkaAssembler(FrameAssembler):
     """Assembles Kafka requests. A frame's payload is the whole request except for its size prefix."""
 
     def _cut(self, frames: list[Frame], end: int) -> tuple[int, FrameHeader | None]:
-        at, shared = 0, self._shared
-        while end - at >= 8:
-            size, key, version = _START.unpack_from(shared, at)
+        position, shared = 0, self._shared
+        while end - position >= 8:
+            size, key, version = _START.unpack_from(shared, position)
             limit = self.max_payload if key == _PRODUCE else min(self.max_payload, MAX_REQUEST)
             if not 4 <= size <= limit:
-                raise _invalid_size(bytes(shared[at : at + 4]), size, limit)
+                raise _invalid_size(bytes(shared[position : position + 4]), size, limit)
             header = _Header(Kind.REQUEST, key, version, 0, 0, size, 0)
-            stop = at + 4 + size
+            stop = position + 4 + size
             if stop > end:
-                return at, header
-            frames.append(Frame(header, _EMPTY, memoryview(bytearray(shared[at + 4 : stop])), 4 + size))
-            at = stop
-        return at, None
+                return position, header
+            frames.append(Frame(header, _EMPTY, memoryview(bytearray(shared[position + 4 : stop])), 4 + size))
+            position = stop
+        return position, None
 
     def _frame(self, header: FrameHeader, view: memoryview) -> Frame:
         return Frame(header, _EMPTY, view[4:], len(view))

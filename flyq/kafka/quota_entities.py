@@ -78,9 +78,9 @@ def _limit(key: str, value: float) -> tuple[str, int]:
         )
     if key not in LIMITS:
         raise InvalidRequest(f"unknown quota key {key[:100]!r}; valid keys: {', '.join(LIMITS)}")
-    least = LEAST_QUOTAS[LIMITS[key]]
-    if not least <= value <= 2**63 or value != math.floor(value):
-        raise InvalidRequest(f"{key} must be a 64-bit integer of at least {least}, not {value:g}")
+    minimum = LEAST_QUOTAS[LIMITS[key]]
+    if not minimum <= value <= 2**63 or value != math.floor(value):
+        raise InvalidRequest(f"{key} must be a 64-bit integer of at least {minimum}, not {value:g}")
     return LIMITS[key], min(int(value), _MAX_RATE)  # Long.MAX_VALUE is the usual way to write "unlimited"
 
 

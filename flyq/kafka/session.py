@@ -167,9 +167,9 @@ class Call:
         """Return this broker and the other live brokers that have a Kafka listener."""
         nodes = {}
         for broker_id, state in sorted(self.broker.image.brokers.items()):
-            own, endpoint = broker_id == self.broker.broker_id, state.endpoints.get(ENDPOINT)
-            if endpoint is not None and (own or not state.fenced):
-                host = self.peer.host if own and self.broker.settings.advertise_local else endpoint.host
+            is_local, endpoint = broker_id == self.broker.broker_id, state.endpoints.get(ENDPOINT)
+            if endpoint is not None and (is_local or not state.fenced):
+                host = self.peer.host if is_local and self.broker.settings.advertise_local else endpoint.host
                 nodes[broker_id] = Node(host, endpoint.port, state.rack)
         return nodes
 

@@ -23,45 +23,45 @@ _SMALL = [bytes((value,)) for value in range(128)]
 class Reader:
     """A cursor over one message. Methods raise `MalformedFrame`, or `FrameTooLarge` beyond `MAX_ITEMS`."""
 
-    __slots__ = ("at", "data", "flexible", "items")
+    __slots__ = ("data", "flexible", "items", "position")
 
-    def __init__(self, data: memoryview, flexible: bool, at: int = 0) -> None:
+    def __init__(self, data: memoryview, flexible: bool, position: int = 0) -> None:
         self.data = data
         self.flexible = flexible
-        self.at = at
+        self.position = position
         self.items = 0
 
     def unpack(self, layout: struct.Struct) -> tuple[Any, ...]:
         try:
-            values = layout.unpack_from(self.data, self.at)
+            values = layout.unpack_from(self.data, self.position)
         except struct.error:
             raise MalformedFrame(_TRUNCATED) from None
-        self.at += layout.size
+        self.position += layout.size
         return values
 
     def take(self, size: int) -> memoryview:
         """Return the next `size` bytes without copying them."""
-        piece = self.data[self.at : self.at + size]
+        piece = self.data[self.position : self.position + size]
         if len(piece) != size:
             raise MalformedFrame(_TRUNCATED if size >= 0 else _NULL)
-        self.at += size
+        self.position += size
         return piece
 
     def varint(self) -> int:
-        data, at = self.data, self.at
+        data, position = self.data, self.position
         try:
-            byte = data[at]
+            byte = data[position]
             value, shift = byte & 127, 7
             while byte > 127:
                 if shift > 28:
                     raise MalformedFrame("a varint is longer than 5 bytes")
-                at += 1
-                byte = data[at]
+                position += 1
+                byte = data[position]
                 value |= (byte & 127) << shift
                 shift += 7
         except IndexError:
             raise MalformedFrame(_TRUNCATED) from None
-        self.at = at + 1
+        self.position = position + 1
         return value
 
     def length(self) -> int:

@@ -47,7 +47,9 @@ def _refuse_tag(*_: Any) -> NoReturn:
     raise MalformedCbor("CBOR tags are not allowed here")
 
 
-_REFUSE = dict.fromkeys(KNOWN_TAGS, _refuse_tag)  # a plain dict: other mappings make each decoder a third slower
+_REFUSING_DECODERS = dict.fromkeys(
+    KNOWN_TAGS, _refuse_tag
+)  # a plain dict: other mappings make each decoder a third slower
 
 _READ_SIZE = 64 * KIB
 """How much the decoder reads from the stream at once; it seeks back over the unused part. With cbor2's default of
@@ -76,7 +78,7 @@ def decode_next(stream: io.BytesIO, *, max_depth: int, immutable: bool = False) 
         stream,
         read_size=_READ_SIZE,
         tag_hook=_refuse_tag,
-        semantic_decoders=_REFUSE,
+        semantic_decoders=_REFUSING_DECODERS,
         max_depth=max_depth,
         allow_indefinite=False,
         allow_duplicate_keys=False,
@@ -90,15 +92,15 @@ def decode_next(stream: io.BytesIO, *, max_depth: int, immutable: bool = False) 
         raise MalformedCbor(f"not a strict CBOR item: {error}") from None
 
 
-def array_length(data: bytes | bytearray | memoryview, at: int) -> int | None:
-    """Return the declared length of the definite array at position `at`, or None if no such array starts there.
+def array_length(data: bytes | bytearray | memoryview, position: int) -> int | None:
+    """Return the declared length of the definite array at position `position`, or None if no such array starts there.
 
     This lets a caller reject a length before any entries are decoded.
     """
-    if at >= len(data) or data[at] >> 5 != 4:
+    if position >= len(data) or data[position] >> 5 != 4:
         return None
-    short = data[at] & 31
-    if short < 24:
-        return short
-    width = {24: 1, 25: 2, 26: 4, 27: 8}.get(short)
-    return None if width is None else int.from_bytes(data[at + 1 : at + 1 + width], "big")
+    additional_info = data[position] & 31
+    if additional_info < 24:
+        return additional_info
+    width = {24: 1, 25: 2, 26: 4, 27: 8}.get(additional_info)
+    return None if width is None else int.from_bytes(data[position + 1 : position + 1 + width], "big")

@@ -15,9 +15,9 @@ from flyq.model.limits import MAX_CONFIG_VALUE
 from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, MAX_FLUSH_MESSAGES, TOPIC_CONFIG_KEYS, canonical_config
 from flyq.model.units import parse_duration_ms, parse_size, parse_stored_size
 
-_LIMITS = ("retention.ms", "retention.bytes", "max.compaction.lag.ms")
+_OPTIONAL_LIMIT_KEYS = ("retention.ms", "retention.bytes", "max.compaction.lag.ms")
 _UNLIMITED = ("-1", "forever", "unlimited", "never", "infinite", LONG_MAX)
-_LISTS = ("cleanup.policy", "index.secondary", "index.strategy.partitions", "validators")
+_LIST_KEYS = ("cleanup.policy", "index.secondary", "index.strategy.partitions", "validators")
 _CASE_INSENSITIVE = ("cleanup.policy", "flush.policy", "validate.records", "compression.type")
 _TIMESTAMP_LIMITS = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
 _SPELLINGS = {
@@ -35,8 +35,8 @@ def normalize_config(configs: Mapping[str, str]) -> dict[str, str]:
     """
     rewritten = {}
     for key, text in configs.items():
-        if (known := KAFKA_ONLY_KEYS.get(key)) and not known.pattern:
-            raise InvalidConfig(f"there is no topic configuration {key!r}; {known.rule}")
+        if (kafka_key := KAFKA_ONLY_KEYS.get(key)) and not kafka_key.pattern:
+            raise InvalidConfig(f"there is no topic configuration {key!r}; {kafka_key.error_text}")
         try:
             rewritten[key] = rewrite_value(key, text)
         except ConfigError as error:
@@ -60,7 +60,7 @@ def rewrite_value(key: str, text: str) -> str:
     if key not in TOPIC_CONFIG_KEYS or len(text) > MAX_CONFIG_VALUE:
         return text
     text = text.strip()
-    if key in _LIMITS and text.lower() in _UNLIMITED:
+    if key in _OPTIONAL_LIMIT_KEYS and text.lower() in _UNLIMITED:
         return str(FOREVER)
     if key in _TIMESTAMP_LIMITS and text.lower() in _UNLIMITED:
         return LONG_MAX
@@ -72,7 +72,7 @@ def rewrite_value(key: str, text: str) -> str:
         return str(MAX_DURATION_MS)
     if key.endswith((".ms", ".bytes")):
         return str(_duration_ms(key, text) if key.endswith(".ms") else parse_size(text))
-    if key in _LISTS and text.startswith("[") and text.endswith("]"):
+    if key in _LIST_KEYS and text.startswith("[") and text.endswith("]"):
         text = ",".join(item.strip().strip("'\"") for item in text[1:-1].split(","))
     if key == "validators":
         return ",".join(map(_rewrite_validator, text.split(",")))
@@ -88,13 +88,13 @@ def _duration_ms(key: str, text: str) -> int:
     return parse_duration_ms(text, months_plausible=is_retention_period(key))
 
 
-def _rewrite_validator(rule: str) -> str:
+def _rewrite_validator(validator: str) -> str:
     """Rewrite the size in a `record-size:SIZE` validator to the syntax that `parse_stored_size` accepts."""
-    name, _, size = rule.strip().partition(":")
+    name, _, size = validator.strip().partition(":")
     if name == "record-size":
         try:
             parse_stored_size(size)
         except ConfigError:
             with contextlib.suppress(ConfigError):  # the broker reports an invalid size when it checks the validator
                 return f"{name}:{parse_size(size)}"
-    return rule
+    return validator

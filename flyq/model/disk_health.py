@@ -20,7 +20,7 @@ class DiskState(Protocol):
 
 def disk_reasons(state: DiskState, reported: Collection[str] = ()) -> list[tuple[str, str]]:
     """Return the code and text of each reason why a broker cannot write, except for codes already `reported`."""
-    found = [(reasons.DISK_FULL, "the disk is full, so the broker refuses records")] if state.disk_full else []
+    all_reasons = [(reasons.DISK_FULL, "the disk is full, so the broker refuses records")] if state.disk_full else []
     if state.disk_stalled:
-        found.append((reasons.DISK_STALLED, "the disk is hung or very slow"))
-    return [(code, text) for code, text in found if code not in reported]
+        all_reasons.append((reasons.DISK_STALLED, "the disk is hung or very slow"))
+    return [(code, text) for code, text in all_reasons if code not in reported]

@@ -48,17 +48,17 @@ def parse_index_field(text: str) -> IndexField:
 
 def index_fields(text: str) -> tuple[IndexField, ...]:
     """Parse a comma-separated list of fields. Raises `ConfigError`."""
-    found: list[IndexField] = []
+    fields: list[IndexField] = []
     for part in text.split(","):
         if not part.strip():
             continue
         field = parse_index_field(part)
-        if field in found:
+        if field in fields:
             raise ConfigError(f"names {field.text} twice")
-        found.append(field)
-    if len(found) > MAX_INDEX_FIELDS:
-        raise ConfigError(f"names {len(found)} fields; {MAX_INDEX_FIELDS} are allowed")
-    return tuple(found)
+        fields.append(field)
+    if len(fields) > MAX_INDEX_FIELDS:
+        raise ConfigError(f"names {len(fields)} fields; {MAX_INDEX_FIELDS} are allowed")
+    return tuple(fields)
 
 
 def canonical_index_fields(text: str) -> str:

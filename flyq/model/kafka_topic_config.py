@@ -17,36 +17,36 @@ LONG_MAX = str(2**63 - 1)
 """How Kafka writes "never"."""
 
 
-class KafkaKey(NamedTuple):
-    """A Kafka-only key. It accepts `default` and values that match `pattern`; `rule` is the error text for others."""
+class KafkaOnlyKey(NamedTuple):
+    """A Kafka-only key. It accepts `default` and values that match `pattern`, and refuses others with `error_text`."""
 
     default: str
-    rule: str
+    error_text: str
     pattern: str | None = None
 
 
 _NUMBER = ("must be a number", r"-?[0-9]{1,19}")
 _BOOLEAN = ("must be true or false", "true|false")
-_REPLICAS = KafkaKey("", "must be * or a list of PARTITION:BROKER", r"\*|[0-9:, ]+")
-_NO_TIERS = "FlyQ has no tiered storage"
+_REPLICAS = KafkaOnlyKey("", "must be * or a list of PARTITION:BROKER", r"\*|[0-9:, ]+")
+_NO_TIERED_STORAGE = "FlyQ has no tiered storage"
 
 KAFKA_ONLY_KEYS = {
-    "compression.gzip.level": KafkaKey("-1", *_NUMBER),
-    "compression.lz4.level": KafkaKey("9", *_NUMBER),
-    "compression.zstd.level": KafkaKey("3", *_NUMBER),
+    "compression.gzip.level": KafkaOnlyKey("-1", *_NUMBER),
+    "compression.lz4.level": KafkaOnlyKey("9", *_NUMBER),
+    "compression.zstd.level": KafkaOnlyKey("3", *_NUMBER),
     "follower.replication.throttled.replicas": _REPLICAS,
     "leader.replication.throttled.replicas": _REPLICAS,
-    "local.retention.bytes": KafkaKey("-2", _NO_TIERS),
-    "local.retention.ms": KafkaKey("-2", _NO_TIERS),
-    "message.downconversion.enable": KafkaKey("false", *_BOOLEAN),
-    "message.timestamp.difference.max.ms": KafkaKey(
+    "local.retention.bytes": KafkaOnlyKey("-2", _NO_TIERED_STORAGE),
+    "local.retention.ms": KafkaOnlyKey("-2", _NO_TIERED_STORAGE),
+    "message.downconversion.enable": KafkaOnlyKey("false", *_BOOLEAN),
+    "message.timestamp.difference.max.ms": KafkaOnlyKey(
         LONG_MAX, "use message.timestamp.before.max.ms and message.timestamp.after.max.ms"
     ),
-    "preallocate": KafkaKey("false", *_BOOLEAN),
-    "remote.storage.enable": KafkaKey("false", _NO_TIERS),
-    "segment.index.bytes": KafkaKey("10485760", *_NUMBER),
-    "segment.jitter.ms": KafkaKey("0", *_NUMBER),
-    "unclean.leader.election.enable": KafkaKey(
+    "preallocate": KafkaOnlyKey("false", *_BOOLEAN),
+    "remote.storage.enable": KafkaOnlyKey("false", _NO_TIERED_STORAGE),
+    "segment.index.bytes": KafkaOnlyKey("10485760", *_NUMBER),
+    "segment.jitter.ms": KafkaOnlyKey("0", *_NUMBER),
+    "unclean.leader.election.enable": KafkaOnlyKey(
         "false", "use flyq admin partitions recover to elect a replica that is not in sync"
     ),
 }
@@ -78,14 +78,14 @@ def is_storable(key: str, level: int, *, of_topic: bool = True) -> bool:
 
 def split_kafka_only(configs: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
     """Return FlyQ's own settings unchanged, and the Kafka-only ones in canonical form. Raises `InvalidConfig`."""
-    own, kafka = {}, {}
+    flyq_configs, kafka_configs = {}, {}
     for key, text in configs.items():
-        known = KAFKA_ONLY_KEYS.get(key)
-        if known is None:
-            own[key] = text
+        kafka_key = KAFKA_ONLY_KEYS.get(key)
+        if kafka_key is None:
+            flyq_configs[key] = text
             continue
-        value = kafka[key] = text.strip().lower() if known.default == "false" else text.strip()
-        if value != known.default and not (known.pattern and re.fullmatch(known.pattern, value)):
-            only = "" if known.pattern else f"only {known.default} is supported; "
-            raise InvalidConfig(f"{key}={text[:100]}: {only}{known.rule}")
-    return own, kafka
+        value = kafka_configs[key] = text.strip().lower() if kafka_key.default == "false" else text.strip()
+        if value != kafka_key.default and not (kafka_key.pattern and re.fullmatch(kafka_key.pattern, value)):
+            prefix = "" if kafka_key.pattern else f"only {kafka_key.default} is supported; "
+            raise InvalidConfig(f"{key}={text[:100]}: {prefix}{kafka_key.error_text}")
+    return flyq_configs, kafka_configs

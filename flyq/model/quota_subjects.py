@@ -32,8 +32,8 @@ def split_subject(subject: str) -> tuple[str | None, str | None]:
     """The reverse of `join_subject`."""
     if subject.startswith(CLIENT):
         return None, subject.removeprefix(CLIENT)
-    principal, found, client = subject.partition(f"/{CLIENT}")
-    return principal, client if found else None
+    principal, separator, client = subject.partition(f"/{CLIENT}")
+    return principal, client if separator else None
 
 
 def escape_client_id(client_id: str) -> str:

@@ -97,15 +97,15 @@ ServiceResult: TypeAlias = Reply[R_co] | Awaitable[Reply[R_co] | None] | None
 ServiceHandler: TypeAlias = Callable[[ServiceRequest[Q_co]], ServiceResult[R_co]]
 
 
-def map_reply(result: ServiceResult, change: Callable[[Reply], Reply]) -> ServiceResult:
-    """Apply `change` to the reply, now or once it is available."""
+def map_reply(result: ServiceResult, transform: Callable[[Reply], Reply]) -> ServiceResult:
+    """Apply `transform` to the reply, now or once it is available."""
     if result is None:
         return None
     if isinstance(result, Reply):
-        return change(result)
-    return _later(result, change)
+        return transform(result)
+    return _map_when_ready(result, transform)
 
 
-async def _later(result: Awaitable[Reply | None], change: Callable[[Reply], Reply]) -> Reply | None:
+async def _map_when_ready(result: Awaitable[Reply | None], transform: Callable[[Reply], Reply]) -> Reply | None:
     reply = await result
-    return None if reply is None else change(reply)
+    return None if reply is None else transform(reply)

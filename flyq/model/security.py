@@ -203,17 +203,22 @@ class SecurityView(msgspec.Struct, frozen=True, dict=True):
     def rules(self, principal: str, kind: ResourceKind) -> tuple[Acl, ...]:
         """Return the ACLs for this principal and resource kind, including those for `User:*` and for all kinds."""
         subjects = (principal, EVERY_USER) if principal.startswith(USER_PREFIX) else (principal,)
-        found = self._by_subject
+        by_subject = self._by_subject
         return tuple(
-            [acl for who in subjects for what in (kind, ResourceKind.ALL) for acl in found.get((who, what), ())]
+            [
+                acl
+                for subject in subjects
+                for acl_kind in (kind, ResourceKind.ALL)
+                for acl in by_subject.get((subject, acl_kind), ())
+            ]
         )
 
     @cached_property
     def _by_subject(self) -> dict[tuple[str, ResourceKind], tuple[Acl, ...]]:
-        found: dict[tuple[str, ResourceKind], list[Acl]] = {}
+        by_subject: dict[tuple[str, ResourceKind], list[Acl]] = {}
         for acl in self.acls:
-            found.setdefault((acl.principal, acl.resource_kind), []).append(acl)
-        return {subject: tuple(rules) for subject, rules in found.items()}
+            by_subject.setdefault((acl.principal, acl.resource_kind), []).append(acl)
+        return {subject: tuple(acls) for subject, acls in by_subject.items()}
 
 
 NO_SECURITY = SecurityView()
@@ -244,14 +249,14 @@ def check_principal(principal: str, *, every: bool = False) -> str:
 
 def check_pattern(kind: ResourceKind, pattern: str, prefix: bool) -> None:
     """Raise `InvalidName` unless `pattern` is `*`, or a valid name or prefix for this kind of resource."""
-    form = _PATTERNS.get(kind)
+    name_regex = _PATTERNS.get(kind)
     if pattern == "*" and not prefix:
         return
-    if form is None:
+    if name_regex is None:
         names = f"{CLUSTER} or *" if kind == ResourceKind.CLUSTER else "*"
         if prefix or kind != ResourceKind.CLUSTER or pattern != CLUSTER:
             raise InvalidName(f"the pattern of an ACL on {kind} must be {names}, not {pattern[:80]!r}")
-    elif not form.match(pattern) or len(pattern) > MAX_ACL_PATTERN:
+    elif not name_regex.match(pattern) or len(pattern) > MAX_ACL_PATTERN:
         raise InvalidName(f"{pattern[:80]!r} is not a valid {kind} name or prefix")
 
 

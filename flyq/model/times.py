@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from flyq.model.errors import ConfigError, UsageError
 from flyq.model.units import parse_duration_ms
 
-_LARGEST = 253_402_300_799_999  # the last millisecond of the year 9999, the latest time that ISO 8601 can express
+_MAX_TIME_MS = 253_402_300_799_999  # the last millisecond of the year 9999, the latest time that ISO 8601 can express
 _YEAR_MS = 365 * 86_400_000
 _MAX_LENGTH = 100
 
@@ -57,9 +57,9 @@ def _from_number(text: str, now_ms: int) -> int:
             f"{text!r} is ambiguous: it can be a date or milliseconds since 1970; for the date write {date}"
         )
     if length in (9, 11, 12, 13) or digits.startswith("0"):
-        return min(int(digits), _LARGEST)
-    if length > 13 and (set(digits) == {"9"} or int(digits) in (_LARGEST, 2**63 - 1)):  # "no upper bound"
-        return _LARGEST
+        return min(int(digits), _MAX_TIME_MS)
+    if length > 13 and (set(digits) == {"9"} or int(digits) in (_MAX_TIME_MS, 2**63 - 1)):  # "no upper bound"
+        return _MAX_TIME_MS
     if length in (10, 16, 19) and (ms := int((digits + fraction).ljust(13, "0")[:13])) <= now_ms + _YEAR_MS:
         return ms
     raise UsageError(f"{text!r} is ambiguous: no unit makes it a recent Unix time; write for example {EXAMPLES}")
@@ -88,7 +88,7 @@ def _from_date(text: str) -> int:
 
 def format_time_ms(ms: int) -> str:
     """Format a time like `2024-05-01T12:00:00.000Z`, or as `-` if it is negative or too large."""
-    if not 0 <= ms <= _LARGEST:
+    if not 0 <= ms <= _MAX_TIME_MS:
         return "-"
     return datetime.fromtimestamp(ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.") + f"{ms % 1000:03d}Z"
 

@@ -9,32 +9,32 @@ LONGEST = 3600.0
 class TokenBucket:
     """A token bucket with amounts in any unit, and times in seconds of one monotonic clock. Rate 0 allows nothing."""
 
-    __slots__ = ("_at", "_level", "burst", "rate")
+    __slots__ = ("_level", "_updated_at", "burst", "rate")
 
     def __init__(self, rate: float, burst: float, now: float) -> None:
         """Create a full bucket that refills at `rate` units per second."""
         self.rate = rate
         self.burst = burst
         self._level = burst
-        self._at = now
+        self._updated_at = now
 
     def take(self, amount: float, now: float) -> None:
         """Charge for work that is already done. The balance may become negative."""
         self._level = self._now(now) - amount
-        self._at = now
+        self._updated_at = now
 
     def wait(self, now: float, amount: float = 0) -> float:
         """Return the seconds until the balance is no longer negative, if `amount` were taken now."""
         if self.rate <= 0:
             return LONGEST
-        level = self._now(now) - amount
-        return 0.0 if level >= 0 else min(LONGEST, -level / self.rate)
+        balance = self._now(now) - amount
+        return 0.0 if balance >= 0 else min(LONGEST, -balance / self.rate)
 
     def has(self, amount: float, now: float) -> bool:
         return self._now(now) >= amount
 
     def _now(self, now: float) -> float:
-        return min(self.burst, self._level + max(0.0, now - self._at) * self.rate)
+        return min(self.burst, self._level + max(0.0, now - self._updated_at) * self.rate)
 
 
 class Throttle:
@@ -42,11 +42,11 @@ class Throttle:
 
     def __init__(self, rate: int | None, burst: int = 4 * 1024 * 1024) -> None:
         self._bucket = None if rate is None else TokenBucket(rate, burst, 0.0)
-        self._now = 0.0
+        self._last_checked_at = 0.0
 
     def wait_until(self, now: float) -> float:
         """Return the time at which the next transfer may start."""
-        self._now = now
+        self._last_checked_at = now
         return now if self._bucket is None else now + self._bucket.wait(now)
 
     def is_exhausted(self, now: float) -> bool:
@@ -56,4 +56,4 @@ class Throttle:
     def take(self, size: int) -> None:
         """Charge `size` bytes at the time of the last `wait_until`. A negative size is a refund."""
         if self._bucket is not None:
-            self._bucket.take(size, self._now)
+            self._bucket.take(size, self._last_checked_at)

@@ -176,16 +176,16 @@ def _name(text: str) -> str:
     return text
 
 
-_RULE = re.compile(r"[A-Za-z0-9._-]+(:[!-+.-~-]+)?\Z")
+_VALIDATOR = re.compile(r"[A-Za-z0-9._-]+(:[!-+.-~-]+)?\Z")
 
 
-def _rules(text: str) -> str:
+def _validators(text: str) -> str:
     """Parse a list of validators, each `name` or `name:argument`, in order. The broker checks that they exist."""
-    rules = [part.strip() for part in text.split(",") if part.strip()]
-    for rule in rules:
-        if len(rule) > 200 or not _RULE.match(rule):
-            raise ConfigError(f"{rule[:100]!r} is not a validator; write NAME or NAME:ARGUMENT")
-    return ",".join(rules)
+    validators = [part.strip() for part in text.split(",") if part.strip()]
+    for validator in validators:
+        if len(validator) > 200 or not _VALIDATOR.match(validator):
+            raise ConfigError(f"{validator[:100]!r} is not a validator; write NAME or NAME:ARGUMENT")
+    return ",".join(validators)
 
 
 def strategies_of_partitions(text: str) -> dict[int, str]:
@@ -193,18 +193,18 @@ def strategies_of_partitions(text: str) -> dict[int, str]:
     return {int(number): name for number, _, name in (part.partition("=") for part in text.split(",") if part)}
 
 
-def _by_partition(text: str) -> str:
+def _partition_strategies(text: str) -> str:
     """Parse `index.strategy.partitions`, sorting its entries by partition."""
-    found: dict[int, str] = {}
+    strategies: dict[int, str] = {}
     for part in filter(None, map(str.strip, text.split(","))):
         number, equals, name = part.partition("=")
         if not equals or not number.strip().isdecimal() or not number.isascii() or len(number) > 20:
             raise ConfigError(f"must have the form 0=per-batch,3=sparse-time, not {text[:100]!r}")
         partition = _int(0, MAX_PARTITIONS_PER_TOPIC - 1)(number)
-        if partition in found:
+        if partition in strategies:
             raise ConfigError(f"names partition {partition} twice")
-        found[partition] = _name(name.strip())
-    return ",".join(f"{partition}={name}" for partition, name in sorted(found.items()))
+        strategies[partition] = _name(name.strip())
+    return ",".join(f"{partition}={name}" for partition, name in sorted(strategies.items()))
 
 
 TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
@@ -229,7 +229,7 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     "file.delete.delay.ms": ConfigKey(_duration(0), "delay before deleted segment files are removed from disk"),
     "index.strategy": ConfigKey(_name, "strategy that selects offset index entries"),
     "index.strategy.partitions": ConfigKey(
-        _by_partition, "per-partition index strategies, such as 0=per-batch,3=sparse-time"
+        _partition_strategies, "per-partition index strategies, such as 0=per-batch,3=sparse-time"
     ),
     "index.interval.bytes": ConfigKey(_size(64, GIB), "bytes between index entries for sparse-bytes"),
     "index.interval.records": ConfigKey(_int(1, 10**9), "records between index entries for sparse-records"),
@@ -254,7 +254,7 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     "validate.records": ConfigKey(
         _choice("header", "full"), "full checks every produced record; header checks only batch headers and checksums"
     ),
-    "validators": ConfigKey(_rules, "validators for every batch, such as key-required,header-required:trace-id"),
+    "validators": ConfigKey(_validators, "validators for every batch, such as key-required,header-required:trace-id"),
     "compression.type": ConfigKey(
         _choice("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"),
         "codec of stored batches: producer (as sent), uncompressed, gzip, snappy, lz4 or zstd",
@@ -280,15 +280,15 @@ def canonical_config(configs: Mapping[str, str]) -> dict[str, str]:
     """Validate the settings in a metadata command, and return their canonical form. Raises `InvalidConfig`."""
     result: dict[str, str] = {}
     for key, text in configs.items():
-        known = TOPIC_CONFIG_KEYS.get(key)
-        if known is None:
+        config_key = TOPIC_CONFIG_KEYS.get(key)
+        if config_key is None:
             raise InvalidConfig(f"there is no topic configuration {key[:100]!r}{did_you_mean(key, TOPIC_CONFIG_KEYS)}")
         if len(str(text)) > MAX_CONFIG_VALUE:
             raise InvalidConfig(
                 f"{key} has a value of {len(str(text)):,} characters, at most {MAX_CONFIG_VALUE:,} are allowed"
             )
         try:
-            result[key] = str(known.parse(str(text)))
+            result[key] = str(config_key.parse(str(text)))
         except (ConfigError, ValueError, OverflowError) as error:
             raise InvalidConfig(f"{key}={str(text)[:100]}: {error}") from None
     return result
@@ -298,9 +298,9 @@ def parse_topic_config(canonical: Mapping[str, str]) -> TopicConfig:
     """Parse stored values. Keys that only a newer version knows are ignored."""
     fields: dict[str, Any] = {}
     for key, text in canonical.items():
-        known = TOPIC_CONFIG_KEYS.get(key)
-        if known is not None:
-            fields[field_name(key)] = known.parse(text)
+        config_key = TOPIC_CONFIG_KEYS.get(key)
+        if config_key is not None:
+            fields[field_name(key)] = config_key.parse(text)
     if RESTORE_INCOMPLETE in canonical:
         fields.update(cleanup_policy="delete", retention_strategy="none", flush_policy="group")
         return RestoringConfig(**fields)
@@ -317,5 +317,5 @@ def describe_config(**layers: Mapping[str, str]) -> dict[str, tuple[str, str]]:
     incomplete = merged.pop(RESTORE_INCOMPLETE, "")
     parsed = parse_topic_config(merged)
     origins = {key: name for name, layer in layers.items() for key in layer}
-    found = {key: (str(getattr(parsed, field_name(key))), origins.get(key, "default")) for key in TOPIC_CONFIG_KEYS}
-    return found | {RESTORE_INCOMPLETE: (incomplete, "topic")} if incomplete else found
+    described = {key: (str(getattr(parsed, field_name(key))), origins.get(key, "default")) for key in TOPIC_CONFIG_KEYS}
+    return described | {RESTORE_INCOMPLETE: (incomplete, "topic")} if incomplete else described

@@ -112,11 +112,11 @@ def _sum_terms(text: str, units: dict[str, int], default_unit: str, *, iso: bool
     return sign * sum(_scale(amount, units[unit]) for amount, unit in terms)
 
 
-def _invalid(text: str, what: str, examples: str) -> str:
+def _invalid(text: str, kind: str, examples: str) -> str:
     text = text[:_MAX_LENGTH]
     separated = re.search(r"[0-9][,'\s][0-9]|\.[0-9]+\.", text)
     cause = " (use a decimal point and no thousands separators)" if separated else ""
-    return f"{text!r} is not a {what}; write for example {examples}{cause}"
+    return f"{text!r} is not a {kind}; write for example {examples}{cause}"
 
 
 def _scale(amount: str, factor: int) -> int:
@@ -133,11 +133,11 @@ def parse_stored_size(text: str) -> int:
     return _parse_stored(text, _STORED_SIZE, "", "size", _SIZE_EXAMPLES)
 
 
-def _parse_stored(text: str, units: dict[str, int], default_unit: str, what: str, examples: str) -> int:
+def _parse_stored(text: str, units: dict[str, int], default_unit: str, kind: str, examples: str) -> int:
     match = _STORED_AMOUNT.match(text)
     unit = match[2].lower() or default_unit if match else None
     if match is None or unit not in units:
-        raise ConfigError(f"{text!r} is not a {what}; write for example {examples}")
+        raise ConfigError(f"{text!r} is not a {kind}; write for example {examples}")
     return _scale(match[1], units[unit])
 
 

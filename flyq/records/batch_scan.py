@@ -21,19 +21,23 @@ def python_scan_run(data: memoryview, offset: int, limit: int, epoch: int, check
     A run consists of whole batches with valid headers and leader epoch `epoch`. It starts at `offset`, has no gaps, and
     its offsets are below `limit`. It may be empty.
     """
-    at, end = 0, len(data)
-    while end - at >= HEADER_SIZE:
-        base, length, leader_epoch, magic, crc, delta, count = _unpack(data, at)
+    position, end = 0, len(data)
+    while end - position >= HEADER_SIZE:
+        base, length, leader_epoch, magic, crc, delta, count = _unpack(data, position)
         size = length + PREFIX_SIZE
         if base != offset or base < 0 or delta < 0 or count < 0 or base + delta >= limit or leader_epoch != epoch:
             break
-        if not HEADER_SIZE <= size <= MAX_BATCH_BYTES or size > end - at or (magic != MAGIC and magic != MAGIC_KAFKA):
+        if (
+            not HEADER_SIZE <= size <= MAX_BATCH_BYTES
+            or size > end - position
+            or (magic != MAGIC and magic != MAGIC_KAFKA)
+        ):
             break
-        if check_crc and crc32c(data[at + CRC_FROM : at + size]) != crc:
+        if check_crc and crc32c(data[position + CRC_FROM : position + size]) != crc:
             break
-        at += size
+        position += size
         offset += delta + 1
-    return at, offset
+    return position, offset
 
 
 if accelerator.ENABLED:

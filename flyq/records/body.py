@@ -30,11 +30,11 @@ from flyq.records.message import Headers
 
 _BYTES_OR_NULL = {bytes, type(None)}
 _BYTES, ARRAY = 2, 4  # major types of CBOR
-_FIVE = b"\x85"  # CBOR head of a five-element array
+_BODY_HEAD = b"\x85"  # CBOR head of a five-element array
 _NULL = 0xF6
 _I32_SIZE = 4
 _I64 = struct.Struct("<q")
-_SCAN_FROM = 256 * KIB
+_MAX_UNSCANNED_BYTES = 256 * KIB
 """Headers columns up to this size skip `check_header_column`: decoded, they take at most 60 times their size."""
 
 
@@ -61,7 +61,7 @@ class _Body(msgspec.Struct, array_like=True):
     offsets: bytes | None
 
 
-def _typed(columns: object) -> _Body:
+def _check_types(columns: object) -> _Body:
     return msgspec.convert(columns, _Body, builtin_types=(bytes,))  # otherwise text would be decoded as Base64
 
 
@@ -90,8 +90,8 @@ def body_parts(
     parts = [b""] * (2 * len(values))
     parts[0::2] = map(BYTES_HEADS.__getitem__, map(len, values))
     parts[1::2] = values
-    front = _FIVE + encode(_pack("q", timestamps)) + encode(keys) + item_head(ARRAY, len(values))
-    return [front, *parts, encode(headers) + encode(_pack("i", offsets))]
+    prefix = _BODY_HEAD + encode(_pack("q", timestamps)) + encode(keys) + item_head(ARRAY, len(values))
+    return [prefix, *parts, encode(headers) + encode(_pack("i", offsets))]
 
 
 def timestamp_deltas(body: Buffer, count: int) -> Iterator[int]:
@@ -104,21 +104,21 @@ def timestamp_deltas(body: Buffer, count: int) -> Iterator[int]:
 
 def without_timestamps(body: Buffer, count: int) -> Iterator[Buffer]:
     """Yield the pieces of a valid uncompressed body, with its timestamps column (not null) replaced by null."""
-    yield _FIVE + bytes([_NULL])
+    yield _BODY_HEAD + bytes([_NULL])
     yield memoryview(body)[_timestamps_start(body) + _I64.size * count :]
 
 
 def _timestamps_start(body: Buffer) -> int:
-    short = body[1] & 0x1F
-    return 2 if short < 24 else 2 + (1 << short - 24)
+    additional_info = body[1] & 0x1F
+    return 2 if additional_info < 24 else 2 + (1 << additional_info - 24)
 
 
 def item_head(major: int, argument: int) -> bytes:
     """Encode the head of a CBOR item in its shortest form."""
     if argument < 24:
         return bytes([major << 5 | argument])
-    short, width = next((s, w) for s, w in ((24, 1), (25, 2), (26, 4), (27, 8)) if argument < 1 << 8 * w)
-    return bytes([major << 5 | short]) + argument.to_bytes(width, "big")
+    additional_info, width = next((s, w) for s, w in ((24, 1), (25, 2), (26, 4), (27, 8)) if argument < 1 << 8 * w)
+    return bytes([major << 5 | additional_info]) + argument.to_bytes(width, "big")
 
 
 class _Heads(dict[int, bytes]):
@@ -139,56 +139,58 @@ def decode_body(body: Buffer, record_count: int) -> Columns:
 
     Column lengths, nesting and header counts are limited, so that a small body cannot exhaust the reader's memory.
     """
-    if not body or body[0] != _FIVE[0]:
+    if not body or body[0] != _BODY_HEAD[0]:
         raise CorruptBatch("a batch body must be an array of five columns")
-    if len(body) <= _SCAN_FROM and (columns := _small_body(body, record_count)) is not None:
+    if len(body) <= _MAX_UNSCANNED_BYTES and (columns := _decode_small_body(body, record_count)) is not None:
         return columns
     stream = io.BytesIO(body)
     stream.seek(1)
     try:
-        timestamps = _column(body, stream, record_count, depth=0)
-        keys = _column(body, stream, record_count, depth=1)
-        values = _column(body, stream, record_count, depth=1)
-        if len(body) - stream.tell() > _SCAN_FROM + _I32_SIZE * record_count:
+        timestamps = _decode_column(body, stream, record_count, depth=0)
+        keys = _decode_column(body, stream, record_count, depth=1)
+        values = _decode_column(body, stream, record_count, depth=1)
+        if len(body) - stream.tell() > _MAX_UNSCANNED_BYTES + _I32_SIZE * record_count:
             check_header_column(body, stream.tell(), record_count)
-        headers = _column(body, stream, record_count, depth=3)
-        offsets = _column(body, stream, record_count, depth=0)
+        headers = _decode_column(body, stream, record_count, depth=3)
+        offsets = _decode_column(body, stream, record_count, depth=0)
     except MalformedCbor as error:
         raise CorruptBatch(f"a batch body is not valid: {error}") from None
     if stream.tell() != len(body):
         raise CorruptBatch(f"{len(body) - stream.tell()} bytes follow the columns of a batch body")
     return Columns(
         _unpack("timestamps", "q", timestamps, record_count),
-        None if keys is None else _byte_strings("keys", keys, record_count),
-        _byte_strings("values", values, record_count),
+        None if keys is None else _check_byte_strings("keys", keys, record_count),
+        _check_byte_strings("values", values, record_count),
         None if headers is None else _headers(headers, record_count),
         _offsets(offsets, record_count),
     )
 
 
-def _small_body(body: Buffer, count: int) -> Columns | None:
+def _decode_small_body(body: Buffer, count: int) -> Columns | None:
     """Decode all columns in one call. Return None if they must be decoded one by one to diagnose an error."""
     try:
-        found = _typed(decode(body, max_depth=4, immutable=True))  # tuples cost the garbage collector less
+        decoded = _check_types(decode(body, max_depth=4, immutable=True))  # tuples cost the garbage collector less
     except (MalformedCbor, msgspec.ValidationError):
         return None
-    keys, values, headers = found.keys, found.values, cast("list[Headers | None] | None", found.headers)
+    keys, values, headers = decoded.keys, decoded.values, cast("list[Headers | None] | None", decoded.headers)
     for column in (keys, values, headers):
         if column is not None and len(column) != count:
             return None
-    timestamps = None if found.timestamps is None else _unpack("timestamps", "q", found.timestamps, count)
-    return Columns(timestamps, keys, values, headers, None if found.offsets is None else _offsets(found.offsets, count))
+    timestamps = None if decoded.timestamps is None else _unpack("timestamps", "q", decoded.timestamps, count)
+    return Columns(
+        timestamps, keys, values, headers, None if decoded.offsets is None else _offsets(decoded.offsets, count)
+    )
 
 
-def _column(body: Buffer, stream: io.BytesIO, count: int, *, depth: int) -> Any:
+def _decode_column(body: Buffer, stream: io.BytesIO, count: int, *, depth: int) -> Any:
     """Decode the next column, nested at most `depth` arrays deep. Most columns are null and skip the decoder."""
-    at = stream.tell()
-    if at < len(body) and body[at] == _NULL:
-        stream.seek(at + 1)
+    position = stream.tell()
+    if position < len(body) and body[position] == _NULL:
+        stream.seek(position + 1)
         return None
-    announced = array_length(body, at)
-    if announced is not None and (depth == 0 or announced != count):
-        raise CorruptBatch(f"a column declares {announced} entries, but the batch has {count} records")
+    declared = array_length(body, position)
+    if declared is not None and (depth == 0 or declared != count):
+        raise CorruptBatch(f"a column declares {declared} entries, but the batch has {count} records")
     return decode_next(stream, max_depth=max(depth, 1))
 
 
@@ -213,7 +215,7 @@ def _unpack(name: str, code: str, column: Any, count: int) -> array[int] | None:
     return result
 
 
-def _byte_strings(name: str, column: Any, count: int) -> list[bytes | None]:
+def _check_byte_strings(name: str, column: Any, count: int) -> list[bytes | None]:
     if type(column) is not list or len(column) != count:
         raise CorruptBatch(f"the {name} column does not contain {count} entries")
     if not set(map(type, column)) <= _BYTES_OR_NULL:
@@ -232,6 +234,6 @@ def _headers(column: Any, count: int) -> list[Headers | None]:
     if type(column) is not list or len(column) != count:
         raise CorruptBatch(f"the headers column does not contain {count} entries")
     try:
-        return cast("list[Headers | None]", _typed((None, None, [], column, None)).headers)
+        return cast("list[Headers | None]", _check_types((None, None, [], column, None)).headers)
     except msgspec.ValidationError:
         raise CorruptBatch("the headers column must contain only [name, value] pairs") from None

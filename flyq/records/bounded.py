@@ -40,18 +40,20 @@ def open_body(batch: Buffer, header: BatchHeader) -> Iterator[Buffer]:
         return
     stored, codec = memoryview(batch)[HEADER_SIZE : header.size], header.codec
     module = compression if header.magic == MAGIC else kafka_compression
-    least = (
-        compression.plain_size(codec, stored) if header.magic == MAGIC else kafka_compression.least_size(codec, stored)
+    min_size = (
+        compression.plain_size(codec, stored)
+        if header.magic == MAGIC
+        else kafka_compression.min_plain_size(codec, stored)
     )
     for share, limit in ((budget.MEDIUM, MEDIUM_BODY_BYTES), (budget.LARGE, MAX_DECOMPRESSED_BYTES)):
-        if least <= limit:
+        if min_size <= limit:
             with budget.hold(share), scratch_memory(limit) as target:
-                if share is budget.LARGE and not 0 < least <= 4 * MEDIUM_BODY_BYTES:
+                if share is budget.LARGE and not 0 < min_size <= 4 * MEDIUM_BODY_BYTES:
                     release_freed_memory()
                 if (size := module.decompress_into(codec, stored, target)) is not None:
                     yield target[:size]
                     return
-    raise CorruptBatch(kafka_compression.too_large(codec, MAX_DECOMPRESSED_BYTES))
+    raise CorruptBatch(kafka_compression.too_large_message(codec, MAX_DECOMPRESSED_BYTES))
 
 
 def build_batch(

@@ -29,7 +29,7 @@ class Share:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._taken = False
+        self._locked = False
         self._waiters: deque[Callable[[], bool]] = deque()
 
     @property
@@ -41,9 +41,9 @@ class Share:
         """Call `granted` when the share is free, in this thread or in the one that releases it."""
         with self._lock:
             self._waiters.append(granted)
-            if self._taken:
+            if self._locked:
                 return
-            self._taken = True
+            self._locked = True
         self.release()
 
     def release(self) -> None:
@@ -51,7 +51,7 @@ class Share:
         while True:
             with self._lock:
                 if not self._waiters:
-                    self._taken = False
+                    self._locked = False
                     return
                 granted = self._waiters.popleft()
             if granted():
@@ -64,7 +64,7 @@ LARGE = Share()
 """Like `MEDIUM`, for a body of up to `MAX_DECOMPRESSED_BYTES`."""
 
 
-class _Thread(threading.local):
+class _ThreadState(threading.local):
     held: Share | None = None
     may_block = True
 
@@ -76,14 +76,14 @@ class _ShareNeeded(BaseException):
         self.share = share
 
 
-_thread = _Thread()
+_thread = _ThreadState()
 
 
 @contextmanager
 def hold(share: Share) -> Iterator[None]:
     """Hold a share, blocking until it is free. Reentrant. Do not sleep or wait for I/O while holding it."""
-    before = _thread.held
-    if before is share or before is LARGE:
+    already_held = _thread.held
+    if already_held is share or already_held is LARGE:
         yield
         return
     if not _thread.may_block:
@@ -100,7 +100,7 @@ def hold(share: Share) -> Iterator[None]:
     try:
         yield
     finally:
-        _thread.held = before
+        _thread.held = already_held
         share.release()
 
 

@@ -35,7 +35,7 @@ BODY_OVERHEAD = 32
 """An upper bound for the CBOR heads of the five columns."""
 
 LARGEST_TIMESTAMP = 2**62
-_LARGE = 4096
+_LARGE_VALUE_BYTES = 4096
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
 
@@ -145,12 +145,12 @@ def encode_batch(
         raise RecordTooLarge(f"a batch must contain 1 to {MAX_RECORDS_PER_BATCH} records, not {count}")
     if headers is not None and sum([len(h) for h in headers if h]) > MAX_HEADER_PAIRS_PER_BATCH:
         raise RecordTooLarge(f"a batch can have at most {MAX_HEADER_PAIRS_PER_BATCH} headers in total")
-    base = low = top = timestamps[0]
+    base = low = high = timestamps[0]
     if timestamps.count(base) < len(timestamps):
-        low, top = min(timestamps), max(timestamps)
-    if low < 0 or top > LARGEST_TIMESTAMP:
-        raise InvalidRecord(f"a timestamp must be in milliseconds since 1970, not {low if low < 0 else top}")
-    deltas = None if low == top else timestamp_deltas(timestamps, None)
+        low, high = min(timestamps), max(timestamps)
+    if low < 0 or high > LARGEST_TIMESTAMP:
+        raise InvalidRecord(f"a timestamp must be in milliseconds since 1970, not {low if low < 0 else high}")
+    deltas = None if low == high else timestamp_deltas(timestamps, None)
     if keys is not None and keys.count(None) == count:
         keys = None
     if codec == NONE and are_large(values):
@@ -158,7 +158,7 @@ def encode_batch(
     else:
         batch = bytearray(HEADER_SIZE) + compress(codec, encode_body(deltas, keys, values, headers, offset_deltas))
     last = count - 1 if last_offset_delta is None else last_offset_delta
-    _write_header(batch, base_offset, leader_epoch, codec, last, base, top, producer, count)
+    _write_header(batch, base_offset, leader_epoch, codec, last, base, high, producer, count)
     return _seal(batch) if checksum else batch
 
 
@@ -184,7 +184,7 @@ def timestamp_deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> a
     deltas = array("q", [timestamp - base for timestamp in timestamps])
     if runs is None or max(runs) == 1:
         return deltas
-    return array("q", b"".join([deltas[at : at + 1] * length for at, length in enumerate(runs)]))
+    return array("q", b"".join([deltas[index : index + 1] * length for index, length in enumerate(runs)]))
 
 
 def are_large(values: Sequence[bytes | None]) -> TypeGuard[Sequence[bytes]]:
@@ -193,7 +193,7 @@ def are_large(values: Sequence[bytes | None]) -> TypeGuard[Sequence[bytes]]:
     Encoding 64 values of 16 KiB took 179 us with cbor2 and 60 us with `body_parts`; at 1 KiB the two were equal.
     """
     first = values[0]
-    return first is not None and len(first) >= _LARGE and None not in values
+    return first is not None and len(first) >= _LARGE_VALUE_BYTES and None not in values
 
 
 def build_batch(messages: Iterable[Message], *, now_ms: int, codec: int = NONE) -> bytearray:

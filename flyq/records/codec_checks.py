@@ -49,10 +49,10 @@ def _parts(value: Any) -> Mapping[Any, Any] | None:
     return None
 
 
-def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any], at_risk: Collection[str] | None) -> None:
+def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any], aliased: Collection[str] | None) -> None:
     """Raise `ValueError` if decoding `data` changes a secret, a non-finite number or an aliased field of `value`.
 
-    `at_risk` names the aliased fields; None means that any field may be one. Other differences are assumed to be the
+    `aliased` names the aliased fields; None means that any field may be one. Other differences are assumed to be the
     model's own conversions. Error messages name the field but not its value.
     """
     non_finite = "JSON has no NaN or infinity; use None or codecs.cbor"
@@ -66,7 +66,7 @@ def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any], at
             reason = "pydantic masks secrets; add a field_serializer that reveals it, or use a plain type"
         elif _contains_non_finite(part):
             reason = non_finite
-        elif at_risk is None or any(name in at_risk for name in path[1:]):
+        elif aliased is None or any(name in aliased for name in path[1:]):
             reason = "its alias does not survive encoding"
         else:
             continue
@@ -80,15 +80,15 @@ def _is_masked(part: Any) -> bool:
 
 
 def _differences(value: Any, decoded: Any, path: tuple[Any, ...]) -> Iterator[tuple[tuple[Any, ...], Any]]:
-    ours, theirs = _parts(value), _parts(decoded)
-    if ours is None or theirs is None:
+    original_parts, decoded_parts = _parts(value), _parts(decoded)
+    if original_parts is None or decoded_parts is None:
         both_nan = value != value and decoded != decoded
         if value != decoded and not both_nan:
             yield path, value
         return
-    for name, part in ours.items():
-        if name in theirs:
-            yield from _differences(part, theirs[name], (*path, name))
+    for name, part in original_parts.items():
+        if name in decoded_parts:
+            yield from _differences(part, decoded_parts[name], (*path, name))
         else:
             yield (*path, name), part
 
@@ -100,7 +100,7 @@ def pydantic_validator(adapter: Any) -> tuple[Any, set[str] | None]:
 
     aliased: set[str] = set()
     try:
-        schema = _with_written_names(dict(adapter.core_schema), aliased)
+        schema = _accept_serialization_aliases(dict(adapter.core_schema), aliased)
     except PydanticUserError:  # a forward reference is not defined yet
         return adapter, None
     if not aliased:
@@ -111,13 +111,13 @@ def pydantic_validator(adapter: Any) -> tuple[Any, set[str] | None]:
         return SchemaValidator(schema), aliased
 
 
-def _with_written_names(node: Any, aliased: set[str]) -> Any:
+def _accept_serialization_aliases(node: Any, aliased: set[str]) -> Any:
     """Copy a core schema, adding the name under which each field is written to the names under which it is read."""
     if type(node) in (list, tuple):
-        return type(node)(_with_written_names(item, aliased) for item in node)
+        return type(node)(_accept_serialization_aliases(item, aliased) for item in node)
     if type(node) is not dict:
         return node
-    node = {key: _with_written_names(item, aliased) for key, item in node.items()}
+    node = {key: _accept_serialization_aliases(item, aliased) for key, item in node.items()}
     if node.get("type") in ("model-fields", "typed-dict"):
         fields = node.get("fields", {})
     elif node.get("type") == "dataclass-args":

@@ -17,15 +17,15 @@ from flyq.model.limits import KIB, MAX_DECOMPRESSED_BYTES
 from flyq.model.nearest import did_you_mean
 
 _SIZE = struct.Struct(">I")
-_STEP = 256 * KIB
+_STREAM_BLOCK_BYTES = 256 * KIB
 """The input size for one call of a streaming compressor. Small, because the call holds the GIL."""
 
 
 class Codec(NamedTuple):
-    """A codec's functions. `into(source, target)` decompresses, returns the size, and raises if it does not fit."""
+    """A codec's functions. `decompress_into(source, target)` returns the size, and raises if `target` is too small."""
 
     compress: Callable[[Buffer], Any]
-    into: Callable[[Buffer, bytearray | memoryview], int]
+    decompress_into: Callable[[Buffer, bytearray | memoryview], int]
 
 
 _BY_NAME = {"none": 0, "gzip": 1, "zstd": 2, "lz4": 3, "snappy": 4}
@@ -91,7 +91,7 @@ def stream_prefix(number: int, size: int) -> bytes:
     return _SIZE.pack(size) + (_varint(size) if codec_name(number) == "snappy" else b"")
 
 
-def blocks(pieces: Iterable[Buffer], size: int = _STEP) -> Iterator[bytes]:
+def blocks(pieces: Iterable[Buffer], size: int = _STREAM_BLOCK_BYTES) -> Iterator[bytes]:
     """Regroup pieces into blocks of `size` bytes; the last may be shorter."""
     pending = bytearray()
     for piece in pieces:
@@ -137,7 +137,7 @@ def decompress_into(number: int, stored: Buffer, target: bytearray | memoryview)
     codec = load_codec(number)
     size = plain_size(number, stored)
     try:
-        written = codec.into(memoryview(stored)[_SIZE.size :], memoryview(target)[:size])
+        written = codec.decompress_into(memoryview(stored)[_SIZE.size :], memoryview(target)[:size])
     except (DecompressionError, ValueError, OSError, OverflowError) as error:
         raise CorruptBatch(f"cannot decompress the {codec_name(number)} body: {error}") from None
     if written != size:

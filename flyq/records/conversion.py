@@ -48,12 +48,12 @@ class Part(NamedTuple):
 
 def needs_conversion(data: Buffer, formats: tuple[int, ...]) -> bool:
     """Return whether any of the whole batches in `data` has a format that is not listed."""
-    at, last = 0, len(data) - HEADER_SIZE
-    while at <= last:
-        length, magic = _LENGTH_AND_MAGIC(data, at)
+    position, last = 0, len(data) - HEADER_SIZE
+    while position <= last:
+        length, magic = _LENGTH_AND_MAGIC(data, position)
         if magic not in formats and magic in ALL_FORMATS:
             return True
-        at += length + PREFIX_SIZE
+        position += length + PREFIX_SIZE
     return False
 
 
@@ -73,18 +73,18 @@ def convert(
     reaches about `RUN_BYTES`. The parts are always consecutive and in offset order.
     """
     target = BatchHeader(*header[:3], magic, 0, header.attributes & ~HOLE, *header[6:])
-    first, following, codec = header.base_offset, header.next_offset, header.codec
+    first, next_offset, codec = header.base_offset, header.next_offset, header.codec
     if not header.record_count:
-        return [Part(first, following, emptied_batch(target))]
+        return [Part(first, next_offset, emptied_batch(target))]
     try:
         if accelerator.ENABLED and (part := _convert_whole(batch, header, target)) and len(part.data) <= limit:
             return [part]
         with open_slices(batch, header) as slices:
             if slices.layout is None:
-                return _encoded(target, slices[0].columns, codec, limit)
+                return _encode_parts(target, slices[0].columns, codec, limit)
             return _convert_slices(slices, target, codec, limit, start, descending)
     except (CorruptBatch, UnsupportedCodec) as error:
-        return [Part(first, following, b"", error.message)]
+        return [Part(first, next_offset, b"", error.message)]
 
 
 def _convert_whole(batch: Buffer, header: BatchHeader, target: BatchHeader) -> Part | None:
@@ -95,7 +95,7 @@ def _convert_whole(batch: Buffer, header: BatchHeader, target: BatchHeader) -> P
             return None
         if len(body) > SMALL_BODY_BYTES or header.record_count > SLICE_RECORDS:
             stack.enter_context(budget.hold(budget.MEDIUM))
-        converted = _transcoded(body, target, header.codec)
+        converted = _transcode_body(body, target, header.codec)
         return None if converted is None else Part(header.base_offset, header.next_offset, converted, "", len(body))
 
 
@@ -103,18 +103,18 @@ def _convert_slices(
     slices: Slices, target: BatchHeader, codec: int, limit: int, start: int | None, descending: bool
 ) -> list[Part]:
     bounds = [*slices.starts, target.last_offset_delta + 1]
-    at = 0 if start is None else bisect_right(slices.starts, start - target.base_offset) - 1
+    first_slice = 0 if start is None else bisect_right(slices.starts, start - target.base_offset) - 1
     parts: list[Part] = []
     size = 0
-    for number in range(at, -1, -1) if descending and start is not None else range(at, len(slices)):
+    for number in range(first_slice, -1, -1) if descending and start is not None else range(first_slice, len(slices)):
         header, columns, raw = slices[number]
         first = bounds[number]
-        narrowed = _narrowed(target, first, bounds[number + 1] - 1, header.record_count)
+        slice_header = _header_for_range(target, first, bounds[number + 1] - 1, header.record_count)
         if raw is None:
             columns.offsets = array("i", [offset - first for offset in columns.offsets or range(header.record_count)])
-            converted = _encoded(narrowed, columns, codec, limit)
+            converted = _encode_parts(slice_header, columns, codec, limit)
         else:
-            converted = [_encoded_record(narrowed, raw._replace(offset=raw.offset - first), codec, limit)]
+            converted = [_encode_large_record(slice_header, raw._replace(offset=raw.offset - first), codec, limit)]
         parts += converted
         size += sum(len(part.data) for part in converted)
         if size >= RUN_BYTES and start is not None:
@@ -122,7 +122,7 @@ def _convert_slices(
     return sorted(parts, key=lambda part: part.base_offset)
 
 
-def _encoded_record(target: BatchHeader, record: RawRecord, codec: int, limit: int) -> Part:
+def _encode_large_record(target: BatchHeader, record: RawRecord, codec: int, limit: int) -> Part:
     span = target.base_offset, target.next_offset
     if target.magic == MAGIC and record.header_count > MAX_HEADERS_PER_RECORD:
         return Part(*span, b"", f"a record has {record.header_count} headers; the limit is {MAX_HEADERS_PER_RECORD}")
@@ -133,7 +133,7 @@ def _encoded_record(target: BatchHeader, record: RawRecord, codec: int, limit: i
     return Part(*span, b"", f"a record of {size} bytes does not fit into a batch of {limit} bytes")
 
 
-def _transcoded(body: Buffer, target: BatchHeader, codec: int) -> bytearray | None:
+def _transcode_body(body: Buffer, target: BatchHeader, codec: int) -> bytearray | None:
     transcode = _transcode.to_native if target.magic == MAGIC else _transcode.to_kafka
     batch = transcode(body, target.record_count, target.last_offset_delta, HEADER_SIZE)
     if batch is None or len(batch) > MAX_DECOMPRESSED_BYTES:
@@ -144,25 +144,25 @@ def _transcoded(body: Buffer, target: BatchHeader, codec: int) -> bytearray | No
     return batch
 
 
-def _encoded(target: BatchHeader, columns: Columns, codec: int, limit: int) -> list[Part]:
+def _encode_parts(target: BatchHeader, columns: Columns, codec: int, limit: int) -> list[Part]:
     """Halve the batch until each part fits or is a single record, so that an error covers only that record."""
-    part = _encoded_whole(target, columns, codec, limit)
+    part = _encode_part(target, columns, codec, limit)
     if not part.error or target.record_count == 1:
         return [part]
     middle = target.record_count // 2
     return [
-        *_encoded(*_slice(target, columns, 0, middle), codec, limit),
-        *_encoded(*_slice(target, columns, middle, target.record_count), codec, limit),
+        *_encode_parts(*_slice(target, columns, 0, middle), codec, limit),
+        *_encode_parts(*_slice(target, columns, middle, target.record_count), codec, limit),
     ]
 
 
-def _encoded_whole(target: BatchHeader, columns: Columns, codec: int, limit: int) -> Part:
+def _encode_part(target: BatchHeader, columns: Columns, codec: int, limit: int) -> Part:
     span = target.base_offset, target.next_offset
     body: Buffer
     if target.magic != MAGIC:
         body = kafka_body.encode_body(columns)
-    elif (most := max(map(len, filter(None, columns.headers or ())), default=0)) > MAX_HEADERS_PER_RECORD:
-        return Part(*span, b"", f"a record has {most} headers; the limit is {MAX_HEADERS_PER_RECORD}")
+    elif (max_headers := max(map(len, filter(None, columns.headers or ())), default=0)) > MAX_HEADERS_PER_RECORD:
+        return Part(*span, b"", f"a record has {max_headers} headers; the limit is {MAX_HEADERS_PER_RECORD}")
     else:
         body = encode_body(columns.timestamps, columns.keys, columns.values, columns.headers, columns.offsets)
     if len(body) <= MAX_DECOMPRESSED_BYTES and len(batch := with_body(target, body, codec, fast=True)) <= limit:
@@ -174,7 +174,7 @@ def _slice(header: BatchHeader, columns: Columns, start: int, end: int) -> tuple
     offsets = columns.offsets or range(header.record_count)
     first = offsets[start] if start else 0
     last = offsets[end] - 1 if end < header.record_count else header.last_offset_delta
-    return _narrowed(header, first, last, end - start), Columns(
+    return _header_for_range(header, first, last, end - start), Columns(
         columns.timestamps and columns.timestamps[start:end],
         columns.keys and columns.keys[start:end],
         columns.values[start:end],
@@ -183,7 +183,7 @@ def _slice(header: BatchHeader, columns: Columns, start: int, end: int) -> tuple
     )
 
 
-def _narrowed(header: BatchHeader, first: int, last: int, count: int) -> BatchHeader:
+def _header_for_range(header: BatchHeader, first: int, last: int, count: int) -> BatchHeader:
     return header._replace(
         base_offset=header.base_offset + first,
         last_offset_delta=last - first,

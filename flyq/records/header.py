@@ -97,29 +97,29 @@ class BatchHeader(NamedTuple):
         return bool(self.attributes & HOLE)
 
 
-def parse_header(data: Buffer, at: int = 0) -> BatchHeader:
-    """Parse the header at position `at`. Raises `CorruptBatch` if it is incomplete."""
+def parse_header(data: Buffer, position: int = 0) -> BatchHeader:
+    """Parse the header at position `position`. Raises `CorruptBatch` if it is incomplete."""
     try:
-        return tuple.__new__(BatchHeader, HEADER.unpack_from(data, at))  # faster than `_make`
+        return tuple.__new__(BatchHeader, HEADER.unpack_from(data, position))  # faster than `_make`
     except struct.error:
         raise CorruptBatch(
-            f"a batch header needs {HEADER_SIZE} bytes, but only {max(len(data) - at, 0)} are available"
+            f"a batch header needs {HEADER_SIZE} bytes, but only {max(len(data) - position, 0)} are available"
         ) from None
 
 
-def claimed_size(data: Buffer, at: int) -> int:
-    """Return the size that the batch at `at` declares in its first `PREFIX_SIZE` bytes, without validating it."""
-    return int(_PREFIX.unpack_from(data, at)[1]) + PREFIX_SIZE
+def claimed_size(data: Buffer, position: int) -> int:
+    """Return the size that the batch at `position` declares in its first `PREFIX_SIZE` bytes, without validating it."""
+    return int(_PREFIX.unpack_from(data, position)[1]) + PREFIX_SIZE
 
 
 def pack_header(header: BatchHeader) -> bytes:
     return HEADER.pack(*header)
 
 
-def stamp(data: bytearray | memoryview, at: int, base_offset: int, leader_epoch: int) -> None:
+def stamp(data: bytearray | memoryview, position: int, base_offset: int, leader_epoch: int) -> None:
     """Write the base offset and leader epoch, which the leader assigns (L2), in place."""
-    _OFFSET.pack_into(data, at, base_offset)
-    _EPOCH.pack_into(data, at + _EPOCH_AT, leader_epoch)
+    _OFFSET.pack_into(data, position, base_offset)
+    _EPOCH.pack_into(data, position + _EPOCH_AT, leader_epoch)
 
 
 def stamp_producer(batch: bytearray | memoryview, producer_id: int, epoch: int, base_sequence: int) -> None:
@@ -135,9 +135,9 @@ def seal(batch: bytearray | memoryview, header: BatchHeader, codec: int) -> None
     batch[_CRC_AT:CRC_FROM] = crc32c(memoryview(batch)[CRC_FROM:]).to_bytes(4, "big")
 
 
-def computed_crc(data: Buffer, at: int, size: int) -> int:
-    """CRC-32C of the `size` byte batch at `at`."""
-    return crc32c(memoryview(data)[at + CRC_FROM : at + size])
+def computed_crc(data: Buffer, position: int, size: int) -> int:
+    """CRC-32C of the `size` byte batch at `position`."""
+    return crc32c(memoryview(data)[position + CRC_FROM : position + size])
 
 
 def check_bounds(header: BatchHeader, limit: int = MAX_BATCH_BYTES) -> None:
@@ -152,16 +152,16 @@ def check_bounds(header: BatchHeader, limit: int = MAX_BATCH_BYTES) -> None:
         raise CorruptBatch(f"batch at offset {header.base_offset} has a negative offset or count")
 
 
-def check_batch(data: Buffer, at: int, available: int, *, limit: int = MAX_BATCH_BYTES) -> BatchHeader:
-    """Check the bounds, magic and CRC of the batch at `at`, and return its header. Raises `CorruptBatch`.
+def check_batch(data: Buffer, position: int, available: int, *, limit: int = MAX_BATCH_BYTES) -> BatchHeader:
+    """Check the bounds, magic and CRC of the batch at `position`, and return its header. Raises `CorruptBatch`.
 
-    `available` is the number of bytes present from `at` on.
+    `available` is the number of bytes present from `position` on.
     """
-    if accelerator.ENABLED and (valid := _header.valid_header(data, at, available, limit, BatchHeader)):
+    if accelerator.ENABLED and (valid := _header.valid_header(data, position, available, limit, BatchHeader)):
         return valid
     if available < HEADER_SIZE:
         raise CorruptBatch(f"a batch header needs {HEADER_SIZE} bytes, but only {available} are available")
-    header = parse_header(data, at)
+    header = parse_header(data, position)
     check_bounds(header, limit)
     if header.size > available:
         raise CorruptBatch(
@@ -170,7 +170,7 @@ def check_batch(data: Buffer, at: int, available: int, *, limit: int = MAX_BATCH
         )
     if header.magic not in (MAGIC, MAGIC_KAFKA):
         raise CorruptBatch(f"batch at offset {header.base_offset} has unknown format {header.magic}")
-    if computed_crc(data, at, header.size) != header.crc:
+    if computed_crc(data, position, header.size) != header.crc:
         raise CorruptBatch(
             f"checksum mismatch in the batch at offsets {header.base_offset} to {header.last_offset}",
             {"offset": header.base_offset, "last_offset": header.last_offset},

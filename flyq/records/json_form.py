@@ -22,35 +22,35 @@ def json_bytes(data: bytes | None) -> Any:
         return {"base64": base64.b64encode(data).decode()}
 
 
-def bytes_from_json(what: str, value: Any) -> bytes | None:
-    """Reverse `json_bytes`. Raises `UsageError`, using `what` as the value's name in the message."""
+def bytes_from_json(name: str, value: Any) -> bytes | None:
+    """Reverse `json_bytes`. Raises `UsageError`, using `name` as the value's name in the message."""
     if value is None:
         return None
     if isinstance(value, str):
         try:
             return value.encode()
         except UnicodeEncodeError:
-            raise UsageError(f"{what} cannot be encoded as UTF-8") from None
+            raise UsageError(f"{name} cannot be encoded as UTF-8") from None
     if isinstance(value, dict) and list(value) == ["base64"] and isinstance(value["base64"], str):
         try:
             return base64.b64decode(value["base64"], validate=True)
         except ValueError:
-            raise UsageError(f"{what} is not valid base64") from None
-    raise UsageError(f'{what} must be text, null or {{"base64": "..."}}; write JSON inside a record as text')
+            raise UsageError(f"{name} is not valid base64") from None
+    raise UsageError(f'{name} must be text, null or {{"base64": "..."}}; write JSON inside a record as text')
 
 
 class _Base64(msgspec.Struct, forbid_unknown_fields=True):
     base64: str
 
 
-def bytes_from_raw_json(what: str, raw: msgspec.Raw) -> bytes | None:
+def bytes_from_raw_json(name: str, raw: msgspec.Raw) -> bytes | None:
     """Like `bytes_from_json`, but keep any other JSON exactly as written. Also raises the errors of decoding."""
     first = memoryview(raw)[0]
     if first in b'"n':
-        return bytes_from_json(what, msgspec.json.decode(raw))
+        return bytes_from_json(name, msgspec.json.decode(raw))
     if first in b"{":
         with suppress(msgspec.ValidationError):
-            return bytes_from_json(what, {"base64": msgspec.json.decode(raw, type=_Base64).base64})
+            return bytes_from_json(name, {"base64": msgspec.json.decode(raw, type=_Base64).base64})
     str(raw, "utf-8")  # msgspec does not check the encoding of JSON that it skips
     return bytes(raw)
 

@@ -35,46 +35,46 @@ class Scan(NamedTuple):
 def scan_body(body: Buffer, count: int, keyed: bool) -> Scan:
     """Check the structure of an uncompressed body without copying its records. Raises `CorruptBatch`."""
     largest, keyless, sequential = -(2**63), array("i"), True
-    at = pairs = number = 0
+    position = pairs = number = 0
     try:
         for number in range(count):
-            length, start = _read_int(body, at)
-            timestamp, at = _read_varint(body, start + 1)
+            length, start = _read_int(body, position)
+            timestamp, position = _read_varint(body, start + 1)
             if timestamp > largest:
                 largest = timestamp
-            offset, at = _read_int(body, at)
+            offset, position = _read_int(body, position)
             if offset != number:
                 sequential = False
-            if keyed and body[at] & _NEGATIVE:
+            if keyed and body[position] & _NEGATIVE:
                 keyless.append(number)
-            at = _skip_bytes(body, _skip_bytes(body, at))
-            if body[at]:
-                headers, at = _skip_headers(body, at, MAX_HEADER_PAIRS_PER_BATCH - pairs)
+            position = _skip_bytes(body, _skip_bytes(body, position))
+            if body[position]:
+                headers, position = _skip_headers(body, position, MAX_HEADER_PAIRS_PER_BATCH - pairs)
                 pairs += headers
             else:
-                at += 1
-            if at - start != length:
-                raise ValueError(f"it declares {length} bytes, but has {at - start}")
+                position += 1
+            if position - start != length:
+                raise ValueError(f"it declares {length} bytes, but has {position - start}")
     except IndexError:
         raise CorruptBatch(f"record {number} of {count} is truncated") from None
     except ValueError as error:
         raise CorruptBatch(f"record {number} is not valid: {error}") from None
-    if at > len(body):
+    if position > len(body):
         raise CorruptBatch(f"record {number} of {count} is truncated")
-    if at < len(body):
-        raise CorruptBatch(f"{len(body) - at} bytes follow the last record")
+    if position < len(body):
+        raise CorruptBatch(f"{len(body) - position} bytes follow the last record")
     return Scan(largest, keyless, sequential)
 
 
 def renumber_records(body: Buffer, count: int) -> Iterator[Buffer]:
     """Yield the pieces of an uncompressed body, with offset deltas 0, 1, 2 and so on. It must pass `scan_body`."""
-    view, at = memoryview(body), 0
+    view, position = memoryview(body), 0
     for number in range(count):
-        length, start = _read_int(body, at)
+        length, start = _read_int(body, position)
         offset_at = _read_varint(body, start + 1)[1]
-        key_at, offset, at = _read_int(body, offset_at)[1], _varint(number), start + length
+        key_at, offset, position = _read_int(body, offset_at)[1], _varint(number), start + length
         yield _varint(length - (key_at - offset_at) + len(offset)) + view[start:offset_at] + offset
-        yield view[key_at:at]
+        yield view[key_at:position]
 
 
 def decode_body(body: Buffer, count: int, last_offset_delta: int) -> Columns:
@@ -87,32 +87,32 @@ def decode_body(body: Buffer, count: int, last_offset_delta: int) -> Columns:
     keys: list[bytes | None] = []
     values: list[bytes | None] = []
     headers: list[Headers | None] = []
-    at, pairs, previous = 0, 0, -1
+    position, pairs, previous = 0, 0, -1
     try:
         for _ in range(count):
-            length, start = _read_varint(data, at)
-            timestamp, at = _read_varint(data, start + 1)
-            offset, at = _read_varint(data, at)
+            length, start = _read_varint(data, position)
+            timestamp, position = _read_varint(data, start + 1)
+            offset, position = _read_varint(data, position)
             if not previous < offset <= last_offset_delta:
                 raise ValueError(f"offset delta {offset} is not in the range {previous + 1} to {last_offset_delta}")
-            key, at = _read_bytes(data, at)
-            value, at = _read_bytes(data, at)
-            own, at = _read_headers(data, at, MAX_HEADER_PAIRS_PER_BATCH - pairs)
-            if at - start != length:
-                raise ValueError(f"it declares {length} bytes, but has {at - start}")
-            pairs += len(own)
+            key, position = _read_bytes(data, position)
+            value, position = _read_bytes(data, position)
+            record_headers, position = _read_headers(data, position, MAX_HEADER_PAIRS_PER_BATCH - pairs)
+            if position - start != length:
+                raise ValueError(f"it declares {length} bytes, but has {position - start}")
+            pairs += len(record_headers)
             previous = offset
             timestamps.append(timestamp)
             offsets.append(offset)
             keys.append(key)
             values.append(value)
-            headers.append(own or None)
+            headers.append(record_headers or None)
     except IndexError:
         raise CorruptBatch(f"record {len(values)} of {count} is truncated") from None
     except ValueError as error:
         raise CorruptBatch(f"record {len(values)} is not valid: {error}") from None
-    if at != len(data):
-        raise CorruptBatch(f"{len(data) - at} bytes follow the last record")
+    if position != len(data):
+        raise CorruptBatch(f"{len(data) - position} bytes follow the last record")
     return Columns(
         timestamps if any(timestamps) else None,
         None if keys.count(None) == count else keys,
@@ -133,125 +133,132 @@ def encode_body(columns: Columns) -> bytearray:
         columns.headers or repeat(None),
         strict=False,
     ):
-        fields = [b"\0", _varint(timestamp), _varint(offset), _sized(key), _sized(value), _varint(len(headers or ()))]
+        fields = [
+            b"\0",
+            _varint(timestamp),
+            _varint(offset),
+            _length_prefixed(key),
+            _length_prefixed(value),
+            _varint(len(headers or ())),
+        ]
         for name, content in headers or ():
-            fields += (_sized(name.encode()), _sized(content))
-        body += _sized(b"".join(fields))
+            fields += (_length_prefixed(name.encode()), _length_prefixed(content))
+        body += _length_prefixed(b"".join(fields))
     return body
 
 
 def select_records(body: Buffer, kept: Sequence[int]) -> bytearray:
     """Copy the records at the increasing positions `kept` out of a valid uncompressed body, byte for byte."""
-    selected, wanted, at = bytearray(), set(kept), 0
+    selected, wanted, position = bytearray(), set(kept), 0
     for number in range(kept[-1] + 1):
-        length, start = _read_varint(body, at)
+        length, start = _read_varint(body, position)
         if number in wanted:
-            selected += body[at : start + length]
-        at = start + length
+            selected += body[position : start + length]
+        position = start + length
     return selected
 
 
 def timestamp_deltas(body: Buffer, count: int) -> Iterator[int]:
     """Yield the timestamp deltas of a valid uncompressed body."""
-    at = 0
+    position = 0
     for _ in range(count):
-        length, start = _read_varint(body, at)
+        length, start = _read_varint(body, position)
         yield _read_varint(body, start + 1)[0]
-        at = start + length
+        position = start + length
 
 
 def without_timestamps(body: Buffer, count: int) -> Iterator[Buffer]:
     """Yield the pieces of a valid uncompressed body with every timestamp delta set to 0."""
-    view, piece, at = memoryview(body), bytearray(), 0
+    view, piece, position = memoryview(body), bytearray(), 0
     for _ in range(count):
-        length, start = _read_varint(view, at)
-        rest, at = _read_varint(view, start + 1)[1], start + length
-        piece += _varint(at - rest + 2) + b"\0\0"
-        if len(piece) + at - rest < _PIECE_BYTES:
-            piece += view[rest:at]
+        length, start = _read_varint(view, position)
+        rest, position = _read_varint(view, start + 1)[1], start + length
+        piece += _varint(position - rest + 2) + b"\0\0"
+        if len(piece) + position - rest < _PIECE_BYTES:
+            piece += view[rest:position]
         else:
-            yield from (piece, view[rest:at])
+            yield from (piece, view[rest:position])
             piece = bytearray()
     yield piece
 
 
-def _read_varint(data: Buffer, at: int) -> tuple[int, int]:
-    byte = data[at]
+def _read_varint(data: Buffer, position: int) -> tuple[int, int]:
+    byte = data[position]
     value, shift = byte & 0x7F, 7
     while byte & 0x80:
-        at += 1
-        byte = data[at]
+        position += 1
+        byte = data[position]
         if shift == 63 and byte > 1:
             raise ValueError("a varint exceeds 64 bits")
         value |= (byte & 0x7F) << shift
         shift += 7
-    return (value >> 1) ^ -(value & 1), at + 1
+    return (value >> 1) ^ -(value & 1), position + 1
 
 
-def _read_int(data: Buffer, at: int) -> tuple[int, int]:
+def _read_int(data: Buffer, position: int) -> tuple[int, int]:
     """Read a varint of at most five bytes, which is all that Kafka's Java client reads."""
-    value = data[at]
+    value = data[position]
     if value < 0x80:
-        return (value >> 1) ^ -(value & 1), at + 1
-    if data[at + 1] < 0x80:
-        value = value & 0x7F | data[at + 1] << 7
-        return (value >> 1) ^ -(value & 1), at + 2
-    value, end = _read_varint(data, at)
-    if end - at > 5:
+        return (value >> 1) ^ -(value & 1), position + 1
+    if data[position + 1] < 0x80:
+        value = value & 0x7F | data[position + 1] << 7
+        return (value >> 1) ^ -(value & 1), position + 2
+    value, end = _read_varint(data, position)
+    if end - position > 5:
         raise ValueError("a varint exceeds 32 bits")
     return value, end
 
 
-def _skip_bytes(data: Buffer, at: int) -> int:
-    """Return the position after the byte string at `at`, which may be beyond the end of `data`."""
-    first = data[at]
+def _skip_bytes(data: Buffer, position: int) -> int:
+    """Return the position after the byte string at `position`, which may be beyond the end of `data`."""
+    first = data[position]
     if first == 1:  # null
-        return at + 1
+        return position + 1
     if not first & _NEGATIVE:
         if first < 0x80:
-            return at + 1 + (first >> 1)
-        if (second := data[at + 1]) < 0x80:
-            return at + 2 + ((first & 0x7F) >> 1 | second << 6)
-    length, at = _read_int(data, at)
+            return position + 1 + (first >> 1)
+        if (second := data[position + 1]) < 0x80:
+            return position + 2 + ((first & 0x7F) >> 1 | second << 6)
+    length, position = _read_int(data, position)
     if length < -1:
         raise ValueError(f"a field declares {length} bytes")
-    return at + max(length, 0)
+    return position + max(length, 0)
 
 
-def _skip_headers(data: Buffer, at: int, limit: int) -> tuple[int, int]:
-    count, at = _read_int(data, at)
+def _skip_headers(data: Buffer, position: int, limit: int) -> tuple[int, int]:
+    count, position = _read_int(data, position)
     if not 0 <= count <= limit:
         raise ValueError(f"it declares {count} headers; a batch can have 0 to {MAX_HEADER_PAIRS_PER_BATCH} in total")
     for _ in range(count):
-        if data[at] & _NEGATIVE:
+        if data[position] & _NEGATIVE:
             raise ValueError("a header name is null")
-        at = _skip_bytes(data, _skip_bytes(data, at))
-    return count, at
+        position = _skip_bytes(data, _skip_bytes(data, position))
+    return count, position
 
 
-def _read_bytes(data: bytes, at: int) -> tuple[bytes | None, int]:
-    length, at = _read_varint(data, at)
+def _read_bytes(data: bytes, position: int) -> tuple[bytes | None, int]:
+    length, position = _read_varint(data, position)
     if length == -1:
-        return None, at
-    if not 0 <= length <= len(data) - at:
-        raise ValueError(f"a field declares {length} bytes, and {len(data) - at} remain")
-    return data[at : at + length], at + length
+        return None, position
+    if not 0 <= length <= len(data) - position:
+        raise ValueError(f"a field declares {length} bytes, and {len(data) - position} remain")
+    return data[position : position + length], position + length
 
 
-def _read_headers(data: bytes, at: int, limit: int) -> tuple[Headers, int]:
-    if not data[at]:
-        return (), at + 1
-    count, at = _read_varint(data, at)
+def _read_headers(data: bytes, position: int, limit: int) -> tuple[Headers, int]:
+    if not data[position]:
+        return (), position + 1
+    count, position = _read_varint(data, position)
     if not 0 <= count <= limit:
         raise ValueError(f"it declares {count} headers; a batch can have 0 to {MAX_HEADER_PAIRS_PER_BATCH} in total")
     headers = []
     for _ in range(count):
-        name, at = _read_bytes(data, at)
+        name, position = _read_bytes(data, position)
         if name is None:
             raise ValueError("a header name is null")
-        value, at = _read_bytes(data, at)
+        value, position = _read_bytes(data, position)
         headers.append((name.decode(errors="replace"), value))
-    return tuple(headers), at
+    return tuple(headers), position
 
 
 def _varint(number: int) -> bytes:
@@ -266,5 +273,5 @@ def _varint(number: int) -> bytes:
     return bytes(encoded)
 
 
-def _sized(data: bytes | None) -> bytes:
+def _length_prefixed(data: bytes | None) -> bytes:
     return b"\x01" if data is None else _varint(len(data)) + data

@@ -50,21 +50,21 @@ def decompress(number: int, stored: Buffer, limit: int = MAX_DECOMPRESSED_BYTES)
     """Return the uncompressed body. Raises `UnsupportedCodec`, or `CorruptBatch` if it is invalid or above `limit`."""
     plain = stored if number == NONE else decompress_up_to(number, stored, limit)
     if plain is None:
-        raise CorruptBatch(too_large(number, limit))
+        raise CorruptBatch(too_large_message(number, limit))
     return plain
 
 
-def too_large(number: int, limit: int) -> str:
+def too_large_message(number: int, limit: int) -> str:
     """Return the error message for a body above `limit`."""
     return f"the {codec_name(number)} body decompresses to more than the limit of {limit} bytes"
 
 
 def decompress_up_to(number: int, stored: Buffer, limit: int) -> Buffer | None:
     """Like `decompress` for a compressed body, but return None if it exceeds `limit` bytes."""
-    least = least_size(number, stored)
-    if least > limit:
+    min_size = min_plain_size(number, stored)
+    if min_size > limit:
         return None
-    size = least or (len(stored) + 4 * KIB) * _GROWTH
+    size = min_size or (len(stored) + 4 * KIB) * _GROWTH
     while True:
         target = bytearray(min(size, limit))
         if (written := decompress_into(number, stored, target)) is not None:
@@ -83,20 +83,20 @@ def decompress_into(number: int, stored: Buffer, target: bytearray | memoryview)
     codec = load_codec(number)
     try:
         if number != _SNAPPY:
-            return codec.into(stored, target)
-        if least_size(number, stored) > len(target):
+            return codec.decompress_into(stored, target)
+        if min_plain_size(number, stored) > len(target):
             return None
-        at = 0
+        position = 0
         for block in _snappy_blocks(memoryview(stored)):
-            at += codec.into(block, memoryview(target)[at:])
-        return at
+            position += codec.decompress_into(block, memoryview(target)[position:])
+        return position
     except (DecompressionError, ValueError, OSError, OverflowError) as error:
         if _BUFFER_FULL in str(error):
             return None
         raise _corrupt(number, error) from None
 
 
-def least_size(number: int, stored: Buffer) -> int:
+def min_plain_size(number: int, stored: Buffer) -> int:
     """Return a lower bound for a valid body's uncompressed size, without decompressing it. Raises `CorruptBatch`."""
     if number == _SNAPPY:
         from cramjam import DecompressionError, snappy
@@ -111,8 +111,8 @@ def least_size(number: int, stored: Buffer) -> int:
     descriptor = stored[4]
     single_segment = descriptor >> 5 & 1
     width = (single_segment, 2, 4, 8)[descriptor >> 6]
-    at = 6 - single_segment + (0, 1, 2, 4)[descriptor & 3]
-    return int.from_bytes(stored[at : at + width], "little") + (256 if width == 2 else 0)
+    position = 6 - single_segment + (0, 1, 2, 4)[descriptor & 3]
+    return int.from_bytes(stored[position : position + width], "little") + (256 if width == 2 else 0)
 
 
 def _corrupt(number: int, error: Exception) -> CorruptBatch:
@@ -124,13 +124,13 @@ def _snappy_blocks(stored: memoryview) -> Iterator[memoryview]:
     if stored[: len(_XERIAL_MAGIC)] != _XERIAL_MAGIC:
         yield stored
         return
-    at = len(_XERIAL_HEADER)
+    position = len(_XERIAL_HEADER)
     for _ in range(_MAX_XERIAL_BLOCKS + 1):
-        if at == len(stored):
+        if position == len(stored):
             return
-        start = at + _LENGTH.size
-        at = start + int.from_bytes(stored[at:start], "big")
-        if not start < at <= len(stored):
+        start = position + _LENGTH.size
+        position = start + int.from_bytes(stored[position:start], "big")
+        if not start < position <= len(stored):
             raise ValueError("a block is empty or truncated")
-        yield stored[start:at]
+        yield stored[start:position]
     raise ValueError(f"it has more than {_MAX_XERIAL_BLOCKS} blocks")

@@ -17,7 +17,7 @@ from flyq.records.compression import blocks
 from flyq.records.kafka_body import _read_varint, _varint
 
 _BYTES, _TEXT = 2, 3
-_NULL, _PAIR, _FIVE = b"\xf6", b"\x82", b"\x85"
+_NULL, _PAIR, _BODY_HEAD = b"\xf6", b"\x82", b"\x85"
 _TIMESTAMP, _OFFSET = struct.Struct("<q"), struct.Struct("<i")
 
 RawHeaders: TypeAlias = Iterator[tuple[memoryview, memoryview | None]]
@@ -40,15 +40,15 @@ class KafkaLayout:
     def __init__(self, body: memoryview, count: int) -> None:
         self._body = body
         self._starts = array("I", [0])
-        at = 0
+        position = 0
         for number in range(count):
-            length, at = _kafka_number(body, at)
-            at += length
-            if length <= 0 or at > len(body):
+            length, position = _kafka_number(body, position)
+            position += length
+            if length <= 0 or position > len(body):
                 raise CorruptBatch(f"record {number} of {count} is truncated")
-            self._starts.append(at)
-        if at != len(body):
-            raise CorruptBatch(f"{len(body) - at} bytes follow the last record")
+            self._starts.append(position)
+        if position != len(body):
+            raise CorruptBatch(f"{len(body) - position} bytes follow the last record")
 
     def position(self, number: int) -> int:
         """Return the size in bytes of the records before record `number`."""
@@ -61,23 +61,23 @@ class KafkaLayout:
     def record(self, number: int) -> RawRecord:
         """Validate one record and return views of its fields."""
         data = self._body[self._starts[number] : self._starts[number + 1]]
-        timestamp, at = _kafka_number(data, _kafka_number(data, 0)[1] + 1)
-        offset, at = _kafka_number(data, at)
-        key, at = _kafka_field(data, at)
-        value, at = _kafka_field(data, at)
-        count, start = _kafka_number(data, at)
+        timestamp, position = _kafka_number(data, _kafka_number(data, 0)[1] + 1)
+        offset, position = _kafka_number(data, position)
+        key, position = _kafka_field(data, position)
+        value, position = _kafka_field(data, position)
+        count, start = _kafka_number(data, position)
         if not 0 <= count <= MAX_HEADER_PAIRS_PER_BATCH:
             raise CorruptBatch(f"record {number} declares {count} headers")
 
         def headers() -> RawHeaders:
-            at = start
+            position = start
             for _ in range(count):
-                name, at = _kafka_field(data, at)
-                content, at = _kafka_field(data, at)
+                name, position = _kafka_field(data, position)
+                content, position = _kafka_field(data, position)
                 if name is None:
                     raise CorruptBatch(f"a header name of record {number} is null")
                 yield name, content
-            if at != len(data):
+            if position != len(data):
                 raise CorruptBatch(f"record {number} is shorter than it declares")
 
         for _ in headers():
@@ -89,17 +89,17 @@ class NativeLayout:
     """A magic 3 body. Methods raise `CorruptBatch`."""
 
     def __init__(self, body: memoryview, count: int) -> None:
-        if body[:1] != _FIVE:
+        if body[:1] != _BODY_HEAD:
             raise CorruptBatch("a batch body must be an array of five columns")
         self._body, self._pairs = body, 0
-        self._timestamps, at = _string(body, 1, _BYTES)
-        keys, at = self._column(at, count, self._skip_string)
-        values, at = self._column(at, count, self._skip_string)
-        headers, at = self._column(at, count, self._skip_headers)
+        self._timestamps, position = _string(body, 1, _BYTES)
+        keys, position = self._locate_column(position, count, self._skip_string)
+        values, position = self._locate_column(position, count, self._skip_string)
+        headers, position = self._locate_column(position, count, self._skip_headers)
         self._columns = keys, values, headers
-        self._offsets, at = _string(body, at, _BYTES)
-        if at != len(body):
-            raise CorruptBatch(f"{len(body) - at} bytes follow the columns of a batch body")
+        self._offsets, position = _string(body, position, _BYTES)
+        if position != len(body):
+            raise CorruptBatch(f"{len(body) - position} bytes follow the columns of a batch body")
         for column, width in ((self._timestamps, _TIMESTAMP.size), (self._offsets, _OFFSET.size)):
             if values is None or (column is not None and len(column) != width * count):
                 raise CorruptBatch(f"a column does not contain {count} entries")
@@ -116,7 +116,7 @@ class NativeLayout:
     def select(self, runs: Iterable[range]) -> Iterator[Buffer]:
         """Return the pieces of a body that has only the given records. Iterates over `runs` repeatedly."""
         count = sum(map(len, runs))
-        yield _FIVE + (_NULL if self._timestamps is None else item_head(_BYTES, _TIMESTAMP.size * count))
+        yield _BODY_HEAD + (_NULL if self._timestamps is None else item_head(_BYTES, _TIMESTAMP.size * count))
         if self._timestamps is not None:
             yield from (self._timestamps[_TIMESTAMP.size * run.start : _TIMESTAMP.size * run.stop] for run in runs)
         for starts in self._columns:
@@ -137,10 +137,10 @@ class NativeLayout:
         count, start = (0, 0) if self._columns[2] is None else _head(body, self._columns[2][number], ARRAY)
 
         def headers() -> RawHeaders:
-            at = start
+            position = start
             for _ in range(count or 0):
-                name, at = _string(body, at + 1, _TEXT)
-                content, at = _string(body, at, _BYTES)
+                name, position = _string(body, position + 1, _TEXT)
+                content, position = _string(body, position, _BYTES)
                 assert name is not None
                 yield name, content
 
@@ -155,45 +155,45 @@ class NativeLayout:
             headers,
         )
 
-    def _column(self, at: int, count: int, skip: Callable[[int], int]) -> tuple[array[int] | None, int]:
-        declared, at = _head(self._body, at, ARRAY)
+    def _locate_column(self, position: int, count: int, skip: Callable[[int], int]) -> tuple[array[int] | None, int]:
+        declared, position = _head(self._body, position, ARRAY)
         if declared is None:
-            return None, at
+            return None, position
         if declared != count:
             raise CorruptBatch(f"a column declares {declared} entries, but the batch has {count} records")
-        starts = array("I", [at])
+        starts = array("I", [position])
         for _ in range(count):
-            starts.append(at := skip(at))
-        return starts, at
+            starts.append(position := skip(position))
+        return starts, position
 
-    def _skip_string(self, at: int) -> int:
-        size, at = _head(self._body, at, _BYTES)
-        return at + (size or 0)
+    def _skip_string(self, position: int) -> int:
+        size, position = _head(self._body, position, _BYTES)
+        return position + (size or 0)
 
-    def _skip_headers(self, at: int) -> int:
-        count, at = _head(self._body, at, ARRAY)
+    def _skip_headers(self, position: int) -> int:
+        count, position = _head(self._body, position, ARRAY)
         self._pairs += count or 0
         if (count or 0) > MAX_HEADERS_PER_RECORD or self._pairs > MAX_HEADER_PAIRS_PER_BATCH:
             raise CorruptBatch(f"too many headers: {count} in one record, at least {self._pairs} in the batch")
         for _ in range(count or 0):
-            size, following = _head(self._body, at + 1, _TEXT)
-            if self._body[at] != _PAIR[0] or size is None:
+            size, name_start = _head(self._body, position + 1, _TEXT)
+            if self._body[position] != _PAIR[0] or size is None:
                 raise CorruptBatch("the headers column must contain only [name, value] pairs")
-            at = self._skip_string(following + size)
-        return at
+            position = self._skip_string(name_start + size)
+        return position
 
 
 def kafka_pieces(record: RawRecord) -> Iterator[Buffer]:
     """Encode one record as a magic 2 body."""
 
-    def sized(field: memoryview | None) -> tuple[Buffer, ...]:
+    def length_prefixed(field: memoryview | None) -> tuple[Buffer, ...]:
         return (_varint(-1),) if field is None else (_varint(len(field)), field)
 
     def fields() -> Iterator[Buffer]:
         yield b"\0" + _varint(record.timestamp) + _varint(record.offset)
-        yield from (*sized(record.key), *sized(record.value), _varint(record.header_count))
+        yield from (*length_prefixed(record.key), *length_prefixed(record.value), _varint(record.header_count))
         for name, value in record.headers():
-            yield from (*sized(name), *sized(value))
+            yield from (*length_prefixed(name), *length_prefixed(value))
 
     yield _varint(sum(map(len, fields())))
     yield from fields()
@@ -202,20 +202,27 @@ def kafka_pieces(record: RawRecord) -> Iterator[Buffer]:
 def native_pieces(record: RawRecord) -> Iterator[Buffer]:
     """Encode one record as a magic 3 body. Invalid UTF-8 in a header name is replaced with U+FFFD."""
 
-    def sized(field: Buffer | None) -> tuple[Buffer, ...]:
+    def length_prefixed(field: Buffer | None) -> tuple[Buffer, ...]:
         return (_NULL,) if field is None else (item_head(_BYTES, len(field)), field)
 
     def repaired(name: memoryview) -> Iterator[bytes]:
         return map(str.encode, codecs.iterdecode(blocks([name]), "utf-8", "replace"))
 
-    one = item_head(ARRAY, 1)
-    yield from (_FIVE, *sized(_TIMESTAMP.pack(record.timestamp)), one, *sized(record.key), one, *sized(record.value))
-    yield one + item_head(ARRAY, record.header_count) if record.header_count else _NULL
+    single_entry = item_head(ARRAY, 1)
+    yield from (
+        _BODY_HEAD,
+        *length_prefixed(_TIMESTAMP.pack(record.timestamp)),
+        single_entry,
+        *length_prefixed(record.key),
+        single_entry,
+        *length_prefixed(record.value),
+    )
+    yield single_entry + item_head(ARRAY, record.header_count) if record.header_count else _NULL
     for name, value in record.headers():
         yield _PAIR + item_head(_TEXT, sum(map(len, repaired(name))))
         yield from repaired(name)
-        yield from sized(value)
-    yield from sized(_OFFSET.pack(record.offset))
+        yield from length_prefixed(value)
+    yield from length_prefixed(_OFFSET.pack(record.offset))
 
 
 def is_utf8(data: Buffer) -> bool:
@@ -230,36 +237,36 @@ def is_utf8(data: Buffer) -> bool:
     return True
 
 
-def _kafka_number(data: memoryview, at: int) -> tuple[int, int]:
+def _kafka_number(data: memoryview, position: int) -> tuple[int, int]:
     try:
-        return _read_varint(data, at)
+        return _read_varint(data, position)
     except (IndexError, ValueError):
         raise CorruptBatch("a record is truncated or has an invalid varint") from None
 
 
-def _kafka_field(data: memoryview, at: int) -> tuple[memoryview | None, int]:
-    size, at = _kafka_number(data, at)
-    if not -1 <= size <= len(data) - at:
-        raise CorruptBatch(f"a field declares {size} bytes, and {len(data) - at} remain")
-    return (None, at) if size < 0 else (data[at : at + size], at + size)
+def _kafka_field(data: memoryview, position: int) -> tuple[memoryview | None, int]:
+    size, position = _kafka_number(data, position)
+    if not -1 <= size <= len(data) - position:
+        raise CorruptBatch(f"a field declares {size} bytes, and {len(data) - position} remain")
+    return (None, position) if size < 0 else (data[position : position + size], position + size)
 
 
-def _head(body: memoryview, at: int, major: int) -> tuple[int | None, int]:
+def _head(body: memoryview, position: int, major: int) -> tuple[int | None, int]:
     """Return the length of a CBOR item (None for null) and the position after its head."""
-    first = body[at] if at < len(body) else 0
+    first = body[position] if position < len(body) else 0
     if first == _NULL[0]:
-        return None, at + 1
-    size, at = first - (major << 5), at + 1
+        return None, position + 1
+    size, position = first - (major << 5), position + 1
     if not 0 <= size <= 27:
         raise CorruptBatch("a batch body is truncated or has an item of the wrong type")
     if size >= 24:
         width = 1 << size - 24
-        size, at = int.from_bytes(body[at : at + width]), at + width
-    if at + size > len(body):
+        size, position = int.from_bytes(body[position : position + width]), position + width
+    if position + size > len(body):
         raise CorruptBatch("a batch body is truncated")
-    return size, at
+    return size, position
 
 
-def _string(body: memoryview, at: int, major: int) -> tuple[memoryview | None, int]:
-    size, at = _head(body, at, major)
-    return (None, at) if size is None else (body[at : at + size], at + size)
+def _string(body: memoryview, position: int, major: int) -> tuple[memoryview | None, int]:
+    size, position = _head(body, position, major)
+    return (None, position) if size is None else (body[position : position + size], position + size)

@@ -63,7 +63,7 @@ class StickyKeyHash:
 
     def __init__(self, random: Random) -> None:
         self._random = random
-        self._at = -1
+        self._partition = -1
 
     def for_key(self, key: bytes, count: int) -> int:
         return crc32c(key) % count
@@ -72,23 +72,23 @@ class StickyKeyHash:
         return list(map(mod, map(crc32c, keys), repeat(count)))
 
     def for_keyless(self, count: int) -> int:
-        if not 0 <= self._at < count:
-            self._at = self._random.randrange(count)
-        return self._at
+        if not 0 <= self._partition < count:
+            self._partition = self._random.randrange(count)
+        return self._partition
 
     def keyless_run(self, count: int) -> bool:
         return True
 
     def new_batch(self, count: int) -> None:
-        self._at = (self._at + 1) % count if self._at >= 0 else self._random.randrange(count)
+        self._partition = (self._partition + 1) % count if self._partition >= 0 else self._random.randrange(count)
 
 
 class KeyHash(StickyKeyHash):
     """Hashes keys, and assigns keyless records round-robin."""
 
     def for_keyless(self, count: int) -> int:
-        self._at = self._random.randrange(count) if self._at < 0 else (self._at + 1) % count
-        return self._at
+        self._partition = self._random.randrange(count) if self._partition < 0 else (self._partition + 1) % count
+        return self._partition
 
     def keyless_run(self, count: int) -> bool:
         return False

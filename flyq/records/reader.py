@@ -108,11 +108,11 @@ def stored_records(header: BatchHeader, columns: Columns) -> list[StoredRecord]:
 
 def read_records(data: Buffer) -> Iterator[StoredRecord]:
     """Yield the records of all batches in `data`, verifying each batch first. Raises `CorruptBatch`."""
-    at = 0
-    while at < len(data):
-        header = check_batch(data, at, len(data) - at)
-        yield from decode_records(memoryview(data)[at : at + header.size], header)
-        at += header.size
+    position = 0
+    while position < len(data):
+        header = check_batch(data, position, len(data) - position)
+        yield from decode_records(memoryview(data)[position : position + header.size], header)
+        position += header.size
 
 
 def serialize_body(batch: Buffer) -> bytes:

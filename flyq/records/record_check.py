@@ -30,12 +30,12 @@ Batches: TypeAlias = list[tuple[int, BatchHeader]]
 
 INLINE_BYTES = 256 * KIB
 """Uncompressed bytes that one request may decompress or scan in Python on the event loop: a few milliseconds' work."""
-MAX_NAMED_RECORDS = 10_000
+MAX_REPORTED_RECORDS = 10_000
 """Most record positions listed in one error. By default, librdkafka's batches have at most this many records."""
 
 _MIN_COST = 2 * KIB  # each decompression has a fixed cost
 _PYTHON_RECORD_COST = 128  # so does each record, without the accelerator
-_USUAL_RATIO = 4
+_TYPICAL_COMPRESSION_RATIO = 4
 _LZ4 = compression.codec_number("lz4")
 _LZ4_FLAGS_AT, _LZ4_INDEPENDENT_BLOCKS = HEADER_SIZE + 4, 0x20
 _LINKED_BLOCKS = "Kafka's Java client cannot read lz4 frames with linked blocks"
@@ -44,45 +44,47 @@ _LINKED_BLOCKS = "Kafka's Java client cannot read lz4 frames with linked blocks"
 class InlineCheck:
     """Validates the batches of one request on the event loop, as long as that is cheaper than using a worker."""
 
-    __slots__ = ("_left",)
+    __slots__ = ("_remaining_bytes",)
 
     def __init__(self) -> None:
-        self._left = INLINE_BYTES
+        self._remaining_bytes = INLINE_BYTES
 
     def accepts(self, data: memoryview, batches: Batches, keyed: bool) -> bool:
         """Return True if all records are valid, after correcting maximum timestamps in `data` and `batches`.
 
         False means that they are invalid or too expensive to check here. The caller must then use `RecordCheck`.
         """
-        for number, (at, header) in enumerate(batches):
-            end = at + header.batch_length + PREFIX_SIZE
+        for number, (position, header) in enumerate(batches):
+            end = position + header.batch_length + PREFIX_SIZE
             if accelerator.ENABLED and not header.attributes:  # uncompressed: the scan is about as cheap as the CRC
-                delta = _transcode.scan(data[at + HEADER_SIZE : end], header.magic, header.record_count, keyed)
+                delta = _transcode.scan(data[position + HEADER_SIZE : end], header.magic, header.record_count, keyed)
             else:
-                delta = self._scan(data[at:end], header, keyed)
+                delta = self._scan(data[position:end], header, keyed)
             if delta is None or not 0 <= (largest := header.base_timestamp + delta) <= LARGEST_TIMESTAMP:
                 return False
             if largest != header.max_timestamp:
-                batches[number] = at, _set_max_timestamp(data[at:end], header, largest)
+                batches[number] = position, _set_max_timestamp(data[position:end], header, largest)
         return True
 
     def _scan(self, batch: memoryview, header: BatchHeader, keyed: bool) -> int | None:
-        codec, limit = header.codec, self._left
+        codec, limit = header.codec, self._remaining_bytes
         cost = max(_MIN_COST if codec else 0, 0 if accelerator.ENABLED else _PYTHON_RECORD_COST * header.record_count)
-        if max(cost, len(batch) * (_USUAL_RATIO if codec else 1)) > limit or _has_linked_blocks(batch, header):
+        if max(cost, len(batch) * (_TYPICAL_COMPRESSION_RATIO if codec else 1)) > limit or _has_linked_blocks(
+            batch, header
+        ):
             return None
-        self._left = 0  # a failed attempt may have used the whole allowance
+        self._remaining_bytes = 0  # a failed attempt may have used the whole allowance
         try:
             body = bounded.small_body(batch, header, limit)
             if body is None:
                 return None
-            self._left = limit - max(len(body), cost)
+            self._remaining_bytes = limit - max(len(body), cost)
             if accelerator.ENABLED:
                 return _transcode.scan(body, header.magic, header.record_count, keyed)
-            found = python_scan(body, header.magic, header.record_count, keyed)
+            scan = python_scan(body, header.magic, header.record_count, keyed)
         except FlyqError:
             return None
-        return found.largest_timestamp_delta if found.sequential and not found.keyless else None
+        return scan.largest_timestamp_delta if scan.sequential and not scan.keyless else None
 
 
 class RecordCheck:
@@ -121,42 +123,42 @@ class RecordCheck:
             KeyRequired: `details["records"]` has the positions of one batch's keyless records, counted over `data`.
             RecordTooLarge: A rewritten batch exceeds the limit.
         """
-        parts, left = self._parts, SMALL_BODY_BYTES
+        parts, remaining_bytes = self._parts, SMALL_BODY_BYTES
         while len(parts) < len(self._batches):
-            if left <= 0:
+            if remaining_bytes <= 0:
                 return None
-            at, header = self._batches[len(parts)]
-            batch = self._data[at : at + header.size]
+            position, header = self._batches[len(parts)]
+            batch = self._data[position : position + header.size]
             try:
                 with bounded.open_body(batch, header) as body:
-                    left -= max(len(body), _MIN_COST)
-                    parts.append(self._checked(batch, header, body))
+                    remaining_bytes -= max(len(body), _MIN_COST)
+                    parts.append(self._check_batch(batch, header, body))
             except CorruptBatch as error:
                 budget.release_frames(error)
                 raise undecodable(header, error) from None
-        checked, at = [], 0
+        checked, position = [], 0
         for part in parts:
-            checked.append((at, parse_header(part)))
-            at += len(part)
+            checked.append((position, parse_header(part)))
+            position += len(part)
         in_place = all(isinstance(part, memoryview) for part in parts)
         return self._data if in_place else memoryview(bytearray().join(parts)), checked
 
-    def _checked(self, batch: memoryview, header: BatchHeader, body: Buffer) -> memoryview | bytearray:
+    def _check_batch(self, batch: memoryview, header: BatchHeader, body: Buffer) -> memoryview | bytearray:
         """Return `batch`, or a rewritten copy."""
         if _has_linked_blocks(batch, header):
             raise CorruptBatch(_LINKED_BLOCKS)
         magic, count, limit = header.magic, header.record_count, self._max_batch_bytes
         delta = _transcode.scan(body, magic, count, self._keyed) if accelerator.ENABLED else None
-        found = python_scan(body, magic, count, self._keyed) if delta is None else Scan(delta)
-        if found.keyless:
+        scan = python_scan(body, magic, count, self._keyed) if delta is None else Scan(delta)
+        if scan.keyless:
             first = sum(earlier.record_count for _, earlier in self._batches[: len(self._parts)])
-            raise _key_required(found.keyless, header, first)
-        largest = header.base_timestamp + found.largest_timestamp_delta
+            raise _key_required(scan.keyless, header, first)
+        largest = header.base_timestamp + scan.largest_timestamp_delta
         if largest > LARGEST_TIMESTAMP:
             raise InvalidBatch(f"invalid timestamps: base {header.base_timestamp}, maximum {largest}")
         if largest < 0:
             largest = self._now_ms
-        if found.sequential:
+        if scan.sequential:
             if largest != header.max_timestamp:
                 _set_max_timestamp(batch, header, largest)
             return batch
@@ -216,7 +218,7 @@ def _set_max_timestamp(batch: memoryview, header: BatchHeader, timestamp: int) -
 def _key_required(keyless: Sequence[int], header: BatchHeader, first: int) -> KeyRequired:
     others = f", nor do {len(keyless) - 1} more" if len(keyless) > 1 else ""
     # A small compressed batch must not cause a large response.
-    named = [first + number for number in keyless[: min(MAX_NAMED_RECORDS, header.size // 8)]]
+    positions = [first + number for number in keyless[: min(MAX_REPORTED_RECORDS, header.size // 8)]]
     return KeyRequired(
-        f"record {keyless[0]} of a batch has no key{others}; compacted topics require keys", {"records": named}
+        f"record {keyless[0]} of a batch has no key{others}; compacted topics require keys", {"records": positions}
     )

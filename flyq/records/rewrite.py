@@ -26,13 +26,15 @@ def thin_batch(batch: Buffer, header: BatchHeader, columns: Columns, kept: Seque
     """
     base, deltas = header.base_timestamp, columns.timestamps
     times = [base] if deltas is None else [base + deltas[i] for i in kept]
-    thin = header._replace(record_count=len(kept))
+    new_header = header._replace(record_count=len(kept))
     # Kafka records may have no timestamp (-1), and a produced body may hold any delta.
     if min(times) >= 0 and max(times) < 2**63:
-        thin = thin._replace(base_timestamp=times[0] if header.magic == MAGIC else base, max_timestamp=max(times))
+        new_header = new_header._replace(
+            base_timestamp=times[0] if header.magic == MAGIC else base, max_timestamp=max(times)
+        )
     body: Buffer
     if header.magic == MAGIC:
-        times = [time - thin.base_timestamp for time in times]
+        times = [time - new_header.base_timestamp for time in times]
         keys, headers, offsets = columns.keys, columns.headers, columns.offsets
         body = encode_body(
             times if any(times) else None,
@@ -44,7 +46,7 @@ def thin_batch(batch: Buffer, header: BatchHeader, columns: Columns, kept: Seque
     else:
         body = kafka_body.select_records(plain_body(batch, header), kept)
     for codec in (header.codec, _ZSTD):
-        result = with_body(thin, body, codec)
+        result = with_body(new_header, body, codec)
         if len(result) <= MAX_BATCH_BYTES:
             return result
     raise RecordTooLarge(

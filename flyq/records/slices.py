@@ -192,16 +192,16 @@ def first_timestamp(data: Buffer, offset: int) -> tuple[int | None, int]:
 
     Returns its timestamp and the following offset, or None and the offset after the batches. Raises `CorruptBatch`.
     """
-    at = 0
-    while at < len(data):
-        header = check_batch(data, at, len(data) - at)
+    position = 0
+    while position < len(data):
+        header = check_batch(data, position, len(data) - position)
         if header.next_offset > offset and header.record_count:
-            with open_slices(memoryview(data)[at : at + header.size], header) as slices:
-                for found, timestamp in offsets_and_timestamps(slices):
-                    if found >= offset:
-                        return timestamp if timestamp >= 0 else header.max_timestamp, found + 1
+            with open_slices(memoryview(data)[position : position + header.size], header) as slices:
+                for record_offset, timestamp in offsets_and_timestamps(slices):
+                    if record_offset >= offset:
+                        return timestamp if timestamp >= 0 else header.max_timestamp, record_offset + 1
         offset = max(offset, header.next_offset)
-        at += header.size
+        position += header.size
     return None, offset
 
 

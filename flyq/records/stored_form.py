@@ -18,7 +18,7 @@ from flyq.records import kafka_body
 from flyq.records.bounded import build_batch, open_body
 from flyq.records.compression import NONE, codec_number
 from flyq.records.header import MAGIC, TIMESTAMP_LOG_APPEND, BatchHeader, seal
-from flyq.records.record_check import MAX_NAMED_RECORDS
+from flyq.records.record_check import MAX_REPORTED_RECORDS
 
 _NO_TIMESTAMP = -1
 
@@ -41,14 +41,14 @@ def check_timestamps(batch: Buffer, header: BatchHeader, config: TopicConfig, no
         times = (header.base_timestamp + delta for delta in _deltas(body, header))
         outside = ((n, time) for n, time in enumerate(times) if time != _NO_TIMESTAMP and not low <= time <= high)
         # A small compressed batch must not cause a large response.
-        named = list(islice(outside, min(MAX_NAMED_RECORDS, header.size // 8)))
-    if named:
-        number, time = named[0]
+        violations = list(islice(outside, min(MAX_REPORTED_RECORDS, header.size // 8)))
+    if violations:
+        number, time = violations[0]
         side, distance = ("before", now_ms - low) if time < low else ("after", high - now_ms)
         raise InvalidBatch(
             f"record {number} of a batch has timestamp {time}, which is {abs(time - now_ms)} ms {side} the broker's "
             f"time; the topic has message.timestamp.{side}.max.ms={distance}",
-            {"timestamps": [number for number, _ in named]},
+            {"timestamps": [number for number, _ in violations]},
         )
 
 
@@ -65,15 +65,15 @@ def rewrite(batch: Buffer, header: BatchHeader, config: TopicConfig, now_ms: int
     # If the codec stays the same, do not reject a batch only because the broker compresses worse than its producer did.
     limit = MAX_BATCH_BYTES if codec == header.codec else min(config.max_message_bytes, MAX_BATCH_BYTES)
     with open_body(batch, header) as body:
-        clears = config.uses_append_time and any(_deltas(body, header))
-        if codec == header.codec and not clears:
+        clear_deltas = config.uses_append_time and any(_deltas(body, header))
+        if codec == header.codec and not clear_deltas:
             copy = bytearray(batch)
             seal(copy, stamped, codec)
             return copy
-        result = build_batch(stamped, _without_deltas(body, header) if clears else [body], codec, limit)
+        result = build_batch(stamped, _without_deltas(body, header) if clear_deltas else [body], codec, limit)
         if result is None and header.magic == MAGIC and header.codec == NONE != codec:
             # Native and HTTP producers fill batches to the limit, and compression can enlarge one. Store it as it came.
-            result = build_batch(stamped, _without_deltas(body, header) if clears else [body], NONE, limit)
+            result = build_batch(stamped, _without_deltas(body, header) if clear_deltas else [body], NONE, limit)
     if result is None:
         raise RecordTooLarge(
             f"with the topic's compression.type={config.compression_type}, a batch of {header.size} bytes exceeds "

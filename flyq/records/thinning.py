@@ -19,9 +19,9 @@ def thin_slices(batch: Buffer, header: BatchHeader, slices: Slices, kept: Sequen
     """Like `thin_batch`, for a batch opened with `open_slices`."""
     if slices.layout is None:
         return thin_batch(batch, header, slices[0].columns, list(kept))
-    thin = header._replace(record_count=len(kept), max_timestamp=_max_timestamp(header, slices, kept))
+    new_header = header._replace(record_count=len(kept), max_timestamp=_max_timestamp(header, slices, kept))
     for codec in (header.codec, codec_number("zstd")):
-        if (result := build_batch(thin, slices.layout.select(_Runs(kept)), codec)) is not None:
+        if (result := build_batch(new_header, slices.layout.select(_Runs(kept)), codec)) is not None:
             return result
     raise RecordTooLarge(
         f"the batch at offsets {header.base_offset} to {header.last_offset} would exceed the limit of "

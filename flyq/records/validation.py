@@ -30,34 +30,50 @@ def check_produced(
 
     Raises `RecordTooLarge`, `CorruptBatch`, `InvalidBatch` or `UnsupportedCodec`; then nothing may be appended.
     """
-    found: list[tuple[int, BatchHeader]] = []
-    at, end = 0, len(data)
+    batches: list[tuple[int, BatchHeader]] = []
+    position, end = 0, len(data)
     if not end:
         raise InvalidBatch("the produce request contains no batch for the partition")
     limit = max_batch_bytes if max_batch_bytes < MAX_BATCH_BYTES else MAX_BATCH_BYTES
-    while at < end:
+    while position < end:
         try:
-            header = check_batch(data, at, end - at, limit=limit)
+            header = check_batch(data, position, end - position, limit=limit)
         except CorruptBatch:
-            if end - at >= HEADER_SIZE and (size := claimed_size(data, at)) > max_batch_bytes:
+            if end - position >= HEADER_SIZE and (size := claimed_size(data, position)) > max_batch_bytes:
                 raise RecordTooLarge(
                     f"a batch of {size} bytes exceeds the topic's max.message.bytes={max_batch_bytes}",
                     {"size": size, "limit": max_batch_bytes},
                 ) from None
             # Kafka's formats 0 and 1 have a different header, so they look corrupt.
-            if magic != MAGIC and end - at > _MAGIC_AT and data[at + _MAGIC_AT] < magic:
-                raise InvalidBatch(f"produced batches must have format {magic}, not {data[at + _MAGIC_AT]}") from None
+            if magic != MAGIC and end - position > _MAGIC_AT and data[position + _MAGIC_AT] < magic:
+                raise InvalidBatch(
+                    f"produced batches must have format {magic}, not {data[position + _MAGIC_AT]}"
+                ) from None
             raise
-        _check_fields(header, data, at, magic)
-        found.append((at, header))
-        at += header.batch_length + PREFIX_SIZE
-    return found
+        _check_fields(header, data, position, magic)
+        batches.append((position, header))
+        position += header.batch_length + PREFIX_SIZE
+    return batches
 
 
-def _check_fields(header: BatchHeader, data: Buffer, at: int, magic: int) -> None:
-    _, length, _, own_magic, _, attributes, delta, first, newest, producer_id, epoch, sequence, count = header
-    if own_magic != magic:
-        raise InvalidBatch(f"produced batches must have format {magic}, not {own_magic}")
+def _check_fields(header: BatchHeader, data: Buffer, position: int, magic: int) -> None:
+    (
+        _,
+        length,
+        _,
+        batch_magic,
+        _,
+        attributes,
+        delta,
+        base_timestamp,
+        max_timestamp,
+        producer_id,
+        epoch,
+        sequence,
+        count,
+    ) = header
+    if batch_magic != magic:
+        raise InvalidBatch(f"produced batches must have format {magic}, not {batch_magic}")
     if attributes & ~CODEC_MASK:
         if magic != MAGIC and attributes & (CONTROL | TRANSACTIONAL):
             raise InvalidBatch("transactional and control batches are not supported")
@@ -68,10 +84,10 @@ def _check_fields(header: BatchHeader, data: Buffer, at: int, magic: int) -> Non
         raise InvalidBatch(f"a batch must contain 1 to {MAX_RECORDS_PER_BATCH} records, not {count}")
     if delta != count - 1:
         raise InvalidBatch(f"last_offset_delta {delta} does not match the record count {count}")
-    if not 0 <= first <= newest <= LARGEST_TIMESTAMP and (
-        magic == MAGIC or not all(-1 <= t <= LARGEST_TIMESTAMP for t in (first, newest))
+    if not 0 <= base_timestamp <= max_timestamp <= LARGEST_TIMESTAMP and (
+        magic == MAGIC or not all(-1 <= t <= LARGEST_TIMESTAMP for t in (base_timestamp, max_timestamp))
     ):
-        raise InvalidBatch(f"invalid timestamps: base {first}, maximum {newest}")
+        raise InvalidBatch(f"invalid timestamps: base {base_timestamp}, maximum {max_timestamp}")
     if producer_id < NO_PRODUCER:
         raise InvalidBatch(f"invalid producer id {producer_id}")
     if producer_id != NO_PRODUCER and (epoch < 0 or sequence < 0):
@@ -83,7 +99,7 @@ def _check_fields(header: BatchHeader, data: Buffer, at: int, magic: int) -> Non
         if magic != MAGIC and size:
             return
         try:
-            size = plain_size(header.codec, memoryview(data)[at + HEADER_SIZE : at + header.size])
+            size = plain_size(header.codec, memoryview(data)[position + HEADER_SIZE : position + header.size])
         except CorruptBatch as error:
             raise InvalidBatch(error.message) from None
     if size < count:

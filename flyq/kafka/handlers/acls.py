@@ -37,10 +37,10 @@ async def _existing(call: Call) -> list[tuple[s.AclInfo, t.AclBinding]]:
 async def describe(call: Call, request: t.AclFilter) -> t.DescribeAclsResponse:
     resources: dict[tuple[int, str, int], list[t.AclEntry]] = {}
     bindings = [binding for _, binding in await _existing(call)]
-    for at in BindingIndex(bindings).find(request):
-        one = bindings[at]
-        entry = t.AclEntry(one.principal, one.host, one.operation, one.permission_type)
-        resources.setdefault((one.resource_type, one.resource_name, one.resource_pattern_type), []).append(entry)
+    for position in BindingIndex(bindings).find(request):
+        match = bindings[position]
+        entry = t.AclEntry(match.principal, match.host, match.operation, match.permission_type)
+        resources.setdefault((match.resource_type, match.resource_name, match.resource_pattern_type), []).append(entry)
     return t.DescribeAclsResponse(resources=[t.ResourceAcls(*key, acls) for key, acls in resources.items()])
 
 
@@ -81,7 +81,10 @@ async def delete(call: Call, request: t.DeleteAclsRequest) -> t.DeleteAclsRespon
         if len(entries) > MAX_ACLS:  # bounds the response to overlapping filters
             report(result, e.InvalidRequest(f"the preceding filters already have more than {MAX_ACLS} matches"))
             continue
-        found = [(existing[at][0], t.DeletedAcl(0, None, *astuple(existing[at][1]))) for at in index.find(wanted)]
+        found = [
+            (existing[position][0], t.DeletedAcl(0, None, *astuple(existing[position][1])))
+            for position in index.find(wanted)
+        ]
         result.matching_acls = [deleted for _, deleted in found]
         entries += found
         await asyncio.sleep(0)
@@ -92,8 +95,8 @@ async def delete(call: Call, request: t.DeleteAclsRequest) -> t.DeleteAclsRespon
 async def _apply(call: Call, entries: Sequence[tuple[s.AclInfo, Outcome]], *, add: bool) -> None:
     """Apply ACL changes with a result for each. The service is all or nothing, so a rejected batch is halved."""
     if not 0 < len(entries) <= MAX_ACLS_PER_COMMAND:
-        for at in range(0, len(entries), MAX_ACLS_PER_COMMAND):
-            await _apply(call, entries[at : at + MAX_ACLS_PER_COMMAND], add=add)
+        for position in range(0, len(entries), MAX_ACLS_PER_COMMAND):
+            await _apply(call, entries[position : position + MAX_ACLS_PER_COMMAND], add=add)
         return
     acls = [acl for acl, _ in entries]
     try:

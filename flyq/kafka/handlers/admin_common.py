@@ -48,8 +48,8 @@ async def in_chunks(
     now = asyncio.get_running_loop().time
     # Clients send 0 to skip waiting for the result, but still expect the change.
     deadline = now() + (min(max(timeout_ms / 1000, 1), 300) if timeout_ms > 0 else 30)
-    for at in range(0, len(items), _CHUNK):
-        chunk = list(items[at : at + _CHUNK])
+    for index in range(0, len(items), _CHUNK):
+        chunk = list(items[index : index + _CHUNK])
         try:
             if now() >= deadline:
                 raise e.RequestTimedOut("the timeout expired before this item was processed")

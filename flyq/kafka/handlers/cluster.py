@@ -47,22 +47,22 @@ async def describe_partitions(
     cursor, names = request.cursor or t.Cursor(), [topic.name for topic in request.topics]
     if cursor.partition_index < 0 or (request.cursor and names and cursor.topic_name not in names):
         return t.DescribeTopicPartitionsResponse(0, [t.DescribedTopic(Code.INVALID_REQUEST, name) for name in names])
-    left = min(max(request.response_partition_limit, 1), _PAGE_PARTITIONS)
+    remaining = min(max(request.response_partition_limit, 1), _PAGE_PARTITIONS)
     topics: list[t.DescribedTopic] = []
     for topic in sorted(await describe_topics(call, names or None), key=lambda topic: topic.name or ""):
         name = topic.name or ""
         if name < cursor.topic_name:
             continue
-        if not left:
+        if not remaining:
             return t.DescribeTopicPartitionsResponse(0, topics, t.Cursor(name, 0))
         first = cursor.partition_index if name == cursor.topic_name else 0
-        partitions = [_partition(call, name, one) for one in topic.partitions[first : first + left]]
+        partitions = [_partition(call, name, partition) for partition in topic.partitions[first : first + remaining]]
         topics.append(t.DescribedTopic(topic.error_code, name, topic.topic_id, topic.is_internal, partitions))
         if topic.error_code in (Code.NONE, Code.UNKNOWN_TOPIC_OR_PARTITION):
             topics[-1].topic_authorized_operations = call.authorized_operations(ResourceKind.TOPIC, name)
-        if first + left < len(topic.partitions):
-            return t.DescribeTopicPartitionsResponse(0, topics, t.Cursor(name, first + left))
-        left -= len(partitions)
+        if first + remaining < len(topic.partitions):
+            return t.DescribeTopicPartitionsResponse(0, topics, t.Cursor(name, first + remaining))
+        remaining -= len(partitions)
     return t.DescribeTopicPartitionsResponse(0, topics)
 
 
@@ -104,7 +104,10 @@ async def describe_log_dirs(call: Call, request: t.DescribeLogDirsRequest) -> t.
 
 async def elect_leaders(call: Call, request: t.ElectLeadersRequest) -> t.ElectLeadersResponse:
     named = request.topic_partitions
-    topics = [t.TopicElections(one.topic, [*map(t.PartitionElection, one.partitions)]) for one in named or ()]
+    topics = [
+        t.TopicElections(requested.topic, [*map(t.PartitionElection, requested.partitions)])
+        for requested in named or ()
+    ]
     try:
         # An empty request checks the client's permission before the metadata image is read.
         await call.run(KafkaElectLeadersRequest([], validate_only=True), c.ElectLeadersResponse)

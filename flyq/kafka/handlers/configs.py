@@ -61,7 +61,10 @@ async def _read(call: Call, resources: list[ka.ConfigResource]) -> list[ka.Resou
 
 async def describe(call: Call, request: t.DescribeConfigsRequest) -> t.DescribeConfigsResponse:
     results, wanted = [], []
-    for key, query in {(one.resource_type, one.resource_name): one for one in request.resources}.items():
+    for key, query in {
+        (resource_request.resource_type, resource_request.resource_name): resource_request
+        for resource_request in request.resources
+    }.items():
         results.append(result := t.DescribedResource(0, None, *key))
         try:
             wanted.append((_resource(call, *key), set(query.configuration_keys or ()), result))
@@ -105,24 +108,26 @@ def _read_only(call: Call) -> dict[str, m.ConfigValue]:
 
 async def replace_all(call: Call, request: t.AlterConfigsRequest) -> t.AlterConfigsResponse:
     resources = []
-    for one in request.resources:
-        changes = [t.ConfigChange(v.name, _DELETE if v.value is None else _SET, v.value) for v in one.configs]
-        resources.append(t.ResourceChanges(one.resource_type, one.resource_name, changes))
+    for resource_request in request.resources:
+        changes = [
+            t.ConfigChange(v.name, _DELETE if v.value is None else _SET, v.value) for v in resource_request.configs
+        ]
+        resources.append(t.ResourceChanges(resource_request.resource_type, resource_request.resource_name, changes))
     return await alter(call, t.IncrementalAlterConfigsRequest(resources, request.validate_only), replace=True)
 
 
 async def alter(call: Call, request: t.IncrementalAlterConfigsRequest, replace: bool = False) -> t.AlterConfigsResponse:
     """Alter configs. With `replace`, also reset the settings that the request omits, except FlyQ-only ones."""
-    keys = [(one.resource_type, one.resource_name) for one in request.resources]
+    keys = [(resource_request.resource_type, resource_request.resource_name) for resource_request in request.resources]
     repeated, results = duplicates(keys), []
-    for key, one in dict(zip(keys, request.resources, strict=True)).items():
+    for key, resource_request in dict(zip(keys, request.resources, strict=True)).items():
         results.append(result := t.AlteredResource(0, None, *key))
         try:
             if key in repeated:
                 raise e.InvalidRequest("the request names this resource more than once")
-            await _alter(call, one, replace, request.validate_only)
+            await _alter(call, resource_request, replace, request.validate_only)
         except e.FlyqError as error:
-            report(result, error, _ERRORS.get(one.resource_type, RETRY))
+            report(result, error, _ERRORS.get(resource_request.resource_type, RETRY))
         await asyncio.sleep(0)  # a refused change may never yield to the event loop, and there can be thousands
     return t.AlterConfigsResponse(0, results)
 

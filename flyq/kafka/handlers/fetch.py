@@ -51,14 +51,14 @@ def fetch(call: Call, reader: Reader) -> Result:
 
 
 def _read_topic(call: Call, reader: Reader) -> _Topic:
-    start, error = reader.at, Code.NONE
+    start, error = reader.position, Code.NONE
     if call.version >= _BY_UUID:
         if (topic_id := call.broker.id_of_uuid(bytes(reader.take(16)))) is None:
             topic_id, error = 0, Code.UNKNOWN_TOPIC_ID
     elif (topic_id := call.broker.topic_id(name := reader.name())) is None:
         topic_id, error = 0, call.missing_topic(name)
     count = partition_count(reader)
-    header = bytes(reader.data[start : reader.at])
+    header = bytes(reader.data[start : reader.position])
     rows = _read_rows(reader, _row_layout(call.version), count)
     if call.version < 9:
         rows = [(number, m.NO_EPOCH, offset, size) for number, offset, size in rows]
@@ -79,15 +79,15 @@ def _row_layout(version: int) -> struct.Struct:
 
 
 def _read_rows(reader: Reader, layout: struct.Struct, count: int) -> Iterable[tuple[int, ...]]:
-    start = reader.at
+    start = reader.position
     block = reader.take(layout.size * count)
     # In flexible versions a row's last byte counts its tagged fields. Without any, all rows have the same size.
     if not reader.flexible or not any(block[layout.size - 1 :: layout.size]):
         return layout.iter_unpack(block)
-    reader.at, rows = start, []
+    reader.position, rows = start, []
     for _ in range(count):
         rows.append(reader.unpack(layout))
-        reader.at -= 1
+        reader.position -= 1
         reader.tags()
     return rows
 

@@ -105,17 +105,17 @@ async def _classic_group(call: Call, name: str) -> t.ClassicGroup:
         return t.ClassicGroup(kafka_code(info.error, GROUP_ERRORS), info.message, name)
     members = []
     for member in info.members:
-        shown = t.ClassicMember(
+        described = t.ClassicMember(
             _member_id(info, member), optional_text(member.instance), member.client_id, _host(member)
         )
         if info.classic is None:
-            shown.member_metadata = encode_subscription(member.topics)
+            described.member_metadata = encode_subscription(member.topics)
             assigned = _assigned(call, member.assigned)
-            shown.member_assignment = encode_assignment({topic.topic_name: topic.partitions for topic in assigned})
+            described.member_assignment = encode_assignment({topic.topic_name: topic.partitions for topic in assigned})
         else:
-            shown.member_metadata = member.metadata if info.state == "stable" else b""
-            shown.member_assignment = member.assignment
-        members.append(shown)
+            described.member_metadata = member.metadata if info.state == "stable" else b""
+            described.member_assignment = member.assignment
+        members.append(described)
     protocol = text(info.classic.protocol) if info.classic else _assignor(info)
     return t.ClassicGroup(
         group_id=name,
@@ -140,7 +140,9 @@ async def _consumer_group(call: Call, name: str) -> t.ConsumerGroup:
     if info.classic is not None:  # the client falls back to DescribeGroups
         return t.ConsumerGroup(Code.GROUP_ID_NOT_FOUND, "the group uses the classic protocol", name)
     members = [_consumer_member(call, info, member) for member in info.members]
-    assignments = (each for member in members for each in (member.assignment, member.target_assignment))
+    assignments = (
+        current_or_target for member in members for current_or_target in (member.assignment, member.target_assignment)
+    )
     topics = {topic.topic_name for assignment in assignments for topic in assignment.topic_partitions}
     if any(call.missing_topic(topic) == Code.TOPIC_AUTHORIZATION_FAILED for topic in topics):
         return t.ConsumerGroup(Code.TOPIC_AUTHORIZATION_FAILED, "not authorized to describe the group's topics", name)

@@ -52,8 +52,10 @@ async def find_coordinator(call: Call, request: t.FindCoordinatorRequest) -> t.F
     if call.version >= 4:
         found = [await _coordinator(call, request.key_type, key) async for key in paced(request.coordinator_keys)]
         return t.FindCoordinatorResponse(coordinators=found)
-    one = await _coordinator(call, request.key_type, request.key)
-    return t.FindCoordinatorResponse(0, one.error_code, one.error_message, one.node_id, one.host, one.port)
+    coordinator = await _coordinator(call, request.key_type, request.key)
+    return t.FindCoordinatorResponse(
+        0, coordinator.error_code, coordinator.error_message, coordinator.node_id, coordinator.host, coordinator.port
+    )
 
 
 async def _coordinator(call: Call, key_type: int, key: str) -> t.Coordinator:
@@ -130,10 +132,10 @@ async def leave_group(call: Call, request: t.LeaveGroupRequest) -> t.LeaveGroupR
     members = request.members if call.version >= 3 else [t.LeavingMember(request.member_id)]
     kind = k.LeaveGroupRequest if len(members) == 1 and members[0].member_id else k.EvictMembersRequest
     ids = [(member.member_id.encode(), optional_bytes(member.group_instance_id)) for member in members]
-    left = await call.run(kind(group_id(request.group_id), ids), k.LeaveGroupResponse)
+    response = await call.run(kind(group_id(request.group_id), ids), k.LeaveGroupResponse)
     results = [
         t.LeaveResult(member.member_id, member.group_instance_id, kafka_code(result.error, GROUP_ERRORS))
-        for member, result in zip(members, left.members, strict=True)
+        for member, result in zip(members, response.members, strict=True)
     ]
     return t.LeaveGroupResponse(error_code=results[0].error_code if call.version < 3 else 0, members=results)
 

@@ -77,7 +77,7 @@ async def _query(
             found = (await call.run(request, m.ListOffsetsResponse)).partitions
         except FlyqError as error:
             found = [m.OffsetResult(error.code)] * len(chunk)
-        results |= {index: (partition_code(one, errors), one) for index, one in zip(chunk, found, strict=True)}
+        results |= {index: (partition_code(result, errors), result) for index, result in zip(chunk, found, strict=True)}
     return (results[index] for index in range(len(queries)))
 
 

@@ -53,7 +53,7 @@ async def describe_topics(call: Call, names: Sequence[str] | None) -> list[t.Met
     unique = dict.fromkeys(names or ())
     valid = [name for name in unique if 0 < len(name) <= MAX_TOPIC_NAME]
     found = [t.MetadataTopic(kafka_code(InvalidName.code), name) for name in unique.keys() - set(valid)]
-    chunks = [valid[at : at + MAX_TOPICS_PER_REQUEST] for at in range(0, len(valid), MAX_TOPICS_PER_REQUEST)]
+    chunks = [valid[index : index + MAX_TOPICS_PER_REQUEST] for index in range(0, len(valid), MAX_TOPICS_PER_REQUEST)]
     for chunk in [None] if names is None else chunks:
         after: str | None = ""
         while after is not None:
@@ -92,11 +92,11 @@ async def _create_missing(call: Call, topics: list[t.MetadataTopic]) -> list[t.M
         codes = {result.name: kafka_code(result.error) for result in created.topics}
     except FlyqError as error:
         codes = dict.fromkeys(names, kafka_code(error))
-    fresh = {topic.name: topic for topic in await describe_topics(call, names)}
+    refreshed = {topic.name: topic for topic in await describe_topics(call, names)}
     for name, code in codes.items():
-        if fresh[name].error_code == unknown:
-            fresh[name].error_code = code if code in _FINAL else Code.LEADER_NOT_AVAILABLE
-    return [fresh.get(topic.name, topic) for topic in topics]
+        if refreshed[name].error_code == unknown:
+            refreshed[name].error_code = code if code in _FINAL else Code.LEADER_NOT_AVAILABLE
+    return [refreshed.get(topic.name, topic) for topic in topics]
 
 
 def _topic(call: Call, topic: m.TopicInfo, live: Container[int]) -> t.MetadataTopic:

@@ -63,11 +63,11 @@ def produce(call: Call, reader: Reader) -> Result:
     # With acks=0 the outcome is needed too, because a failure closes the connection.
     required = acks or 1
     for _ in range(reader.count()):
-        start = reader.at
+        start = reader.position
         name, count = reader.name(), partition_count(reader)
         topic_id = call.broker.topic_id(name)
         partitions: list[_Write] = []
-        topics.append((bytes(reader.data[start : reader.at]), partitions))
+        topics.append((bytes(reader.data[start : reader.position]), partitions))
         for _ in range(count):
             write = _read_partition(call, reader, name)
             partitions.append(write)

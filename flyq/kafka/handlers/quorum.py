@@ -17,7 +17,9 @@ async def describe_quorum(call: Call, request: t.DescribeQuorumRequest) -> t.Des
     if list(request.topics) != [t.TopicQuery(METADATA_TOPIC, [t.PartitionQuery(0)])]:
         return t.DescribeQuorumResponse(topics=[_unknown(topic) for topic in request.topics])
     now_ms = quorum.time_ms
-    voters, observers = ([_replica(one, now_ms) for one in members] for members in (quorum.voters, quorum.observers))
+    voters, observers = (
+        [_replica(member, now_ms) for member in members] for members in (quorum.voters, quorum.observers)
+    )
     partition = t.PartitionQuorum(0, 0, None, quorum.leader, quorum.term, quorum.commit, voters, observers)
     nodes = [
         t.QuorumNode(voter.node_id, [t.Listener("RAFT", endpoint.host, endpoint.port)])
@@ -28,7 +30,9 @@ async def describe_quorum(call: Call, request: t.DescribeQuorumRequest) -> t.Des
 
 
 def _unknown(topic: t.TopicQuery) -> t.TopicQuorum:
-    partitions = [t.PartitionQuorum(one.partition_index, Code.UNKNOWN_TOPIC_OR_PARTITION) for one in topic.partitions]
+    partitions = [
+        t.PartitionQuorum(partition.partition_index, Code.UNKNOWN_TOPIC_OR_PARTITION) for partition in topic.partitions
+    ]
     return t.TopicQuorum(topic.topic_name, partitions)
 
 

@@ -50,7 +50,9 @@ async def alter(call: Call, request: t.AlterClientQuotasRequest) -> t.AlterClien
     repeated = duplicates(map(_key, request.entries))
     for key in repeated:
         fail(results[key], Code.INVALID_REQUEST, "the request names this entity more than once")
-    async for entry, outcome in in_chunks([one for one in request.entries if _key(one) not in repeated], run, Result):
+    async for entry, outcome in in_chunks(
+        [requested for requested in request.entries if _key(requested) not in repeated], run, Result
+    ):
         report(results[_key(entry)], outcome, _ERRORS)
     return t.AlterClientQuotasResponse(0, list(results.values()))
 

@@ -80,12 +80,12 @@ async def ongoing(call: Call, request: t.ListPartitionReassignmentsRequest) -> t
     topics: dict[str, list[t.OngoingPartition]] = {}
     while True:
         page = await call.run(message, r.ListReassignmentsResponse)
-        for one in page.partitions:
-            if request.topics is None or (one.topic, one.partition) in wanted:
-                adding = [broker for broker in one.target if broker not in one.original]
-                removing = [broker for broker in one.original if broker not in one.target]
-                partition = t.OngoingPartition(one.partition, one.target + removing, adding, removing)
-                topics.setdefault(one.topic, []).append(partition)
+        for assignment in page.partitions:
+            if request.topics is None or (assignment.topic, assignment.partition) in wanted:
+                adding = [broker for broker in assignment.target if broker not in assignment.original]
+                removing = [broker for broker in assignment.original if broker not in assignment.target]
+                partition = t.OngoingPartition(assignment.partition, assignment.target + removing, adding, removing)
+                topics.setdefault(assignment.topic, []).append(partition)
         if page.next_page is None:
             return t.ListPartitionReassignmentsResponse(topics=[t.OngoingTopic(*item) for item in topics.items()])
         message.after = page.next_page

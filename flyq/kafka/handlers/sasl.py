@@ -53,7 +53,7 @@ async def _step(session: Session, token: Buffer) -> bytes:
             raise AuthenticationFailed(f"a SASL message can have at most {_MAX_TOKEN} bytes")
         if session.mechanism in _SCRAM:
             return _scram(session, bytes(token))
-        _enter(session, await _plain(session, bytes(token)))
+        _complete_login(session, await _plain(session, bytes(token)))
         return b""
     except Exception:
         session.closing = True
@@ -71,7 +71,7 @@ def _scram(session: Session, token: bytes) -> bytes:
     logins.check_pause(remote, server.user)  # again, or concurrent attempts would escape the backoff
     try:
         proof = server.final(token, repeated_nonce=True)
-        _enter(session, logins.by_password(remote, server.user, server.shown))
+        _complete_login(session, logins.by_password(remote, server.user, server.shown))
     except AuthenticationFailed:
         session.login_penalty = logins.failed(remote, server.user)
         raise
@@ -97,7 +97,7 @@ async def _plain(session: Session, token: bytes) -> security.Session:
         return logins.by_password(remote, user, credential)
 
 
-def _enter(session: Session, login: security.Session) -> None:
+def _complete_login(session: Session, login: security.Session) -> None:
     peer = session.peer
     if peer.session is not None and peer.principal != login.principal:
         raise AuthenticationFailed(f"already authenticated as {peer.principal}; open a new connection")

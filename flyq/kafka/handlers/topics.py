@@ -16,7 +16,7 @@ from flyq.model.messages import kafka_admin as ka
 from flyq.model.messages import log as lm
 from flyq.model.security import Operation, ResourceKind
 
-_TWICE = "the request names this topic more than once"
+_DUPLICATE_MESSAGE = "the request names this topic more than once"
 _EXISTING: Overrides = {**RETRY, e.InvalidName: Code.UNKNOWN_TOPIC_OR_PARTITION}
 _ASSIGNED: Overrides = {**RETRY, e.InvalidReplicationFactor: Code.INVALID_REPLICA_ASSIGNMENT}
 _BY_ID: Overrides = {**RETRY, e.UnknownTopic: Code.UNKNOWN_TOPIC_ID, e.UnknownTopicId: Code.UNKNOWN_TOPIC_ID}
@@ -32,7 +32,7 @@ async def create_topics(call: Call, request: t.CreateTopicsRequest) -> t.CreateT
     for topic in request.topics:
         try:
             if topic.name in repeated:
-                raise e.InvalidRequest(_TWICE)
+                raise e.InvalidRequest(_DUPLICATE_MESSAGE)
             wanted.append(_new_topic(call, topic))
         except e.FlyqError as error:
             report(results[topic.name], error, _ASSIGNED if topic.assignments else RETRY)
@@ -61,7 +61,7 @@ def _new_topic(call: Call, topic: t.NewTopic) -> ka.KafkaNewTopic:
     if topic.assignments:
         if (partitions, factor) != (-1, -1):
             raise e.InvalidRequest("with a replica assignment, the partition count and replication factor must be -1")
-        assigned = sorted((one.partition_index, list(one.broker_ids)) for one in topic.assignments)
+        assigned = sorted((assignment.partition_index, list(assignment.broker_ids)) for assignment in topic.assignments)
         if [number for number, _ in assigned] != list(range(len(assigned))):
             raise e.InvalidReplicationFactor("the assigned partitions must be numbered consecutively from 0")
         replicas = [brokers for _, brokers in assigned]
@@ -86,9 +86,9 @@ async def _add_configs(
         result = results[topic.name]
         result.topic_config_error_code = kafka_code(found.error)
         if not found.error:
-            own = {key: m.ConfigValue(value, "topic") for key, value in topic.configs.items() if dry_run}
-            entries = config_entries(TOPIC, found.configs | own)
-            result.configs = [t.CreatedConfig(one.name, one.value, False, one.config_source) for one in entries]
+            overrides = {key: m.ConfigValue(value, "topic") for key, value in topic.configs.items() if dry_run}
+            entries = config_entries(TOPIC, found.configs | overrides)
+            result.configs = [t.CreatedConfig(entry.name, entry.value, False, entry.config_source) for entry in entries]
 
 
 async def delete_topics(call: Call, request: t.DeleteTopicsRequest) -> t.DeleteTopicsResponse:
@@ -97,13 +97,15 @@ async def delete_topics(call: Call, request: t.DeleteTopicsRequest) -> t.DeleteT
         message = m.DeleteTopicsRequest([name for name, _, _ in chunk], timeout_ms, ids)
         return (await call.run(message, m.TopicsResponse)).topics
 
-    keys = [(one.name, one.topic_id) for one in request.topics] + [(name, NO_UUID) for name in request.topic_names]
+    keys = [(requested.name, requested.topic_id) for requested in request.topics] + [
+        (name, NO_UUID) for name in request.topic_names
+    ]
     results, repeated, wanted = [t.DeletedTopic(*key) for key in dict.fromkeys(keys)], duplicates(keys), []
     for result in results:
         topic_id = call.broker.id_of_uuid(result.topic_id)
         name = result.name if topic_id is None else call.broker.topic_name(topic_id)
         if (result.name, result.topic_id) in repeated:
-            fail(result, Code.INVALID_REQUEST, _TWICE)
+            fail(result, Code.INVALID_REQUEST, _DUPLICATE_MESSAGE)
         elif (result.name is None) == (result.topic_id == NO_UUID):
             fail(result, Code.INVALID_REQUEST, "specify either the name or the id of a topic")
         elif name is None:
@@ -130,11 +132,11 @@ async def create_partitions(call: Call, request: t.CreatePartitionsRequest) -> t
     repeated, wanted = duplicates(topic.name for topic in request.topics), []
     for topic in request.topics:
         if topic.name in repeated:
-            fail(results[topic.name], Code.INVALID_REQUEST, _TWICE)
+            fail(results[topic.name], Code.INVALID_REQUEST, _DUPLICATE_MESSAGE)
         elif topic.count < 1:
             fail(results[topic.name], Code.INVALID_PARTITIONS, f"the count must be positive, not {topic.count}")
         else:
-            replicas = [list(one.broker_ids) for one in topic.assignments or ()]
+            replicas = [list(assignment.broker_ids) for assignment in topic.assignments or ()]
             wanted.append(ka.KafkaAlteration(topic.name, partitions=topic.count, replicas=replicas))
     async for change, outcome in in_chunks(wanted, alter, m.TopicResult, request.timeout_ms):
         report(results[change.name], outcome, _ASSIGNED if change.replicas else _EXISTING)
@@ -151,18 +153,20 @@ async def delete_records(call: Call, request: t.DeleteRecordsRequest) -> t.Delet
     topics, wanted = [], []
     for topic in request.topics:
         topic_id = call.broker.topic_id(topic.name)
-        results = [t.LowWatermark(one.partition_index) for one in topic.partitions]
+        results = [t.LowWatermark(requested.partition_index) for requested in topic.partitions]
         topics.append(t.TopicLowWatermarks(topic.name, results))
         protected = call.allows(Operation.DELETE, ResourceKind.TOPIC, topic.name) and _only_compacts(call, topic.name)
-        for one, result in zip(topic.partitions, results, strict=True):
-            if one.offset < -1:
+        for requested, result in zip(topic.partitions, results, strict=True):
+            if requested.offset < -1:
                 result.error_code = Code.OFFSET_OUT_OF_RANGE
-            elif topic_id is None or one.partition_index < 0:
+            elif topic_id is None or requested.partition_index < 0:
                 result.error_code = call.missing_topic(topic.name)
             elif protected:
                 result.error_code = Code.POLICY_VIOLATION
             else:
-                wanted.append((lm.DeleteRecordsPartition(topic_id, one.partition_index, one.offset), result))
+                wanted.append(
+                    (lm.DeleteRecordsPartition(topic_id, requested.partition_index, requested.offset), result)
+                )
     async for (_, result), outcome in in_chunks(wanted, delete, lm.DeleteRecordsResult, request.timeout_ms):
         result.error_code, result.low_watermark = kafka_code(outcome.error), outcome.log_start_offset
     return t.DeleteRecordsResponse(0, topics)

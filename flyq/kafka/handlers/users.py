@@ -18,7 +18,7 @@ from flyq.security.authn.scram import salted_credential
 
 _MECHANISMS = {1: ScramHash.SHA_256, 2: ScramHash.SHA_512}
 _ERRORS: Overrides = {**CLUSTER_ERRORS, e.InvalidName: Code.UNACCEPTABLE_CREDENTIAL}
-_TWICE = "the request names this user more than once"
+_DUPLICATE_MESSAGE = "the request names this user more than once"
 
 
 def _iterations(call: Call, name: str) -> dict[int, int]:
@@ -38,7 +38,7 @@ async def describe(call: Call, request: t.DescribeCredentialsRequest) -> t.Descr
     results, repeated = [t.DescribedUser(name) for name in dict.fromkeys(names)], duplicates(names)
     for result in results:
         if result.user in repeated:
-            fail(result, Code.DUPLICATE_RESOURCE, _TWICE)
+            fail(result, Code.DUPLICATE_RESOURCE, _DUPLICATE_MESSAGE)
         elif result.user in visible:
             result.credential_infos = [t.CredentialInfo(*info) for info in visible[result.user].items()]
         elif call.allows(Operation.DESCRIBE, ResourceKind.USER, result.user):
@@ -56,7 +56,7 @@ async def alter(call: Call, request: t.AlterCredentialsRequest) -> t.AlterCreden
     results = {item.name: t.AlteredUser(item.name) for item in items}
     repeated, changes, retries = duplicates(item.name for item in items), [], []
     for item in items:
-        refusal = (Code.DUPLICATE_RESOURCE, _TWICE) if item.name in repeated else _refusal(call, item)
+        refusal = (Code.DUPLICATE_RESOURCE, _DUPLICATE_MESSAGE) if item.name in repeated else _refusal(call, item)
         if refusal:
             fail(results[item.name], *refusal)
         else:

@@ -26,10 +26,10 @@ Text = Annotated[str, Meta(max_length=4096)]
 Names = Annotated[list[Name], Meta(max_length=MAX_TOPICS_PER_REQUEST)]
 Formats = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=16)]
 """The batch formats (magic numbers) that a client reads. The leader converts batches of another format."""
-Typed = str
+UserInput = str
 """A new name or setting as the user typed it. Only the frame size bounds it here, so that the handler can reject each
 invalid one individually and say why."""
-Configs = Annotated[dict[Typed, Typed], Meta(max_length=100)]
+Configs = Annotated[dict[UserInput, UserInput], Meta(max_length=100)]
 
 NO_EPOCH = -1
 """The client does not know the leader epoch."""
@@ -170,7 +170,7 @@ class MetadataResponse(Message):
 class NewTopic(Message):
     """A topic to create. A `replication_factor` of 0 means the cluster's default."""
 
-    name: Typed
+    name: UserInput
     partitions: Annotated[int, Meta(ge=-(2**31), lt=2**31)] = 1
     replication_factor: Number = 0
     configs: Configs = field(default_factory=dict)
@@ -209,7 +209,7 @@ class DeleteTopicsRequest(Message):
 class TopicAlteration(Message):
     """Values to set, keys to reset to their default, and a higher partition count (0 for no change)."""
 
-    name: Typed
+    name: UserInput
     set_configs: Configs = field(default_factory=dict)
     remove_configs: Annotated[list[Name], Meta(max_length=100)] = field(default_factory=list)
     partitions: Number = 0
