@@ -79,7 +79,7 @@ class KafkaBroker:
         return self._core.started and not self.registry.is_closing
 
     def is_isolated(self) -> bool:
-        """Whether this broker is out of touch with the controller, so that its partitions may have newer leaders."""
+        """Whether this broker has lost contact with the controller, so that its partitions may have newer leaders."""
         return bool(self._core.facts().apart)
 
     @property

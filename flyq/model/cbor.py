@@ -93,7 +93,7 @@ def decode_next(stream: io.BytesIO, *, max_depth: int, immutable: bool = False) 
 
 
 def array_length(data: bytes | bytearray | memoryview, position: int) -> int | None:
-    """Return the declared length of the definite array at position `position`, or None if no such array starts there.
+    """Return the declared length of the definite array at `position`, or None if no such array starts there.
 
     This lets a caller reject a length before any entries are decoded.
     """

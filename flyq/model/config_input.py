@@ -56,7 +56,7 @@ def normalize_group_config(configs: Mapping[str, str]) -> dict[str, str]:
 
 
 def rewrite_value(key: str, text: str) -> str:
-    """Rewrite a value in the syntax that `topic_config` parses. Validation is left to it. Raises `ConfigError`."""
+    """Rewrite a value in the syntax that `topic_config` parses. That module validates it. Raises `ConfigError`."""
     if key not in TOPIC_CONFIG_KEYS or len(text) > MAX_CONFIG_VALUE:
         return text
     text = text.strip()

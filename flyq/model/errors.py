@@ -19,7 +19,7 @@ class FlyqError(Exception):
     Attributes:
         code: The stable error code.
         retriable: Whether the same request may succeed later.
-        message: The cause; defaults to the class's `sentence`.
+        message: The cause. The default is `sentence`, the first paragraph of the class's docstring.
         details: Small CBOR-encodable values that are sent with the error.
     """
 
@@ -37,7 +37,7 @@ class FlyqError(Exception):
         if retriable is not None:
             cls.retriable = retriable
         if code is None:
-            return  # a family, never raised itself
+            return  # a base class, which is never raised directly
         if code in _BY_CODE:
             raise TypeError(f"error code {code} belongs to {_BY_CODE[code].__name__} and to {cls.__name__}")
         cls.code = code
@@ -66,11 +66,11 @@ def may_be_written(error: FlyqError) -> bool:
 
 
 def error_table() -> dict[int, type[FlyqError]]:
-    """A copy of the table, number to class (for documents and tests)."""
+    """Return the error classes by code, for documentation and tests."""
     return dict(_BY_CODE)
 
 
-# -- families ---------------------------------------------------------------------------------------------
+# -- base classes -----------------------------------------------------------------------------------------
 
 
 class ProtocolError(FlyqError):
@@ -179,7 +179,7 @@ class KeyRequired(DeserializeError, code=37):
     """Records in a compacted topic must have a key."""
 
 
-# -- engine: 50-79 ----------------------------------------------------------------------------------------
+# -- storage: 50-79 ---------------------------------------------------------------------------------------
 
 
 class OffsetOutOfRange(EngineError, code=50):

@@ -6,7 +6,8 @@ GIB = 1024 * MIB
 
 # -- protocol ---------------------------------------------------------------------------------------------
 MAX_METADATA = 256 * KIB
-"""Metadata of an authenticated request. Decoding this much CBOR takes at most about 20 MiB."""
+"""The metadata of an authenticated request: its CBOR fields, without the record batches. Decoding this much CBOR takes
+at most about 20 MiB."""
 MAX_METADATA_UNAUTHENTICATED = 64 * KIB
 """Metadata of a request before authentication."""
 MAX_RESPONSE_METADATA = 4 * MIB
@@ -14,9 +15,9 @@ MAX_RESPONSE_METADATA = 4 * MIB
 MAX_PAYLOAD = 32 * MIB
 """One request's record batches; a larger frame is refused from its header, before any allocation."""
 MAX_PARTITIONS_PER_REQUEST = 2_000
-"""Bounds the work that one request can ask for on the event loop."""
+"""Bounds the work that one request can cause on the event loop."""
 MAX_TOPICS_PER_REQUEST = 1_000
-"""The same for requests that name topics."""
+"""Like `MAX_PARTITIONS_PER_REQUEST`, for requests that name topics."""
 MAX_CBOR_DEPTH = 12
 """Bounds recursion in the decoder. The deepest message has 7 levels."""
 MAX_PIPELINED_REQUESTS = 256
@@ -119,7 +120,7 @@ MAX_PARTITIONS_PER_TOPIC = 10_000
 MAX_COMMAND_BYTES = MIB
 """One metadata command; well below a Raft batch."""
 MAX_PARTITIONS_PER_CLUSTER = 100_000
-"""Every broker holds the whole image in memory, about 0.5 KiB a partition, and snapshots it in one piece."""
+"""Every broker holds all the metadata in memory, about 0.5 KiB a partition, and snapshots it in one piece."""
 MAX_VOTERS = 5
 """Brokers that vote in Raft; a cluster has 1, 3 or 5."""
 MAX_BROKERS = 32
@@ -142,9 +143,9 @@ MAX_QUOTAS = 10_000
 
 # -- groups -----------------------------------------------------------------------------------------------
 MAX_GROUP_ID = 255
-"""Bytes, which may be arbitrary."""
+"""Length in bytes. A group id may contain any bytes."""
 MAX_MEMBER_ID = 64
-"""Bytes. Native clients generate 16 random ones."""
+"""Length in bytes. Native clients generate 16 random bytes."""
 MAX_INSTANCE_ID = 255
 """Bytes of a static member's instance id."""
 MAX_GROUPS_PER_REQUEST = 1_000
@@ -152,7 +153,7 @@ MAX_GROUPS_PER_REQUEST = 1_000
 MAX_GROUP_MEMBERS = 1_000
 """Bounds the time to compute a group's assignment, which is done without yielding."""
 MAX_SUBSCRIBED_TOPICS = 256
-"""Topics of one member."""
+"""Topics that one native member subscribes to."""
 MAX_KAFKA_SUBSCRIBED_TOPICS = 1_500
 """Topics of one KIP-848 member. Its subscription, the matching topic names and its assignment must fit one command."""
 MAX_TOPIC_PATTERN = 16 * KIB
@@ -182,13 +183,13 @@ MAX_PENDING_PROPOSAL_BYTES = 16 * MIB
 PROPOSAL_OVERHEAD = 512
 """Memory of a pending proposal in addition to its command."""
 MAX_GROUP_BYTES = 4 * MIB
-"""Approximate maximum of command bytes that one fdatasync of the journal covers."""
+"""Approximate limit of the command bytes in a journal group: the entries that share one fdatasync."""
 JOURNAL_SNAPSHOT_BYTES = 8 * MIB
-"""A snapshot is taken, and the journal rewritten, when the journal has grown by that much."""
+"""A snapshot is taken, and the journal rewritten, when the journal has grown by this many bytes."""
 MAX_JOURNAL_BYTES = GIB
 """A larger journal is refused at start: it would be read into memory."""
 MAX_SNAPSHOT_BYTES = GIB
-"""The same for a snapshot."""
+"""Like `MAX_JOURNAL_BYTES`, for a snapshot."""
 MAX_CLUSTER_ID = 64
 """Bytes of a cluster's id in the headers of files."""
 RAFT_DISK_MARGIN = MIB
@@ -198,7 +199,7 @@ RAFT_DISK_MARGIN = MIB
 MAX_NODE_ID = 2**31 - 1
 """Node ids are 32-bit in metadata."""
 RAFT_HANDSHAKE_TIMEOUT_MS = 5_000
-"""Deadline for the TLS handshake, and again for the hello (RF15)."""
+"""Deadline for the TLS handshake, and again for the hello, which is a peer's first frame (RF15)."""
 RAFT_LINK_TIMEOUT_MS = 3_500
 """Silence after which a link is closed; longer than the longest election timeout."""
 RAFT_LINK_IDLE_MS = 500
@@ -236,4 +237,4 @@ MAX_PEER_UNSENT = 64 * MIB
 MAX_PEER_CALLS = 4_096
 """In-flight calls to or from one broker."""
 MAX_PEER_CALL_BYTES = 64 * MIB
-"""Bytes of those calls; a single call may exceed it."""
+"""Bytes of the in-flight calls to or from one broker; a single call may exceed it."""

@@ -7,12 +7,12 @@ BROKER_STOPPING = "broker-stopping"
 BROKER_STARTING = "broker-starting"
 BROKER_UNREACHABLE = "broker-unreachable"
 BROKER_FENCED = "broker-fenced"
-BROKER_APART = "broker-apart"
+BROKER_APART = "broker-apart"  # running, but not an active member of the cluster
 NO_CONTROLLER = "no-controller"
 QUORUM = "quorum"
 VOTER_MISSING = "voter-missing"
 RAFT_BEHIND = "raft-behind"
-WRITER_STALLED = "writer-stalled"
+WRITER_STALLED = "writer-stalled"  # the writer of the Raft journal
 METADATA_DIFFERS = "metadata-differs"
 
 OFFLINE = "offline"
@@ -49,7 +49,7 @@ COMPACTION = "compaction"
 INDEX_STALE = "index-stale"
 EXPIRED_ON_ARRIVAL = "expired-on-arrival"
 RISKY_CONFIG = "risky-config"
-NOT_TOLD = "not-told"
+NOT_TOLD = "not-told"  # a diagnostic request got no response, or an older broker reported too little detail
 
 CODES = frozenset(value for name, value in list(globals().items()) if name.isupper() and isinstance(value, str))
 """All reason codes."""

@@ -83,8 +83,8 @@ class Reply(msgspec.Struct, Generic[R_co], frozen=True):
 
     Attributes:
         payload: Buffers that are sent in order, without being joined.
-        settled: Set if the request's payload is still in use after this reply, as when an append has timed out. The
-            payload counts as request memory until this future is done (I18).
+        settled: Completes when the request's payload is released. Set if the payload is still in use after this reply,
+            as when an append has timed out. Until then, the payload counts as request memory (I18).
     """
 
     message: R_co

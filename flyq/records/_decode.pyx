@@ -35,25 +35,28 @@ cdef enum:
     CBOR_NULL = 0xF6
     CACHED_NAMES = 16
     SMALL_BATCH = 512
-    MIN_COST = 1024  # each decompression has a fixed cost
+    MIN_COST = 1024  # the least that one decompression counts towards `max_decompressed`, for its fixed cost
 
 cdef object crc32c = iscsi
 cdef int64_t MAX_BATCH_BYTES = limits.MAX_BATCH_BYTES
 cdef int64_t MAX_RECORDS = limits.MAX_RECORDS_PER_BATCH
 cdef int64_t MAX_HEADERS = limits.MAX_HEADERS_PER_RECORD
 cdef int64_t MAX_PAIRS = limits.MAX_HEADER_PAIRS_PER_BATCH
-cdef int64_t ADDABLE = (<int64_t>1) << 62  # the sum of two smaller magnitudes cannot overflow
+cdef int64_t ADDABLE = (<int64_t>1) << 62  # values below this magnitude can be added without overflow
 
+# The bytes from `at` up to, but not including, `end`. Reading advances `at`.
 cdef struct Span:
     const uint8_t* at  # NULL represents a CBOR null
     const uint8_t* end
 
+# The batch header fields that decoding needs. `delta` is the last offset delta, and `timestamp` the base timestamp.
 cdef struct Header:
     int64_t offset, size, timestamp
     int32_t epoch, delta, count
     uint32_t crc
     uint8_t magic, codec
 
+# One validated record. Its spans point into the batch body.
 cdef struct Entry:
     int64_t offset, timestamp
     Span key, value, headers
@@ -69,7 +72,7 @@ cdef inline uint32_t le32(const uint8_t* p) noexcept:
 
 
 cdef object pin(data, Span* span):
-    """Point `span` at the bytes of `data`. It is valid while the returned view exists."""
+    """Point `span` at the bytes of `data`. The span is valid while the returned view exists."""
     view = PyMemoryView_FromObject(data)
     cdef Py_buffer* buffer = PyMemoryView_GET_BUFFER(view)
     if buffer.ndim != 1 or buffer.itemsize != 1 or not PyBuffer_IsContiguous(buffer, b"C"):
@@ -147,7 +150,7 @@ cdef inline int64_t read_length(Span* s, int major) noexcept:
 
 
 cdef inline bint read_string(Span* s, int major, Span* result) noexcept:
-    """Read text, or a byte string or null."""
+    """Read a CBOR string of type `major` into `result`. A byte string may be null. Return False if it is invalid."""
     result.at = result.end = NULL
     if major == BYTES and read_null(s):
         return True
@@ -174,7 +177,7 @@ cdef inline object to_bytes(Span s):
 @cython.final
 @cython.no_gc_clear
 cdef class RecordSequence:
-    """The records of validated batches. Each is built on access, so that a loop reuses the same memory."""
+    """The records of validated batches. Each record object is built on access, so that a loop reuses memory."""
 
     cdef object record_type, topic, partition, timestamp
     cdef int64_t timestamp_value
@@ -329,7 +332,8 @@ cdef class RecordSequence:
         if e.timestamp != self.timestamp_value:
             self.timestamp = e.timestamp
             self.timestamp_value = e.timestamp
-        timestamp = self.timestamp  # another thread may replace it if building the headers starts a collection
+        # Building the headers may start a garbage collection, during which another thread can replace the attribute.
+        timestamp = self.timestamp
         return self.record_type(
             self.topic, self.partition, e.offset, timestamp, to_bytes(e.key), to_bytes(e.value),
             self.headers(e.headers), e.epoch,

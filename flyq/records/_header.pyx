@@ -1,4 +1,4 @@
-"""`header.check_batch` for valid batches."""
+"""The compiled fast path of `header.check_batch`. For an invalid batch, the Python code reports the error."""
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from libc.stdint cimport int16_t, int32_t, int64_t, uint8_t, uint64_t

@@ -1,4 +1,4 @@
-"""The compiled form of `partitioner.python_murmur2`."""
+"""The compiled version of `partitioner.python_murmur2`."""
 
 from libc.stdint cimport uint8_t, uint32_t
 

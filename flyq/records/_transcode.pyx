@@ -1,8 +1,8 @@
 # cython: boundscheck=False, wraparound=False
-"""Scans plain batch bodies, and transcodes them between magic 2 and magic 3, without creating Python objects.
+"""Scans uncompressed batch bodies, and transcodes them between magic 2 and magic 3, without creating Python objects.
 
 Transcoding validates in one pass and writes its output in a second, after `reserve` uninitialized bytes. Each function
-returns None for a body that is malformed or exceeds a limit; the caller then uses the Python code, which names the cause.
+returns None for a body that is malformed or exceeds a limit; the caller's Python code then reports the cause.
 """
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
@@ -27,9 +27,11 @@ cdef enum:
     CBOR_TEXT = 3
     CBOR_ARRAY = 4
     CBOR_NULL = 0xF6
-    MAX_RECORD_GROWTH = 13  # in magic 2: length 5, attributes 1, timestamp 2, offset 3, null key 1, no headers 1
-    RELEASE_GIL_BYTES = 256 * 1024  # for less, waiting to get the GIL back costs more than the work
-    SCAN_RELEASE_GIL_BYTES = 4 * 1024 * 1024  # a scan skips keys and values
+    # The most bytes that a record grows by in magic 2: 5 for its length, 1 for attributes, 2 for the timestamp,
+    # 3 for the offset, 1 for a null key and 1 for the header count.
+    MAX_RECORD_GROWTH = 13
+    RELEASE_GIL_BYTES = 256 * 1024  # for a smaller body, reacquiring the GIL costs more than the work
+    SCAN_RELEASE_GIL_BYTES = 4 * 1024 * 1024  # higher, because a scan skips keys and values
 
 # After an error, a reader is at its end and `failed` stays set.
 cdef struct Reader:
@@ -43,7 +45,7 @@ cdef struct Writer:
     int64_t size
     int64_t capacity
 
-# A size of -1 is null.
+# A key, value or header field. A size of -1 means null.
 cdef struct Field:
     const uint8_t* data
     int64_t size
@@ -136,7 +138,8 @@ cdef inline bint is_utf8(Field text) noexcept nogil:
                 return False
             point = point << 6 | text.data[at] & 0x3F
             at += 1
-        if point < 1 << (5 * following + 1) or 0xD800 <= point <= 0xDFFF or point > 0x10FFFF:  # the first: overlong
+        # Reject overlong encodings, surrogates and code points beyond Unicode.
+        if point < 1 << (5 * following + 1) or 0xD800 <= point <= 0xDFFF or point > 0x10FFFF:
             return False
     return text.size >= 0
 
@@ -203,7 +206,7 @@ cdef inline void put_little_endian(Writer* writer, uint64_t value, int width) no
 
 
 cdef bint write_columns(Reader reader, int64_t count, int64_t last, Writer* columns, bint* present) noexcept nogil:
-    """Write Kafka records as columns, and mark those that cannot be null."""
+    """Write Kafka records as columns, and set `present` for each column that cannot be replaced by null."""
     cdef int64_t length, timestamp, offset, headers, previous = -1, pairs = 0, _record, _header
     cdef const uint8_t* start
     cdef Field field
@@ -327,7 +330,10 @@ cdef bint find_columns(Reader reader, int64_t count, Reader* columns) noexcept n
 
 
 cdef inline int64_t insert_length(Writer* writer, int64_t start, int64_t room) noexcept nogil:
-    """Put a record's length into the `room` bytes before it at `start`. Returns the bytes that the length took."""
+    """Write the length prefix of the record just written, and return the size of the prefix.
+
+    `room` bytes were reserved for the prefix at `start`. If it needs a different size, the record is moved.
+    """
     cdef int64_t length = writer.size - start - room, width = 1
     while length >> (7 * width - 1):
         width += 1
@@ -352,7 +358,7 @@ cdef int64_t write_records(Reader reader, int64_t count, int64_t last, Writer wr
         if not previous < offset <= last:
             return -1
         previous, start = offset, writer.size
-        writer.size += width  # usually that of the previous record's length
+        writer.size += width  # reserve as many bytes as the previous record's length prefix took
         put_byte(&writer, 0)
         put_varint(&writer, <int64_t>read_little_endian(&timestamps, 8) if timestamps.at else 0)
         put_varint(&writer, offset)
@@ -446,7 +452,8 @@ cdef inline bint scan_body(Reader reader, int magic, int64_t count, bint keyed, 
 def scan(body, int magic, int32_t count, bint keyed):
     """Return the largest timestamp delta of a produced body.
 
-    Returns None also if the offset deltas are not 0, 1, 2 and so on, or if `keyed` and a record has no key.
+    Returns None if the body is malformed, if the offset deltas are not 0, 1, 2 and so on, or if `keyed` is set and a
+    record has no key.
     """
     cdef Py_buffer view
     cdef int64_t largest = INT64_MIN

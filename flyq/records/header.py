@@ -98,7 +98,7 @@ class BatchHeader(NamedTuple):
 
 
 def parse_header(data: Buffer, position: int = 0) -> BatchHeader:
-    """Parse the header at position `position`. Raises `CorruptBatch` if it is incomplete."""
+    """Parse the header at `position`. Raises `CorruptBatch` if it is incomplete."""
     try:
         return tuple.__new__(BatchHeader, HEADER.unpack_from(data, position))  # faster than `_make`
     except struct.error:

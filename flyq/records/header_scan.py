@@ -13,7 +13,7 @@ _WIDTHS = {24: 1, 25: 2, 26: 4, 27: 8}
 
 
 def check_header_column(body: Buffer, position: int, records: int) -> None:
-    """Raise `CorruptBatch` if the headers column at position `position` is malformed or exceeds the header limits.
+    """Raise `CorruptBatch` if the headers column at `position` is malformed or exceeds the header limits.
 
     The column is null or an array of `records` entries, each null or an array of `[text, bytes or null]` pairs.
     """

@@ -34,7 +34,7 @@ MAX_REPORTED_RECORDS = 10_000
 """Most record positions listed in one error. By default, librdkafka's batches have at most this many records."""
 
 _MIN_COST = 2 * KIB  # each decompression has a fixed cost
-_PYTHON_RECORD_COST = 128  # so does each record, without the accelerator
+_PYTHON_RECORD_COST = 128  # without the accelerator, each record also has a fixed cost
 _TYPICAL_COMPRESSION_RATIO = 4
 _LZ4 = compression.codec_number("lz4")
 _LZ4_FLAGS_AT, _LZ4_INDEPENDENT_BLOCKS = HEADER_SIZE + 4, 0x20

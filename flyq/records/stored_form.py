@@ -72,7 +72,7 @@ def rewrite(batch: Buffer, header: BatchHeader, config: TopicConfig, now_ms: int
             return copy
         result = build_batch(stamped, _without_deltas(body, header) if clear_deltas else [body], codec, limit)
         if result is None and header.magic == MAGIC and header.codec == NONE != codec:
-            # Native and HTTP producers fill batches to the limit, and compression can enlarge one. Store it as it came.
+            # Native and HTTP producers fill batches to the limit, and compression can enlarge one. Keep it as sent.
             result = build_batch(stamped, _without_deltas(body, header) if clear_deltas else [body], NONE, limit)
     if result is None:
         raise RecordTooLarge(

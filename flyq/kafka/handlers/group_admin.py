@@ -29,7 +29,7 @@ _CONSUMER_MEMBER = 1
 
 
 async def list_groups(call: Call, request: t.ListGroupsRequest) -> t.ListGroupsResponse:
-    """Lists only the groups that this broker coordinates: clients ask every broker."""
+    """Lists only the groups that this broker coordinates: clients query every broker."""
     states, types = ({name.strip().lower() for name in f} for f in (request.states_filter, request.types_filter))
     listed, after = [], b""
     while True:

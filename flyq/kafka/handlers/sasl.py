@@ -68,7 +68,7 @@ def _scram(session: Session, token: bytes) -> bytes:
         challenge = server.first(token)
         logins.check_pause(remote, server.user)
         return challenge
-    logins.check_pause(remote, server.user)  # again, or concurrent attempts would escape the backoff
+    logins.check_pause(remote, server.user)  # check again, or concurrent attempts would escape the backoff
     try:
         proof = server.final(token, repeated_nonce=True)
         _complete_login(session, logins.by_password(remote, server.user, server.shown))

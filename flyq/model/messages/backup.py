@@ -28,7 +28,7 @@ BackupId = Annotated[str, Meta(max_length=16, pattern=r"^[0-9a-f]{16}\Z")]
 
 
 class ExportedTopic(Message):
-    """`restored_from` is the id of the backup that the topic came from, if any."""
+    """A topic. `restored_from` is the id of its source backup, if any; `incomplete` marks an unfinished restore."""
 
     name: Name
     topic_id: Id
@@ -61,7 +61,7 @@ class ExportedGroup(Message):
 
 
 class ClusterMetadata(Message):
-    """`broker_configs` are the topic defaults in the responding broker's configuration file."""
+    """The metadata in a backup. `broker_configs` are the topic defaults in the responding broker's config file."""
 
     cluster_id: str
     brokers: int = 0

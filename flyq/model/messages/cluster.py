@@ -148,7 +148,7 @@ class PartitionDescription(Message):
     problems: list[Problem] = field(default_factory=list)
     adding: list[int] = field(default_factory=list)
     removing: list[int] = field(default_factory=list)
-    """Those of `replicas` that a reassignment is adding, and those that it will remove."""
+    """`adding` and `removing` list the replicas that a reassignment is adding, and those that it will remove."""
 
     @property
     def under_replicated(self) -> bool:
@@ -168,7 +168,7 @@ class DescribePartitionsResponse(Message):
 
 
 class Election(PartitionRef):
-    """`leader_epoch` is the epoch that the caller saw, or -1."""
+    """A partition whose preferred leader is to be elected. `leader_epoch` is the epoch that the caller saw, or -1."""
 
     leader_epoch: Epoch = NO_EPOCH
 
@@ -199,7 +199,7 @@ class ElectLeadersResponse(Message):
 
 
 class RecoverPartitionRequest(PartitionRef):
-    """M5: elect `broker_id` for a leaderless partition, and accept the loss of any records that it lacks.
+    """Elects `broker_id` for a leaderless partition, and accepts the loss of any records that it lacks (M5).
 
     The epochs and the broker's incarnation are those that the operator saw. The request fails if any has changed.
     """
@@ -224,7 +224,7 @@ class RecoverPartitionResponse(Message):
 
 
 class AcknowledgeLossRequest(PartitionRef):
-    """M5: clear `data_loss_possible`, unless the partition was recovered again after `recovery_epoch`."""
+    """Clears `data_loss_possible`, unless the partition was recovered again after `recovery_epoch` (M5)."""
 
     recovery_epoch: Id = 0
     timeout_ms: Millis = 30_000
@@ -315,7 +315,7 @@ class DescribeRaftResponse(Message):
 
 
 class TransferRaftRequest(Message):
-    """Asks the Raft leader to transfer leadership to `target`, or to the best candidate if None."""
+    """Transfers Raft leadership to `target`, or to the best candidate if None."""
 
     target: Number | None = None
     timeout_ms: Millis = 30_000
@@ -323,7 +323,7 @@ class TransferRaftRequest(Message):
 
 
 class TransferRaftResponse(Message):
-    """The previous and the new Raft leader (with `validate_only`, the one that would be chosen)."""
+    """`before` is the previous Raft leader, and `leader` the new one (with `validate_only`, the one to be chosen)."""
 
     before: int
     leader: int

@@ -129,7 +129,7 @@ class BrokerInfo(Message):
 
 
 class PartitionInfo(Message):
-    """A partition's leader and replicas. If `leader` is None, `why` explains why there is none."""
+    """A partition's leader and replicas. If `leader` is None, `why` gives the reason."""
 
     partition: int
     leader: int | None
@@ -138,7 +138,7 @@ class PartitionInfo(Message):
     isr: list[int]
     why: str = ""
     adding: list[int] = field(default_factory=list)
-    """Those of `replicas` that a reassignment is adding."""
+    """The replicas that a reassignment is adding."""
     data_loss_possible: bool = False
     """Whether acknowledged records may be lost, and no operator has acknowledged that yet."""
 
@@ -154,7 +154,7 @@ class TopicInfo(Result):
 
 
 class MetadataResponse(Message):
-    """`index` is the Raft index of the state shown: a client never goes back to a lower one."""
+    """Brokers and topics at the Raft index `index`. A client ignores metadata that is older than what it has."""
 
     cluster_id: str
     index: int
@@ -346,7 +346,7 @@ class FetchResult(PartitionResult):
     """One partition's batches, which are the next `size` bytes of the payload, in list order.
 
     The first batch may start before the requested offset. If `lease` is False, the leader cannot prove that it still
-    leads (L9), and the client should ask other brokers for newer metadata.
+    leads (L9), and the client should request newer metadata from other brokers.
     """
 
     size: int = 0

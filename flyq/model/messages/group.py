@@ -29,8 +29,8 @@ STATIC_PREFIX = b"flyq-static-"
 """The member id prefix of a static member that honours `STATIC_LEASE_SECONDS`. Member ids are stored in the metadata,
 so a new coordinator also recognizes such members."""
 STATIC_LEASE_SECONDS = 6.0
-"""Such a member delivers records only for this long after it sent its last acknowledged heartbeat (O4). Clients and
-brokers must agree on this value."""
+"""A member with `STATIC_PREFIX` delivers records only for this long after it sent its last acknowledged heartbeat (O4).
+Clients and brokers must agree on this value."""
 
 MemberId = Annotated[bytes, Meta(min_length=1, max_length=MAX_MEMBER_ID)]
 Partitions = Annotated[list[tuple[Id, Number]], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]

@@ -60,7 +60,7 @@ class KafkaElectLeadersRequest(ElectLeadersRequest):
 
 
 class KafkaUserChange(UserChange):
-    """Changes the credential of the SCRAM mechanism `only`. The other is kept if it was set separately."""
+    """Changes one SCRAM credential, selected by `only`. The other credential is kept if it was set separately."""
 
     only: ScramHash = ScramHash.SHA_256
 

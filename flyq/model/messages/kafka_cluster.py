@@ -40,7 +40,7 @@ class ListConfigResourcesResponse(Message):
 
 
 class DescribeQuorumRequest(Message):
-    """Describes the Raft quorum. Any broker serves it, by asking the Raft leader."""
+    """Describes the Raft quorum. Any broker serves it, by querying the Raft leader."""
 
 
 class QuorumMember(Message):
@@ -89,7 +89,7 @@ class DescribeProducersResponse(Message):
 
 
 class CheckReplicasRequest(Message):
-    """Asks whether the receiving broker has these replicas online."""
+    """Checks whether the receiving broker has these replicas online."""
 
     partitions: list[NamedPartition]
 

@@ -71,7 +71,7 @@ class ClassicHeartbeatRequest(Message):
 
 
 class SyncGroupRequest(ClassicHeartbeatRequest):
-    """Asks for the member's assignment. The leader sends those of all members."""
+    """Requests the member's assignment. The group leader also sends the assignments of all members."""
 
     assignments: Annotated[list[tuple[bytes, MemberData]], Meta(max_length=MAX_GROUP_MEMBERS)] = field(
         default_factory=list

@@ -120,7 +120,7 @@ class OffsetFetchResponse(Message):
     partitions: list[CommittedPartition] = field(default_factory=list)
 
 
-# -- operators ----------------------------------------------------------------------------------------------------
+# -- administration -----------------------------------------------------------------------------------------------
 
 
 class ListGroupsRequest(Message):
@@ -130,7 +130,11 @@ class ListGroupsRequest(Message):
 
 
 class GroupListing(Message):
-    """`state`: `stable`, `rebalancing` (a member is away or lacks its target assignment) or `empty` (no members)."""
+    """A group in a listing.
+
+    `state` is `stable`, `empty` (no members) or `rebalancing` (a static member has left temporarily, or a member lacks
+    its target assignment). `classic` is set for a group that uses Kafka's classic protocol.
+    """
 
     group: bytes
     state: str = ""
@@ -161,7 +165,8 @@ class DescribeGroupsRequest(Message):
 class MemberInfo(Message):
     """A group member. `assigned` lists (topic id, partition).
 
-    Only Kafka clients have `subscription`, `metadata` and `assignment`.
+    `away` marks a static member that has left temporarily. Only Kafka clients have `subscription`, `metadata` and
+    `assignment`.
     """
 
     member: bytes
@@ -218,7 +223,7 @@ class GroupResults(Message):
 
 
 class RemoveMembersRequest(Message):
-    """Asks the group's coordinator to fence and remove members, or all of them if `members` is empty."""
+    """Fences and removes members at the group's coordinator, or all members if `members` is empty."""
 
     group: GroupId
     members: list[MemberId] = field(default_factory=list)

@@ -214,7 +214,7 @@ class AlterAclsResponse(Message):
 
 
 class CheckAccessRequest(Message):
-    """Asks whether a principal may perform an operation on a resource."""
+    """Checks whether a principal may perform an operation on a resource."""
 
     principal: Principal
     operation: Operation
@@ -240,7 +240,7 @@ class DescribeQuotasRequest(Message):
 
 
 class QuotaInfo(Message):
-    """`subject` is as in `Admin.alter_quota`."""
+    """The limits of one quota. See `flyq.model.quota_subjects` for the forms of `subject`."""
 
     subject: str
     limits: dict[str, int] = field(default_factory=dict)
