@@ -62,7 +62,10 @@ def _from_number(text: str, now_ms: int) -> int:
         return _MAX_TIME_MS
     if length in (10, 16, 19) and (ms := int((digits + fraction).ljust(13, "0")[:13])) <= now_ms + _YEAR_MS:
         return ms
-    raise UsageError(f"{text!r} is ambiguous: no unit makes it a recent Unix time; write for example {EXAMPLES}")
+    raise UsageError(
+        f"{text!r} is ambiguous: it is not a recent Unix time in seconds, milliseconds, microseconds or nanoseconds; "
+        f"check the number of digits, or write for example {EXAMPLES}"
+    )
 
 
 def _from_date(text: str) -> int:
