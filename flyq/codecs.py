@@ -82,13 +82,13 @@ def json(model: Any = Any) -> Codec[Any]:
         from pydantic import TypeAdapter
 
         adapter = TypeAdapter(model)
-        validator, at_risk = pydantic_validator(adapter)
+        validator, lossy_fields = pydantic_validator(adapter)
         return _codec(
             model,
             lambda value: adapter.dump_json(value, by_alias=True, round_trip=True),
             validator.validate_json,
-            lambda value, data: at_risk != set() or _MASKED_SECRET in data or _has_nulled_float(value, data),
-            at_risk,
+            lambda value, data: lossy_fields != set() or _MASKED_SECRET in data or _has_nulled_float(value, data),
+            lossy_fields,
         )
     _check_model(model)
     return _codec(model, msgspec.json.encode, msgspec.json.Decoder(model).decode, _has_nulled_float)
@@ -118,13 +118,13 @@ def cbor(model: Any = Any) -> Codec[Any]:
         from pydantic_core import to_jsonable_python
 
         adapter = TypeAdapter(model)
-        validator, at_risk = pydantic_validator(adapter)
+        validator, lossy_fields = pydantic_validator(adapter)
         return _codec(
             model,
             lambda value: _dump_cbor(adapter.dump_python(value, by_alias=True, round_trip=True), to_jsonable_python),
             lambda data: validator.validate_python(_load_cbor(data), strict=False),
-            lambda value, data: at_risk != set() or _MASKED_SECRET in data,
-            at_risk,
+            lambda value, data: lossy_fields != set() or _MASKED_SECRET in data,
+            lossy_fields,
         )
     _check_model(model)
     return _codec(model, _dump_cbor, lambda data: msgspec.convert(_load_cbor(data), model, builtin_types=(bytes,)))
@@ -135,7 +135,7 @@ def _codec(
     encode: Callable[[Any], bytes],
     decode: Callable[[bytes], Any],
     may_change: Callable[[Any, bytes], bool] | None = None,
-    at_risk: Collection[str] | None = (),
+    lossy_fields: Collection[str] | None = (),
 ) -> Codec[Any]:
     """Refuse instances of other classes, and values for which `may_change` holds if `check_round_trip` finds a loss."""
     is_class = isinstance(model, type) and (
@@ -147,7 +147,7 @@ def _codec(
             raise TypeError(f"expected {model.__name__}, not {type(value).__name__}")
         data = encode(value)
         if may_change is not None and may_change(value, data):
-            check_round_trip(value, data, decode, at_risk)
+            check_round_trip(value, data, decode, lossy_fields)
         return data
 
     return Codec(encode_checked, decode)

@@ -310,8 +310,8 @@ class Client:
         listener: Listener | None,
         deserializer: RecordDeserializer | None,
     ) -> Consumer[Any, Any]:
-        names, chosen = topic_names(topics), [TopicPartition(*tp) for tp in partitions or ()]
-        if pattern is not None and (names or chosen):
+        names, assigned = topic_names(topics), [TopicPartition(*tp) for tp in partitions or ()]
+        if pattern is not None and (names or assigned):
             raise UsageError("pattern cannot be combined with topics or partitions")
         if wait_for_topics and pattern is None and not names:
             raise UsageError("wait_for_topics needs topic names")
@@ -320,10 +320,10 @@ class Client:
         discovery = TopicDiscovery(cluster, names, pattern) if pattern is not None or wait_for_topics else None
         consumer: Consumer
         if group is None:
-            consumer = Consumer(cluster, settings, names, chosen, deserializer, discovery)
+            consumer = Consumer(cluster, settings, names, assigned, deserializer, discovery)
         else:
             consumer = GroupConsumer(
-                cluster, settings, names, chosen, group, self._heartbeats, listener, deserializer, discovery
+                cluster, settings, names, assigned, group, self._heartbeats, listener, deserializer, discovery
             )
         self._consumers = [c for c in self._consumers if not c.is_closed]
         self._consumers.append(consumer)
@@ -363,8 +363,8 @@ class Client:
             UnknownPartition: A partition does not exist.
             UsageError: An argument is invalid.
         """
-        what = wanted(field, value, prefix=prefix, newest_first=newest_first, limit=limit, start=start)
-        async for record in look_up(self._open_cluster(), topic, what, partitions):
+        query = wanted(field, value, prefix=prefix, newest_first=newest_first, limit=limit, start=start)
+        async for record in look_up(self._open_cluster(), topic, query, partitions):
             yield record
 
     def _open_cluster(self) -> Cluster:

@@ -68,12 +68,12 @@ def topic_names(topics: Iterable[str | Iterable[str]]) -> tuple[str, ...]:
 
 def wrong_type(name: str, expected: str, value: object) -> UsageError:
     """Return the error for an argument. It shows only types, because the value may be a password."""
-    found = type(value).__name__
+    actual = type(value).__name__
     if isinstance(value, dict) and value:
-        found += f"[{_type_names(value)}, {_type_names(value.values())}]"
+        actual += f"[{_type_names(value)}, {_type_names(value.values())}]"
     elif type(value) in (list, tuple, set) and value:
-        found += f"[{_type_names(value)}]"
-    return UsageError(f"{name} must be {expected}, not {found}")
+        actual += f"[{_type_names(value)}]"
+    return UsageError(f"{name} must be {expected}, not {actual}")
 
 
 def check_records(records: object) -> None:

@@ -39,7 +39,7 @@ EventKind: TypeAlias = Literal[
 
 KINDS: tuple[EventKind, ...] = get_args(EventKind)
 
-_LOUD = {"unreachable", "metadata_failed", "offset_reset", "log_truncated", "fetch_failed", "corrupt_batch",
+_WARNING_KINDS = {"unreachable", "metadata_failed", "offset_reset", "log_truncated", "fetch_failed", "corrupt_batch",
          "possible_duplicate", "producer_epoch_raised", "delivery_failed",
          "group_trouble", "partitions_lost", "commit_failed", "record_retried", "dead_letter"}  # fmt: skip
 
@@ -67,17 +67,17 @@ class Notifier:
     """Logs and counts events and passes them to the callback, whose exceptions are logged."""
 
     def __init__(self, hook: OnState | None = None) -> None:
-        self._hook = hook
+        self._callback = hook
         self.counts: dict[str, int] = dict.fromkeys(KINDS, 0)
 
     def emit(self, kind: EventKind, message: str, *, quiet: bool = False, **facts: Any) -> None:
         """Report an event. `quiet` marks a repetition that should not clutter the log."""
         self.counts[kind] += 1
-        level = logging.WARNING if kind in _LOUD and not quiet else _LEVELS.get(kind, logging.DEBUG)
+        level = logging.WARNING if kind in _WARNING_KINDS and not quiet else _LEVELS.get(kind, logging.DEBUG)
         log.log(level, "%s: %s", kind, message)
-        if self._hook is None:
+        if self._callback is None:
             return
         try:
-            self._hook(StateEvent(kind, message, facts))
+            self._callback(StateEvent(kind, message, facts))
         except Exception:
             log.exception("the on_state callback failed")

@@ -13,19 +13,19 @@ from flyq.model.units import parse_duration_ms
 
 
 class Backoff:
-    """Exponential backoff from `base` to `top` seconds, with 20% jitter so that clients do not retry in lockstep."""
+    """Exponential backoff from `base` to `maximum` seconds, with 20% jitter to spread out the retries of clients."""
 
-    __slots__ = ("_base", "_random", "_top")
+    __slots__ = ("_base", "_maximum", "_random")
 
-    def __init__(self, base: float, top: float, random: Random) -> None:
+    def __init__(self, base: float, maximum: float, random: Random) -> None:
         self._base = base
-        self._top = max(base, top)
+        self._maximum = max(base, maximum)
         self._random = random
 
     def delay(self, attempt: int) -> float:
         """Seconds to wait after failed attempt number `attempt` (from 1)."""
         doubled = self._base * 2.0 ** min(max(attempt - 1, 0), 30)
-        return min(doubled, self._top) * (0.8 + 0.4 * self._random.random())
+        return min(doubled, self._maximum) * (0.8 + 0.4 * self._random.random())
 
 
 class Retry(msgspec.Struct, frozen=True):

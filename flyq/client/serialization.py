@@ -16,26 +16,32 @@ T = TypeVar("T")
 Serializer: TypeAlias = Codec[T] | Callable[[T], bytes]
 Deserializer: TypeAlias = Codec[T] | Callable[[bytes], T]
 
-_MAX_CAUSE = 500  # an exception may quote the whole value
+_MAX_CAUSE_LENGTH = 500  # an exception may quote the whole value
 
 
-def _function(name: str, given: Any, method: str) -> Callable[[Any], Any] | None:
-    function: Callable[[Any], Any] | None = getattr(given, method) if isinstance(given, Codec) else given
+def _resolve_function(name: str, codec_or_function: Any, method: str) -> Callable[[Any], Any] | None:
+    function: Callable[[Any], Any] | None = (
+        getattr(codec_or_function, method) if isinstance(codec_or_function, Codec) else codec_or_function
+    )
     if function is not None and not callable(function):
         raise wrong_type(name, "a codec or a function", function)
     if inspect.iscoroutinefunction(function):
         raise UsageError(f"{name} must be a plain function, not a coroutine function")
-    if inspect.isfunction(given) and given.__module__ == Codec.__module__ and "." not in given.__qualname__:
-        raise UsageError(f"{name} must be a codec; write codecs.{given.__name__}() with parentheses")
+    if (
+        inspect.isfunction(codec_or_function)
+        and codec_or_function.__module__ == Codec.__module__
+        and "." not in codec_or_function.__qualname__
+    ):
+        raise UsageError(f"{name} must be a codec; write codecs.{codec_or_function.__name__}() with parentheses")
     return function
 
 
 def _cause(error: Exception) -> str:
-    return f"{type(error).__name__}: {error}"[:_MAX_CAUSE]
+    return f"{type(error).__name__}: {error}"[:_MAX_CAUSE_LENGTH]
 
 
-def _serializer(name: str, given: Serializer[Any] | None) -> Callable[[Any], Any]:
-    function = _function(name, given, "encode")
+def _serializer(name: str, codec_or_function: Serializer[Any] | None) -> Callable[[Any], Any]:
+    function = _resolve_function(name, codec_or_function, "encode")
 
     def serialize(value: Any) -> Any:
         if value is None or function is None:
@@ -66,9 +72,9 @@ class RecordSerializer:
         if isinstance(records, Mapping):  # iterating would send its keys and drop its values
             raise wrong_type("records", "a list of values or of (key, value) pairs", records)
         check_records(records)
-        return [self._one(record) for record in records]
+        return [self._serialize_record(record) for record in records]
 
-    def _one(self, record: Any) -> Any:
+    def _serialize_record(self, record: Any) -> Any:
         try:
             if isinstance(record, Message):
                 return Message(self.value(record.value), self.key(record.key), record.headers, record.timestamp)
@@ -85,8 +91,8 @@ class RecordDeserializer:
     """Creates copies of records with deserialized keys and values."""
 
     def __init__(self, key: Deserializer[Any] | None, value: Deserializer[Any] | None) -> None:
-        self._key = _function("key_deserializer", key, "decode")
-        self._value = _function("value_deserializer", value, "decode")
+        self._key = _resolve_function("key_deserializer", key, "decode")
+        self._value = _resolve_function("value_deserializer", value, "decode")
 
     @classmethod
     def of(cls, key: Deserializer[Any] | None, value: Deserializer[Any] | None) -> RecordDeserializer | None:

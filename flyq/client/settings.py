@@ -27,11 +27,11 @@ DEFAULT_REQUEST_BYTES = 4 * MIB
 RESETS = ("earliest", "latest", "none")
 
 
-def _at_least(settings: Any, low: int, *names: str) -> None:
+def _require_at_least(settings: Any, minimum: int, *names: str) -> None:
     for name in names:
         value = getattr(settings, name)
-        if isinstance(value, bool) or not isinstance(value, (int, float)) or value < low:
-            raise UsageError(f"{name} must be a number of at least {low}, not {value!r}")
+        if isinstance(value, bool) or not isinstance(value, (int, float)) or value < minimum:
+            raise UsageError(f"{name} must be a number of at least {minimum}, not {value!r}")
 
 
 class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,9 +46,11 @@ class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
     close_timeout_ms: int = 5_000
 
     def __post_init__(self) -> None:
-        _at_least(self, 1, "request_timeout_ms", "connect_timeout_ms", "retry_backoff_ms", "retry_backoff_max_ms")
-        _at_least(self, 1, "metadata_max_age_ms")
-        _at_least(self, 0, "close_timeout_ms")
+        _require_at_least(
+            self, 1, "request_timeout_ms", "connect_timeout_ms", "retry_backoff_ms", "retry_backoff_max_ms"
+        )
+        _require_at_least(self, 1, "metadata_max_age_ms")
+        _require_at_least(self, 0, "close_timeout_ms")
         if not isinstance(self.client_id, str) or len(self.client_id) > 255:
             raise UsageError("client_id must be a string of at most 255 characters")
 
@@ -72,9 +74,9 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if not isinstance(self.acks, (int, str)) or isinstance(self.acks, bool) or self.acks not in ACKS:
             raise UsageError(f"acks must be 0, 1 or 'all', not {self.acks!r}")
-        _at_least(self, 0, "linger_ms")
-        _at_least(self, 1, "max_in_flight", "delivery_timeout_ms")
-        _at_least(self, KIB, "batch_size", "buffer_memory", "max_request_bytes")
+        _require_at_least(self, 0, "linger_ms")
+        _require_at_least(self, 1, "max_in_flight", "delivery_timeout_ms")
+        _require_at_least(self, KIB, "batch_size", "buffer_memory", "max_request_bytes")
         if self.max_request_bytes > MAX_PAYLOAD:
             raise UsageError(f"max_request_bytes can be at most {MAX_PAYLOAD}, not {self.max_request_bytes}")
         if self.linger_ms > self.delivery_timeout_ms:
@@ -120,9 +122,9 @@ class ConsumerSettings(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if self.auto_offset_reset not in RESETS:
             raise UsageError(f"auto_offset_reset must be one of {', '.join(RESETS)}, not {self.auto_offset_reset!r}")
-        _at_least(self, 0, "fetch_max_wait_ms", "fetch_min_bytes")
-        _at_least(self, 1, "max_poll_records", "max_decompressed_bytes")
-        _at_least(self, KIB, "fetch_max_bytes", "max_partition_fetch_bytes", "prefetch_bytes")
+        _require_at_least(self, 0, "fetch_max_wait_ms", "fetch_min_bytes")
+        _require_at_least(self, 1, "max_poll_records", "max_decompressed_bytes")
+        _require_at_least(self, KIB, "fetch_max_bytes", "max_partition_fetch_bytes", "prefetch_bytes")
         if self.fetch_max_bytes > MAX_FETCH_BYTES:
             raise UsageError(f"fetch_max_bytes can be at most {MAX_FETCH_BYTES}, not {self.fetch_max_bytes}")
 
@@ -140,16 +142,16 @@ class GroupSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the application chose `auto_offset_reset`."""
 
     def __post_init__(self) -> None:
-        for name, value, most in (("group_id", self.group_id, MAX_GROUP_ID),
+        for name, value, max_length in (("group_id", self.group_id, MAX_GROUP_ID),
                                   ("group_instance_id", self.instance, MAX_INSTANCE_ID)):  # fmt: skip
-            if value is not None and not 1 <= len(value) <= most:
-                raise UsageError(f"{name} must be 1 to {most} bytes long, not {len(value)}")
+            if value is not None and not 1 <= len(value) <= max_length:
+                raise UsageError(f"{name} must be 1 to {max_length} bytes long, not {len(value)}")
         if not isinstance(self.assignor, str) or len(self.assignor) > 100:
             raise UsageError("partition_assignment_strategy must be the name of an assignor")
         if not isinstance(self.enable_auto_commit, bool):
             raise UsageError(f"enable_auto_commit must be True or False, not {self.enable_auto_commit!r}")
-        _at_least(self, 1_000, "max_poll_interval_ms")
-        _at_least(self, 10, "auto_commit_interval_ms")
+        _require_at_least(self, 1_000, "max_poll_interval_ms")
+        _require_at_least(self, 10, "auto_commit_interval_ms")
 
 
 def id_bytes(name: str, value: str | bytes) -> bytes:

@@ -35,7 +35,7 @@ async def call(function: Callable[..., Any], *args: Any) -> bool:
 async def call_in(executor: Executor, function: Callable[..., Any], *args: Any) -> None:
     """Call a plain function in an executor. Raises the function's exception, or `ExecutorFailed`."""
     try:
-        outcome = await asyncio.get_running_loop().run_in_executor(executor, _outcome, function, *args)
+        outcome = await asyncio.get_running_loop().run_in_executor(executor, _call_and_capture, function, *args)
     except (Exception, asyncio.CancelledError) as error:
         task = asyncio.current_task()
         if task is None or task.cancelling():
@@ -49,7 +49,7 @@ async def call_in(executor: Executor, function: Callable[..., Any], *args: Any) 
         await outcome  # a wrapper around a coroutine function has not done its work yet
 
 
-def _outcome(function: Callable[..., Any], *args: Any) -> BaseException | Awaitable[Any] | None:
+def _call_and_capture(function: Callable[..., Any], *args: Any) -> BaseException | Awaitable[Any] | None:
     """Call the function and return any exception, so that it is not mistaken for a failure of the executor."""
     try:
         result = function(*args)

@@ -25,9 +25,9 @@ from flyq.sync.executor import DaemonExecutor
 P = ParamSpec("P")
 T = TypeVar("T")
 
-_EXIT_GRACE = 2.0
+_EXIT_GRACE_SECONDS = 2.0
 """Seconds that interpreter exit may take beyond the longest `close_seconds` of the open clients."""
-_LEFT_TO_MAIN = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM}
+_MAIN_THREAD_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM}
 """Signals blocked in the loop thread, so that they interrupt the main thread, where Python runs signal handlers."""
 
 
@@ -49,7 +49,7 @@ class Background:
         self.forked = False
         self.stopped = False
         self.open: set[Closable] = set()
-        self._thread = threading.Thread(target=self._work, name="flyq-sync", daemon=True)
+        self._thread = threading.Thread(target=self._run_loop, name="flyq-sync", daemon=True)
         self._thread.start()
 
     # -- calls --------------------------------------------------------------------------------------------
@@ -67,16 +67,18 @@ class Background:
                 "a new client in the child (only an unused client or producer can be inherited)"
             )
         if _get_running_loop() is not None:
-            refuse_in_loop()
+            raise_blocking_in_loop()
 
     def run(self, call: Callable[P, Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run `call(...)` in the loop and wait for its result. Raises `TimeoutError` if `flyq.sync.timeout` expires."""
         return self.run_taking(partial(call, *args, **kwargs), None)
 
-    def run_taking(self, make: Callable[[], Coroutine[Any, Any, T]], unwanted: Callable[[T], None] | None) -> T:
-        """Like `run`. If a result arrives after the caller stopped waiting, `unwanted` receives it in the loop."""
+    def run_taking(
+        self, factory: Callable[[], Coroutine[Any, Any, T]], on_late_result: Callable[[T], None] | None
+    ) -> T:
+        """Like `run`. A result that arrives after the caller stopped waiting goes to `on_late_result`, in the loop."""
         self.check()
-        pending = Call(make, unwanted)
+        pending = Call(factory, on_late_result)
         self.tell(pending.begin)
         return pending.wait(self.tell)
 
@@ -97,43 +99,43 @@ class Background:
 
     # -- lifecycle ----------------------------------------------------------------------------------------
 
-    def _work(self) -> None:
-        signal.pthread_sigmask(signal.SIG_BLOCK, _LEFT_TO_MAIN)
+    def _run_loop(self) -> None:
+        signal.pthread_sigmask(signal.SIG_BLOCK, _MAIN_THREAD_SIGNALS)
         asyncio.set_event_loop(self.loop)
         try:
             self.loop.run_forever()
-            left = asyncio.all_tasks(self.loop)
-            for task in left:
+            remaining = asyncio.all_tasks(self.loop)
+            for task in remaining:
                 task.cancel()
-            if left:
-                self.loop.run_until_complete(asyncio.wait(left, timeout=_EXIT_GRACE / 2))
+            if remaining:
+                self.loop.run_until_complete(asyncio.wait(remaining, timeout=_EXIT_GRACE_SECONDS / 2))
         finally:
             self.loop.close()
 
     def shut_down(self) -> None:
         """Flush and close all clients at interpreter exit, then stop the loop.
 
-        Takes at most the longest `close_seconds` plus `_EXIT_GRACE`.
+        Takes at most the longest `close_seconds` plus `_EXIT_GRACE_SECONDS`.
         """
-        open_now = list(self.open)
-        if open_now:
-            limit = max(one.close_seconds for one in open_now)
+        clients = list(self.open)
+        if clients:
+            limit = max(client.close_seconds for client in clients)
 
             async def finish_all() -> None:
-                await asyncio.gather(*(one.finish() for one in open_now), return_exceptions=True)
+                await asyncio.gather(*(client.finish() for client in clients), return_exceptions=True)
 
             try:
-                with timeout(limit + _EXIT_GRACE / 2):
+                with timeout(limit + _EXIT_GRACE_SECONDS / 2):
                     self.run(finish_all)
             except TimeoutError:
                 pass
         self.stopped = True
         self.tell(self.loop.stop)
-        self._thread.join(_EXIT_GRACE / 2)
+        self._thread.join(_EXIT_GRACE_SECONDS / 2)
 
 
 _current: Background | None = None
-_starting = threading.Lock()
+_start_lock = threading.Lock()
 _inherited: list[Background] = []
 """Loops inherited through forks. They are kept, because it is unsafe to collect a loop that another process runs."""
 
@@ -142,8 +144,8 @@ def current() -> Background:
     """Return the process's background loop, starting it on first use. Raises `UsageError` inside an event loop."""
     global _current
     if _get_running_loop() is not None:
-        refuse_in_loop()
-    with _starting:
+        raise_blocking_in_loop()
+    with _start_lock:
         if _current is None:
             _current = Background()
             at_child_exit(_at_exit)
@@ -152,7 +154,7 @@ def current() -> Background:
         return _current
 
 
-def refuse_in_loop() -> None:
+def raise_blocking_in_loop() -> None:
     """Raise the `UsageError` for a blocking call inside an event loop."""
     raise UsageError(
         "flyq.sync would block the event loop running in this thread; use the asyncio client here: "
@@ -167,8 +169,8 @@ def _at_exit() -> None:
 
 def _after_fork() -> None:
     """Reset the state in a forked child, which has neither the loop's thread nor any thread that held the lock."""
-    global _current, _starting
-    _starting = threading.Lock()
+    global _current, _start_lock
+    _start_lock = threading.Lock()
     if _current is not None:
         _current.forked = True
         _inherited.append(_current)

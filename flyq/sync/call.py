@@ -19,64 +19,66 @@ _GRACE = 1.0
 class Call(Generic[T]):
     """One blocking call. `begin` and `give_up` run in the loop, and `wait` in the calling thread.
 
-    If a result arrives after the caller stopped waiting, `unwanted` receives it in the loop.
+    If a result arrives after the caller stopped waiting, `on_late_result` receives it in the loop.
     """
 
-    __slots__ = ("_done", "_error", "_gone", "_make", "_result", "_task", "_unwanted")
+    __slots__ = ("_abandoned", "_done", "_error", "_factory", "_on_late_result", "_result", "_task")
 
-    def __init__(self, make: Callable[[], Coroutine[Any, Any, T]], unwanted: Callable[[T], None] | None = None) -> None:
-        self._make = make
-        self._unwanted = unwanted
+    def __init__(
+        self, factory: Callable[[], Coroutine[Any, Any, T]], on_late_result: Callable[[T], None] | None = None
+    ) -> None:
+        self._factory = factory
+        self._on_late_result = on_late_result
         self._done = threading.Lock()
         self._done.acquire()
         self._task: asyncio.Task[T] | None = None
         self._result: list[T] = []
         self._error: BaseException | None = None
-        self._gone = False
+        self._abandoned = False
 
     def begin(self) -> None:
         """Start the coroutine."""
-        if not self._gone:
-            self._task = asyncio.get_running_loop().create_task(self._make())
-            self._task.add_done_callback(self._finished)
+        if not self._abandoned:
+            self._task = asyncio.get_running_loop().create_task(self._factory())
+            self._task.add_done_callback(self._on_done)
 
     def give_up(self) -> None:
-        """Cancel the call, or pass its result to `unwanted`, because the caller has stopped waiting."""
-        if self._gone:
+        """Cancel the call, or pass its result to `on_late_result`, because the caller has stopped waiting."""
+        if self._abandoned:
             return
-        self._gone = True
+        self._abandoned = True
         if self._result:
-            self._refuse()
+            self._report_late_result()
         elif self._task is not None:
             self._task.cancel()
 
-    def _finished(self, task: asyncio.Task[T]) -> None:
+    def _on_done(self, task: asyncio.Task[T]) -> None:
         if task.cancelled():
             self._error = ClientClosed("the call was cancelled")
         else:
             self._error = task.exception()
             if self._error is None:
                 self._result.append(task.result())
-                if self._gone:
-                    self._refuse()
+                if self._abandoned:
+                    self._report_late_result()
         self._done.release()
 
-    def _refuse(self) -> None:
-        if self._unwanted is not None:
-            self._unwanted(self._result[0])
+    def _report_late_result(self) -> None:
+        if self._on_late_result is not None:
+            self._on_late_result(self._result[0])
 
-    def wait(self, tell: Callable[[Callable[[], None]], None]) -> T:
+    def wait(self, schedule: Callable[[Callable[[], None]], None]) -> T:
         """Block until the call completes, and return its result or raise its exception.
 
-        `tell` schedules a function in the loop. Raises `TimeoutError` when `flyq.sync.timeout` expires. A
+        `schedule` schedules a function in the loop. Raises `TimeoutError` when `flyq.sync.timeout` expires. A
         `KeyboardInterrupt` propagates immediately.
         """
         limit = seconds_left()
         try:
             if not self._done.acquire(timeout=limit):
-                self._take_back(tell)
+                self._cancel_after_timeout(schedule)
         except BaseException:  # also after a timeout: a blocked loop may still report a result
-            tell(self.give_up)
+            schedule(self.give_up)
             raise
         if self._error is not None:
             try:
@@ -85,13 +87,13 @@ class Call(Generic[T]):
                 self._error = None  # break the reference cycle of the error, its traceback and this frame
         return self._result[0]
 
-    def _take_back(self, tell: Callable[[Callable[[], None]], None]) -> None:
+    def _cancel_after_timeout(self, schedule: Callable[[Callable[[], None]], None]) -> None:
         """Cancel a timed-out call and raise `TimeoutError`, unless the call has just succeeded."""
-        tell(self._give_up_unless_done)
+        schedule(self._abandon_unless_done)
         self._done.acquire(timeout=_GRACE)
-        if not self._result or self._gone:
+        if not self._result or self._abandoned:
             raise TimeoutError("the call exceeded its flyq.sync.timeout")
 
-    def _give_up_unless_done(self) -> None:
+    def _abandon_unless_done(self) -> None:
         if not self._result and self._error is None:
             self.give_up()

@@ -28,14 +28,14 @@ from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
 from flyq.records.type_variables import K, V
 from flyq.sync.admin import Admin
-from flyq.sync.background import Background, current, refuse_in_loop
+from flyq.sync.background import Background, current, raise_blocking_in_loop
 from flyq.sync.consumer import Consumer, ThreadListener
 from flyq.sync.delivery import Inbox
 from flyq.sync.producer import Producer
 from flyq.sync.serializing import SerializingProducer
 from flyq.sync.wrappers import same_doc
 
-_AT_ONCE = 500
+_RECORDS_PER_CALL = 500
 """The number of records that `lookup` fetches per call into the loop."""
 
 
@@ -45,13 +45,13 @@ class Client:
     It connects on first use. A client that has not connected yet can be used in forked children.
     """
 
-    def __init__(self, make: Callable[[], api.Client]) -> None:
-        self._make = make
-        self._inner = make()
+    def __init__(self, factory: Callable[[], api.Client]) -> None:
+        self._factory = factory
+        self._inner = factory()
         self._background: Background | None = None
-        self._in_child: Client | None = None
+        self._child_client: Client | None = None
         self._end: ClientCloser | None = None
-        self._starting = threading.Lock()
+        self._start_lock = threading.Lock()
         self._closed = False
         _clients.add(self)
 
@@ -72,7 +72,7 @@ class Client:
     @property
     def events(self) -> Notifier:
         """The state events, counted by kind."""
-        return (self._in_child or self)._inner.events
+        return (self._child_client or self)._inner.events
 
     def start(self) -> None:
         """Connect to the cluster, unless already connected. A failed attempt can be repeated.
@@ -81,9 +81,9 @@ class Client:
             BrokerUnreachable: No bootstrap broker responded. The message lists each address and its error.
             AuthenticationFailed: The credentials were rejected.
         """
-        self._connected()
+        self._ensure_connected()
 
-    def _connected(self) -> Background:
+    def _ensure_connected(self) -> Background:
         background = self._background
         if background is None:
             background = self._start()
@@ -95,16 +95,19 @@ class Client:
 
     def _start(self) -> Background:
         background = current()
-        with self._starting:
+        with self._start_lock:
             if self._closed:
                 raise ClientClosed("the client is closed")
             if self._background is None:
-                inner, self._inner = self._inner, self._make()  # a client starts only once, so a retry needs a new one
+                inner, self._inner = (
+                    self._inner,
+                    self._factory(),
+                )  # a client starts only once, so a retry needs a new one
                 background.run(inner.start)
                 self._inner = inner
                 self._end = ClientCloser(self, inner, background)
                 background.open.add(self._end)
-                weakref.finalize(self, _forget, background, self._end).atexit = False
+                weakref.finalize(self, _close_after_collection, background, self._end).atexit = False
                 self._background = background
             return self._background
 
@@ -118,8 +121,8 @@ class Client:
             self._closed = True
         elif background.forked:
             self._closed = True
-            if self._in_child is not None:
-                self._in_child.close()
+            if self._child_client is not None:
+                self._child_client.close()
         elif self._end is not None:
             background.run(self._end.finish)
             self._closed = True
@@ -127,7 +130,7 @@ class Client:
     @property
     def admin(self) -> Admin:
         """The admin client."""
-        background = self._connected()
+        background = self._ensure_connected()
         return Admin(background, self._inner.admin)
 
     @same_doc(api.Client.producer)
@@ -148,7 +151,7 @@ class Client:
         key_serializer: Serializer[K] | None = None,
         value_serializer: Serializer[V] | None = None,
     ) -> Producer[K, V]:
-        make = partial(
+        factory = partial(
             api.Client.producer,
             acks=acks,
             enable_idempotence=enable_idempotence,
@@ -162,24 +165,24 @@ class Client:
             partitioner=partitioner,
         )
         if key_serializer is None and value_serializer is None:
-            return Producer(self, make)
-        return SerializingProducer(self, make, RecordSerializer(key_serializer, value_serializer))
+            return Producer(self, factory)
+        return SerializingProducer(self, factory, RecordSerializer(key_serializer, value_serializer))
 
-    def _open_producer(self, make: Callable[[api.Client], AsyncProducer]) -> tuple[AsyncProducer, Inbox]:
-        background = self._connected()
-        inner = background.do(make, self._inner)
+    def _open_producer(self, factory: Callable[[api.Client], AsyncProducer]) -> tuple[AsyncProducer, Inbox]:
+        background = self._ensure_connected()
+        inner = background.do(factory, self._inner)
         inbox = Inbox(background, inner, self.settings.close_timeout_ms)
         assert self._end is not None
         self._end.add(inbox)
         return inner, inbox
 
     def _for_child(self) -> Client:
-        """Return the client that inherited producers use in this forked process. The caller holds `_starting`."""
+        """Return the client that inherited producers use in this forked process. The caller holds `_start_lock`."""
         if self._closed:
             raise ClientClosed("the client is closed")
-        if self._in_child is None:
-            self._in_child = Client(self._make)
-        return self._in_child
+        if self._child_client is None:
+            self._child_client = Client(self._factory)
+        return self._child_client
 
     @same_doc(api.Client.consumer)
     @checked
@@ -208,10 +211,10 @@ class Client:
         key_deserializer: Deserializer[K] | None = None,
         value_deserializer: Deserializer[V] | None = None,
     ) -> Consumer[K, V]:
-        background = self._connected()
-        make: Callable[..., AsyncConsumer[K, V]] = self._inner.consumer
+        background = self._ensure_connected()
+        factory: Callable[..., AsyncConsumer[K, V]] = self._inner.consumer
         inner = background.do(
-            make,
+            factory,
             topic_names(topics),
             pattern=pattern,
             wait_for_topics=wait_for_topics,
@@ -251,7 +254,7 @@ class Client:
         partitions: Iterable[int] | None = None,
         start: Mapping[int, int] | None = None,
     ) -> Iterator[ConsumerRecord]:
-        background = self._connected()
+        background = self._ensure_connected()
         inner = self._inner.lookup(
             topic,
             field,
@@ -263,23 +266,23 @@ class Client:
             start=None if start is None else dict(start),
         )
 
-        async def some() -> list[ConsumerRecord]:
-            found: list[ConsumerRecord] = []
+        async def next_chunk() -> list[ConsumerRecord]:
+            chunk: list[ConsumerRecord] = []
             async for record in inner:
-                found.append(record)
-                if len(found) == _AT_ONCE:
+                chunk.append(record)
+                if len(chunk) == _RECORDS_PER_CALL:
                     break
-            return found
+            return chunk
 
-        async def end() -> None:
+        async def close_iterator() -> None:
             await inner.aclose()  # type: ignore[attr-defined]
 
         try:
-            while found := background.run(some):
-                yield from found
+            while chunk := background.run(next_chunk):
+                yield from chunk
         finally:
             if not background.forked:
-                background.tell(lambda: background.loop.create_task(end()))
+                background.tell(lambda: background.loop.create_task(close_iterator()))
 
 
 class ClientCloser:
@@ -293,7 +296,7 @@ class ClientCloser:
 
     def add(self, inbox: Inbox) -> None:
         """Register a new producer's inbox, and drop those that have closed."""
-        self._inboxes = [*(one for one in self._inboxes if not one.has_ended), inbox]
+        self._inboxes = [*(existing for existing in self._inboxes if not existing.has_ended), inbox]
 
     @property
     def close_seconds(self) -> float:
@@ -312,9 +315,9 @@ class ClientCloser:
             self._background.open.discard(self)
 
 
-def _forget(background: Background, end: ClientCloser) -> None:
-    if not background.forked and end in background.open:
-        background.tell(lambda: background.loop.create_task(end.finish()))
+def _close_after_collection(background: Background, closer: ClientCloser) -> None:
+    if not background.forked and closer in background.open:
+        background.tell(lambda: background.loop.create_task(closer.finish()))
 
 
 _clients: weakref.WeakSet[Client] = weakref.WeakSet()
@@ -323,8 +326,8 @@ _clients: weakref.WeakSet[Client] = weakref.WeakSet()
 def _after_fork() -> None:
     """Reset the clients' locks in a forked child, where the threads that held them do not exist."""
     for client in list(_clients):
-        client._starting = threading.Lock()
-        client._in_child = None
+        client._start_lock = threading.Lock()
+        client._child_client = None
 
 
 if hasattr(os, "register_at_fork"):
@@ -350,7 +353,7 @@ def connect(
     on_state: OnState | None = None,
 ) -> Client:
     if asyncio._get_running_loop() is not None:
-        refuse_in_loop()
+        raise_blocking_in_loop()
     return Client(
         partial(
             api.connect,

@@ -31,10 +31,10 @@ from flyq.sync.wrappers import blocking, in_loop, same_doc
 P = ParamSpec("P")
 T = TypeVar("T")
 
-_AT_ONCE = 500
+_RECORDS_PER_CALL = 500
 """The number of records that `backwards` fetches per call into the loop."""
 
-_BUSY = "another thread is reading from this consumer; use one consumer per thread"
+_CONCURRENT_READ_MESSAGE = "another thread is reading from this consumer; use one consumer per thread"
 _NO_RECORDS: Iterable[AnyRecord] = ()
 
 
@@ -135,11 +135,11 @@ class Consumer(Generic[K, V]):
         async def get() -> dict[TopicPartition, list[AnyRecord]]:
             return await self._inner.getmany(timeout_ms=timeout_ms, max_records=max_records)
 
-        def unwanted(found: dict[TopicPartition, list[AnyRecord]]) -> None:
-            self._rewind(of_one[0] for of_one in found.values())
+        def on_late_result(fetched: dict[TopicPartition, list[AnyRecord]]) -> None:
+            self._rewind(partition_records[0] for partition_records in fetched.values())
 
         with self._poll_lock():
-            return self._background.run_taking(get, unwanted)
+            return self._background.run_taking(get, on_late_result)
 
     @same_doc(AsyncConsumer.batches)
     def batches(
@@ -150,43 +150,43 @@ class Consumer(Generic[K, V]):
         async def step() -> records.ConsumerBatch[K, V] | None:
             return await anext(inner, None)
 
-        def unwanted(batch: records.ConsumerBatch[K, V] | None) -> None:
-            self._rewind(first_of_each(batch.records if batch is not None else ()))
+        def on_late_result(batch: records.ConsumerBatch[K, V] | None) -> None:
+            self._rewind(first_per_partition(batch.records if batch is not None else ()))
 
         try:
             while True:
                 with self._poll_lock():
-                    batch = self._background.run_taking(step, unwanted)
+                    batch = self._background.run_taking(step, on_late_result)
                 if batch is None:
                     return
                 yield ConsumerBatch(batch, self._background)
         finally:
-            self._end(inner)
+            self._close_iterator(inner)
 
     @same_doc(AsyncConsumer.backwards)
     def backwards(self, count: int, *partitions: TopicPartition) -> Iterator[ConsumerRecord[K, V]]:
         inner = self._inner.backwards(count, *partitions)
         errors: list[FlyqError] = []
 
-        async def some() -> list[AnyRecord]:
-            found: list[AnyRecord] = []
+        async def next_chunk() -> list[AnyRecord]:
+            chunk: list[AnyRecord] = []
             try:
                 async for record in inner:
-                    found.append(record)
-                    if len(found) == _AT_ONCE:
+                    chunk.append(record)
+                    if len(chunk) == _RECORDS_PER_CALL:
                         break
             except FlyqError as error:  # raised after the records that precede it
                 errors.append(error)
-            return found
+            return chunk
 
         self.start()
         try:
-            while found := self._background.run(some):
-                yield from found
+            while chunk := self._background.run(next_chunk):
+                yield from chunk
             if errors:
                 raise errors.pop()
         finally:
-            self._end(inner)
+            self._close_iterator(inner)
 
     # -- positions and offsets ------------------------------------------------------------------------------
 
@@ -265,7 +265,7 @@ class Consumer(Generic[K, V]):
         self._background.check()
         if type(concurrency) is not int or concurrency < 1:
             raise UsageError(f"concurrency must be a positive integer, not {concurrency!r}")
-        refuse_coroutine(handler, "handler of run()")
+        require_plain_function(handler, "handler of run()")
         pool = DaemonExecutor(concurrency, "flyq-handler")
         try:
             with self._poll_lock(), on_sigterm(self._stop_running, active=handle_sigterm):
@@ -294,52 +294,52 @@ class Consumer(Generic[K, V]):
         async def invoke() -> T:  # invalid arguments must raise in the task, which reports to the caller
             return await call(*args, **kwargs)
 
-        self._ready()
+        self._ensure_started()
         return self._background.run(invoke)
 
-    def _ready(self) -> None:
+    def _ensure_started(self) -> None:
         if not self._started:
             self.start()
 
     def _poll_lock(self) -> _PollLock:
         """Return the lock for reading records. Raises `ClientForked`; entering it may raise `UsageError`."""
         self._background.check()
-        self._ready()
+        self._ensure_started()
         return _PollLock(self._polling)
 
     def _next(self) -> AnyRecord:
         """Return the next record of the current batch, or the first of the next batch."""
         polling = self._polling
         if not polling.acquire(blocking=False):
-            raise UsageError(_BUSY)
+            raise UsageError(_CONCURRENT_READ_MESSAGE)
         try:
             record = None if self._background.forked else next(iter(self._cursor), None)
             if record is None:
                 self._cursor = _NO_RECORDS
                 self._background.check()
-                self._ready()
+                self._ensure_started()
                 record, self._cursor = self._background.run_taking(
-                    self._inner._next_records, lambda found: self._rewind([found[0]])
+                    self._inner._next_records, lambda fetched: self._rewind([fetched[0]])
                 )
             return record
         finally:
             polling.release()
 
-    def _rewind(self, firsts: Iterable[AnyRecord]) -> None:
+    def _rewind(self, first_records: Iterable[AnyRecord]) -> None:
         """Rewind to the first record of each partition that an interrupted call fetched, so that none is skipped."""
         if not self._inner.is_closed:
-            for record in firsts:
+            for record in first_records:
                 self._inner._give_back(TopicPartition(record.topic, record.partition), record.offset)
 
-    def _end(self, inner: AsyncIterator[Any]) -> None:
+    def _close_iterator(self, inner: AsyncIterator[Any]) -> None:
         """Close an asynchronous iterator in the loop, after the calling thread has left its `for` loop."""
         close = getattr(inner, "aclose", None)
         if close is not None and not self._background.forked:
             loop = self._background.loop
-            self._background.tell(lambda: loop.create_task(_ended(close)))
+            self._background.tell(lambda: loop.create_task(_await_close(close)))
 
 
-async def _ended(close: Callable[[], Coroutine[Any, Any, None]]) -> None:
+async def _await_close(close: Callable[[], Coroutine[Any, Any, None]]) -> None:
     await close()
 
 
@@ -353,7 +353,7 @@ class _PollLock:
 
     def __enter__(self) -> None:
         if not self._lock.acquire(blocking=False):
-            raise UsageError(_BUSY)
+            raise UsageError(_CONCURRENT_READ_MESSAGE)
 
     def __exit__(self, *_: object) -> None:
         self._lock.release()
@@ -375,12 +375,12 @@ class ConsumerBatch(Generic[K, V]):
         self._background.run(self._inner.commit)
 
 
-def first_of_each(found: Iterable[AnyRecord]) -> list[AnyRecord]:
+def first_per_partition(fetched: Iterable[AnyRecord]) -> list[AnyRecord]:
     """The first record of each partition."""
-    firsts: dict[tuple[str, int], ConsumerRecord] = {}
-    for record in found:
-        firsts.setdefault((record.topic, record.partition), record)
-    return list(firsts.values())
+    first_records: dict[tuple[str, int], ConsumerRecord] = {}
+    for record in fetched:
+        first_records.setdefault((record.topic, record.partition), record)
+    return list(first_records.values())
 
 
 class ThreadListener:
@@ -390,7 +390,7 @@ class ThreadListener:
         check_listener(listener)
         self._listener = listener
         for name in ("on_partitions_assigned", "on_partitions_revoked", "on_partitions_lost"):
-            refuse_coroutine(getattr(listener, name, None), f"listener's {name}")
+            require_plain_function(getattr(listener, name, None), f"listener's {name}")
 
     async def on_partitions_assigned(self, partitions: list[TopicPartition]) -> None:
         """See `RebalanceListener`."""
@@ -410,10 +410,10 @@ class ThreadListener:
             await asyncio.to_thread(method, partitions)
 
 
-def refuse_coroutine(function: Any, what: str) -> None:
+def require_plain_function(function: Any, description: str) -> None:
     """Raise `UsageError` for a coroutine function."""
     if inspect.iscoroutinefunction(function):
-        raise UsageError(f"the {what} must be a plain function in flyq.sync; use flyq.connect for coroutines")
+        raise UsageError(f"the {description} must be a plain function in flyq.sync; use flyq.connect for coroutines")
 
 
 @contextmanager
@@ -427,8 +427,8 @@ def on_sigterm(stop: Callable[[], None], *, active: bool = True) -> Iterator[Non
     def handle(number: int, frame: FrameType | None) -> None:
         stop()
 
-    before = signal.signal(signal.SIGTERM, handle)
+    previous_handler = signal.signal(signal.SIGTERM, handle)
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, before)
+        signal.signal(signal.SIGTERM, previous_handler)

@@ -12,7 +12,7 @@ from flyq.host.clock import SystemClock
 from flyq.model.errors import UsageError
 
 _clock = SystemClock()
-_of_thread = threading.local()
+_thread_state = threading.local()
 
 
 @contextmanager
@@ -32,19 +32,19 @@ def timeout(seconds: float | timedelta) -> Iterator[None]:
     seconds = to_seconds(seconds)
     if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not seconds >= 0:
         raise UsageError(f"timeout must be a non-negative number of seconds, not {seconds!r}")
-    before: float | None = getattr(_of_thread, "until", None)
-    until = _clock.monotonic() + seconds
-    _of_thread.until = until if before is None else min(before, until)
+    outer_deadline: float | None = getattr(_thread_state, "deadline", None)
+    deadline = _clock.monotonic() + seconds
+    _thread_state.deadline = deadline if outer_deadline is None else min(outer_deadline, deadline)
     try:
         yield
     finally:
-        _of_thread.until = before
+        _thread_state.deadline = outer_deadline
 
 
-def seconds_left(most: float | None = None) -> float:
-    """Return the seconds until this thread's deadline, capped at `most`. -1 means no limit, as in `Lock.acquire`."""
-    until: float | None = getattr(_of_thread, "until", None)
-    if until is None:
-        return -1 if most is None else max(0.0, most)
-    left = until - _clock.monotonic()
-    return max(0.0, left if most is None else min(left, most))
+def seconds_left(maximum: float | None = None) -> float:
+    """Return the seconds until this thread's deadline, capped at `maximum`. -1 means no limit, as in `Lock.acquire`."""
+    deadline: float | None = getattr(_thread_state, "deadline", None)
+    if deadline is None:
+        return -1 if maximum is None else max(0.0, maximum)
+    remaining = deadline - _clock.monotonic()
+    return max(0.0, remaining if maximum is None else min(remaining, maximum))

@@ -28,7 +28,7 @@ from flyq.sync.deadline import seconds_left
 if TYPE_CHECKING or accelerator.ENABLED:
     from flyq.client.producer import _records
 
-_GRACE = 1.0
+_GRACE_SECONDS = 1.0
 """Seconds that a timed-out `send` waits while the loop is passing a record to the producer."""
 
 log = logging.getLogger("flyq.client")
@@ -110,7 +110,7 @@ class Delivery:
             self._wait(to_seconds(timeout))
         inner = self._inner
         error = self._error if inner is None else inner.exception()
-        return None if error is None else _own(error)
+        return None if error is None else _copy_error(error)
 
     def add_done_callback(self, callback: Callable[[Delivery], None]) -> None:
         """Register a completion callback. If the delivery is already complete, call it now in this thread.
@@ -124,23 +124,23 @@ class Delivery:
             callback(self)
             return
 
-        def tell() -> None:
+        def invoke() -> None:
             try:
                 callback(self)
             except Exception:
                 log.exception("a delivery's callback failed")
 
-        self._inbox.background.tell(lambda: self._when_done(tell))
+        self._inbox.background.tell(lambda: self._when_done(invoke))
 
     # -- waiting ------------------------------------------------------------------------------------------
 
     def _wait(self, timeout: float | None) -> None:
         self._inbox.background.check()
         with self._inbox.lock:
-            event, known = self._event, self._event is not None
+            event, is_registered = self._event, self._event is not None
             if event is None:
                 event = self._event = threading.Event()
-        if not known:
+        if not is_registered:
             self._urgent = True
             self._inbox.background.tell(lambda: self._when_done(event.set))
         limit = seconds_left(timeout)
@@ -149,48 +149,48 @@ class Delivery:
                 f"the record for {self._topic} was not acknowledged within {limit:g} s; it may still be delivered"
             )
 
-    def _wake(self, waiter: Callable[[], None]) -> None:
+    def _set_waiter(self, waiter: Callable[[], None]) -> None:
         """Set a completion callback and mark the record urgent. Call this before putting it into the inbox."""
         self._tell = [waiter]
         self._urgent = True
 
     def _put_and_wait(self) -> None:
         """Enqueue the record and wait until it is buffered or has failed. Withdraw it if interrupted."""
-        taken = threading.Event()
-        self._tell = []  # if this is not None, the loop holds `Inbox.taking` while it takes the record
+        buffered = threading.Event()
+        self._tell = []  # if this is not None, the loop holds `Inbox.transfer_lock` while it takes the record
         self._inbox.put(self)
         limit = seconds_left()
         try:
-            self._inbox.background.tell(lambda: self._inbox.when_taken(self, taken.set))
-            if taken.wait(None if limit < 0 else limit):
+            self._inbox.background.tell(lambda: self._inbox.call_when_transferred(self, buffered.set))
+            if buffered.wait(None if limit < 0 else limit):
                 return
         except BaseException:
             self._withdraw_now(0)
             raise
-        if not self._withdraw_now(_GRACE):
+        if not self._withdraw_now(_GRACE_SECONDS):
             raise TimeoutError(f"the send to {self._topic} timed out after {limit:g} s; it may still be delivered")
         if self._inner is None:  # otherwise there was room at the last moment
             raise TimeoutError(f"the buffer was still full after {limit:g} s; the record was not sent")
 
     def _withdraw_now(self, timeout: float) -> bool:
         """Withdraw the record in this thread, because the loop may be blocked. Return whether the outcome is known."""
-        if not self._inbox.taking.acquire(timeout=timeout):
+        if not self._inbox.transfer_lock.acquire(timeout=timeout):
             self._inbox.background.tell(self._withdraw)
             return False
         try:
             self._withdraw()
         finally:
-            self._inbox.taking.release()
+            self._inbox.transfer_lock.release()
         return True
 
     # -- in the loop --------------------------------------------------------------------------------------
 
     @property
-    def _is_open(self) -> bool:
+    def _is_queued(self) -> bool:
         """Whether the record is still waiting in the inbox."""
         return self._inner is None and self._error is None
 
-    def _take(self, producer: AsyncProducer) -> None:
+    def _pass_to_producer(self, producer: AsyncProducer) -> None:
         """Pass the record to the producer. Raises only `BufferFull`; any other error fails the delivery."""
         if self._error is not None:
             return  # withdrawn
@@ -215,8 +215,8 @@ class Delivery:
         self._value, self._key, self._headers = None, None, b""
         self._inner = inner
         if self._tell is not None:
-            for tell in self._tell:
-                _call_when_done(inner, tell)
+            for callback in self._tell:
+                _call_when_done(inner, callback)
             self._tell = None
             if self._urgent:
                 self._inbox.expedite(inner)
@@ -224,41 +224,41 @@ class Delivery:
     def _fail(self, error: FlyqError) -> None:
         """Fail a record that never reached the producer."""
         self._value, self._key, self._headers = None, None, b""
-        self._error = _own(error).with_traceback(None)  # its frames would form a cycle with this object
-        tell, self._tell = self._tell, None
-        for one in tell or ():
-            one()
+        self._error = _copy_error(error).with_traceback(None)  # its frames would form a cycle with this object
+        callbacks, self._tell = self._tell, None
+        for callback in callbacks or ():
+            callback()
 
     def _withdraw(self) -> None:
         """Fail the record if it is still in the inbox, because its sender was interrupted or timed out."""
-        if self._is_open:
+        if self._is_queued:
             self._fail(ClientClosed("the record was not sent: the call was interrupted while waiting for buffer space"))
 
-    def _when_done(self, tell: Callable[[], None]) -> None:
+    def _when_done(self, callback: Callable[[], None]) -> None:
         if self._inner is not None:
-            _call_when_done(self._inner, tell)
+            _call_when_done(self._inner, callback)
             if self._urgent:
                 self._inbox.expedite(self._inner)
         elif self._error is not None:
-            tell()
+            callback()
         elif self._tell is None:
-            self._tell = [tell]
+            self._tell = [callback]
         else:
-            self._tell.append(tell)
+            self._tell.append(callback)
 
 
-def _call_when_done(inner: batch.Delivery, tell: Callable[[], None]) -> None:
-    inner.add_done_callback(lambda _: tell())
+def _call_when_done(inner: batch.Delivery, callback: Callable[[], None]) -> None:
+    inner.add_done_callback(lambda _: callback())
 
 
-def _own(error: FlyqError) -> FlyqError:
+def _copy_error(error: FlyqError) -> FlyqError:
     """Copy an error. The records of a batch share one, and each caller that raises it needs its own traceback."""
-    own = type(error)(error.message, error.details)
-    own.__cause__ = error.__cause__
-    return own.with_traceback(error.__traceback__)
+    copy = type(error)(error.message, error.details)
+    copy.__cause__ = error.__cause__
+    return copy.with_traceback(error.__traceback__)
 
 
-_AT_ONCE = 30_000 if accelerator.ENABLED else 5_000
+_MAX_RECORDS_PER_ITERATION = 30_000 if accelerator.ENABLED else 5_000
 """The limit on records taken in one loop iteration. It exceeds what a thread can send while it holds the GIL."""
 _LOAD_INTERVAL = 0.001
 """Seconds between load checks of a busy producer. One loop iteration may be too short for a sender to get the GIL."""
@@ -270,34 +270,36 @@ class Inbox:
     """Queues records for one producer. Any thread may call `put` and `has_room`; other methods run in the loop."""
 
     __slots__ = (
-        "_awake", "_close_timeout_ms", "_end", "_entries", "_most", "_producer", "_put_bytes", "_room", "_taken_bytes",
-        "_when_taken", "background", "closed", "handoff", "lock", "taking", "used",
+        "_awake", "_close_task", "_close_timeout_ms", "_entries", "_max_bytes", "_producer", "_put_bytes",
+        "_space_waiter", "_taken_bytes", "_transfer_callbacks", "background", "closed", "handoff", "lock",
+        "transfer_lock", "used",
     )  # fmt: skip
 
     def __init__(self, background: Background, producer: AsyncProducer, close_timeout_ms: int) -> None:
         self.background = background
         self.lock = threading.Lock()
-        self.taking = threading.Lock()  # held while a record that its sender may withdraw is passed to the producer
+        # Held while a record that its sender may withdraw is passed to the producer.
+        self.transfer_lock = threading.Lock()
         self._put_bytes = 0  # written by threads
         self._taken_bytes = 0  # written by the loop
         self.closed = False
         self.used = False
         self._producer = producer
         self._close_timeout_ms = close_timeout_ms
-        self._most = producer.settings.buffer_memory
+        self._max_bytes = producer.settings.buffer_memory
         self._entries: deque[Entry] = deque()
         self._awake = False
-        self._room: asyncio.Task[None] | None = None
-        self._end: asyncio.Task[None] | None = None
-        self._when_taken: dict[Delivery, Callable[[], None]] = {}
+        self._space_waiter: asyncio.Task[None] | None = None
+        self._close_task: asyncio.Task[None] | None = None
+        self._transfer_callbacks: dict[Delivery, Callable[[], None]] = {}
         self.handoff = None if producer._appender is None else _records.Handoff(self, Delivery, producer._appender)
         producer._sender.load_interval = _LOAD_INTERVAL
 
     @property
     def waiting_bytes(self) -> int:
         """The size of the records that the producer has not taken yet."""
-        taken = self._taken_bytes  # read first, so that the result is never negative
-        return self._put_bytes - taken
+        taken_bytes = self._taken_bytes  # read first, so that the result is never negative
+        return self._put_bytes - taken_bytes
 
     def expedite(self, delivery: batch.Delivery) -> None:
         """Send a record without waiting for its batch to fill."""
@@ -307,8 +309,8 @@ class Inbox:
 
     def has_room(self, size: int) -> bool:
         """Whether a record of this size fits now. The result is approximate while other threads are sending."""
-        held = self.waiting_bytes + self._producer.buffered_bytes
-        return held + size <= self._most or not held
+        buffered = self.waiting_bytes + self._producer.buffered_bytes
+        return buffered + size <= self._max_bytes or not buffered
 
     def put(self, delivery: Delivery) -> None:
         """Append a record. Raises `ClientClosed`."""
@@ -324,24 +326,24 @@ class Inbox:
             if self._awake:
                 return
             self._awake = True
-        self.background.tell(self._take)
+        self.background.tell(self._process_entries)
 
     async def drain(self) -> None:
         """Wait until all records queued so far have been passed to the producer or have failed."""
-        turn: asyncio.Future[None] = self.background.loop.create_future()
+        barrier: asyncio.Future[None] = self.background.loop.create_future()
         with self.lock:
-            self._entries.append(turn)
+            self._entries.append(barrier)
             awake, self._awake = self._awake, True
         if not awake:
-            self._take()
-        await turn
+            self._process_entries()
+        await barrier
 
-    def when_taken(self, delivery: Delivery, tell: Callable[[], None]) -> None:
-        """Call `tell` once the record has been passed to the producer or has failed."""
-        if delivery._is_open:
-            self._when_taken[delivery] = tell
+    def call_when_transferred(self, delivery: Delivery, callback: Callable[[], None]) -> None:
+        """Call `callback` once the record has been passed to the producer or has failed."""
+        if delivery._is_queued:
+            self._transfer_callbacks[delivery] = callback
         else:
-            tell()
+            callback()
 
     async def finish(self, timeout_ms: int | None = None) -> None:
         """Flush and close the inbox and the producer. Records not delivered within `timeout_ms` fail.
@@ -350,57 +352,57 @@ class Inbox:
         """
         with self.lock:
             self.closed = True
-        if self._end is None:
-            self._end = self.background.loop.create_task(self._finish_all(timeout_ms))
-        await asyncio.wait([self._end])
+        if self._close_task is None:
+            self._close_task = self.background.loop.create_task(self._flush_and_close(timeout_ms))
+        await asyncio.wait([self._close_task])
 
     @property
     def has_ended(self) -> bool:
         """Whether the inbox and the producer are closed, so that every delivery has completed."""
-        return self._end is not None and self._end.done()
+        return self._close_task is not None and self._close_task.done()
 
-    async def _finish_all(self, timeout_ms: int | None) -> None:
+    async def _flush_and_close(self, timeout_ms: int | None) -> None:
         loop = self.background.loop
-        until = loop.time() + (self._close_timeout_ms if timeout_ms is None else timeout_ms) / 1000
+        deadline = loop.time() + (self._close_timeout_ms if timeout_ms is None else timeout_ms) / 1000
         try:
-            async with asyncio.timeout_at(until):
+            async with asyncio.timeout_at(deadline):
                 await self.drain()
         except TimeoutError:
             pass
         finally:
             self._fail(ClientClosed("the producer closed while the record was waiting for buffer space"))
-            await self._producer.aclose(max(0, round((until - loop.time()) * 1000)))
+            await self._producer.aclose(max(0, round((deadline - loop.time()) * 1000)))
 
     def _fail(self, error: FlyqError) -> None:
         """Fail all records that are still in the inbox."""
         with self.lock:
-            left = list(self._entries)
+            entries = list(self._entries)
             self._entries.clear()
             self._taken_bytes = self._put_bytes
             self._awake = False
-        if self._room is not None:
-            self._room.cancel()
-            self._room = None
-        for entry in left:
-            self._finish(entry, error)
-        self._report_taken()
+        if self._space_waiter is not None:
+            self._space_waiter.cancel()
+            self._space_waiter = None
+        for entry in entries:
+            self._complete_entry(entry, error)
+        self._notify_transferred()
 
-    def _take(self) -> None:
+    def _process_entries(self) -> None:
         if not self._entries:
             with self.lock:
                 self._awake = False  # before the check, because `Handoff.put` takes no lock
                 if not self._entries:
                     return
                 self._awake = True
-        full = self._move(min(len(self._entries), _AT_ONCE))
-        if self._when_taken:
-            self._report_taken()
-        if full is not None:
-            self._room = self.background.loop.create_task(self._wait_for_room(full))
+        blocked_delivery = self._transfer(min(len(self._entries), _MAX_RECORDS_PER_ITERATION))
+        if self._transfer_callbacks:
+            self._notify_transferred()
+        if blocked_delivery is not None:
+            self._space_waiter = self.background.loop.create_task(self._wait_for_room(blocked_delivery))
         else:
-            self.background.loop.call_soon(self._take)
+            self.background.loop.call_soon(self._process_entries)
 
-    def _move(self, count: int) -> Delivery | None:
+    def _transfer(self, count: int) -> Delivery | None:
         """Give `count` entries to the producer. Stops at a record that does not fit, and returns it."""
         handoff = None if self._producer.is_closed else self.handoff
         while count:
@@ -412,33 +414,33 @@ class Inbox:
             if isinstance(entry, Delivery):
                 try:
                     if entry._tell is None:
-                        entry._take(self._producer)
+                        entry._pass_to_producer(self._producer)
                     else:
-                        with self.taking:
-                            entry._take(self._producer)
+                        with self.transfer_lock:
+                            entry._pass_to_producer(self._producer)
                 except BufferFull:
                     return entry
                 self._taken_bytes += entry._size
             else:
-                self._finish(entry, None)
+                self._complete_entry(entry, None)
             self._entries.popleft()
             count -= 1
         return None
 
-    def _report_taken(self) -> None:
-        for delivery in [delivery for delivery in self._when_taken if not delivery._is_open]:
-            self._when_taken.pop(delivery)()
+    def _notify_transferred(self) -> None:
+        for delivery in [delivery for delivery in self._transfer_callbacks if not delivery._is_queued]:
+            self._transfer_callbacks.pop(delivery)()
 
     async def _wait_for_room(self, entry: Delivery) -> None:
         with suppress(ClientClosed):  # the record fails with the same error when it is taken
             await self._producer.room(entry._size)
-        self._room = None
-        self._take()  # immediately, because the space is reserved only until another task runs
+        self._space_waiter = None
+        self._process_entries()  # immediately, because the space is reserved only until another task runs
 
-    def _finish(self, entry: Entry, error: FlyqError | None) -> None:
+    def _complete_entry(self, entry: Entry, error: FlyqError | None) -> None:
         if not isinstance(entry, Delivery):
             if not entry.done():
                 entry.set_result(None)
             return
-        if error is not None and entry._is_open:
+        if error is not None and entry._is_queued:
             entry._fail(error)

@@ -17,15 +17,15 @@ T = TypeVar("T")
 
 
 class DaemonExecutor(ThreadPoolExecutor):
-    """A `ThreadPoolExecutor` that starts its own daemon threads, at most `most` of them."""
+    """A `ThreadPoolExecutor` that starts its own daemon threads, at most `max_workers` of them."""
 
-    def __init__(self, most: int = 4, name: str = "flyq-sync") -> None:
-        super().__init__(max_workers=most)
-        self._most = most
+    def __init__(self, max_workers: int = 4, name: str = "flyq-sync") -> None:
+        super().__init__(max_workers=max_workers)
+        self._max_threads = max_workers
         self._name = name
         self._work: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._free = threading.Semaphore(0)
-        self._started = 0
+        self._idle_workers = threading.Semaphore(0)
+        self._thread_count = 0
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Run `fn` in a worker thread. Only the loop's thread may call this."""
@@ -37,32 +37,32 @@ class DaemonExecutor(ThreadPoolExecutor):
             try:
                 future.set_result(fn(*args, **kwargs))
             except BaseException as error:
-                future.set_exception(_for_a_loop(error))
+                future.set_exception(_safe_for_event_loop(error))
 
         self._work.put(run)
-        if not self._free.acquire(blocking=False) and self._started < self._most:
-            self._started += 1
-            threading.Thread(target=self._serve, name=f"{self._name}-{self._started}", daemon=True).start()
+        if not self._idle_workers.acquire(blocking=False) and self._thread_count < self._max_threads:
+            self._thread_count += 1
+            threading.Thread(target=self._serve, name=f"{self._name}-{self._thread_count}", daemon=True).start()
         return future
 
     def _serve(self) -> None:
-        free = self._free
+        idle_workers = self._idle_workers
         while (work := self._work.get()) is not None:
             work()
-            free.release()
+            idle_workers.release()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> Any:
         """Stop the workers without waiting. They exit after the work already submitted, or with the process."""
-        for _ in range(self._started):
+        for _ in range(self._thread_count):
             self._work.put(None)
-        self._started = 0
-        self._free = threading.Semaphore(0)
+        self._thread_count = 0
+        self._idle_workers = threading.Semaphore(0)
 
 
-def _for_a_loop(error: BaseException) -> BaseException:
+def _safe_for_event_loop(error: BaseException) -> BaseException:
     """Wrap exceptions unsafe for an event loop: `SystemExit` and the like stop it; futures reject `StopIteration`."""
     if isinstance(error, Exception) and not isinstance(error, StopIteration):
         return error
-    told = RuntimeError(f"a call in a worker thread raised {error!r}")
-    told.__cause__ = error
-    return told
+    wrapper = RuntimeError(f"a call in a worker thread raised {error!r}")
+    wrapper.__cause__ = error
+    return wrapper

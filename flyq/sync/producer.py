@@ -30,7 +30,7 @@ from flyq.sync.delivery import Delivery, Inbox
 from flyq.sync.wrappers import same_doc
 
 _wall_ms = SystemClock().wall_ms
-_INBOX_BYTES = MIB
+_INBOX_THROTTLE_BYTES = MIB
 """With more bytes in the inbox, `send` sleeps briefly once per millisecond to release the GIL. Otherwise the loop
 thread would wait 5 ms for the GIL after each system call."""
 _PAUSE_SECONDS = 0.00005
@@ -39,9 +39,11 @@ _PAUSE_SECONDS = 0.00005
 class ProducerOwner(Protocol):
     """The part of the client that a producer uses to connect, and to reconnect after a fork."""
 
-    _starting: threading.Lock
+    _start_lock: threading.Lock
 
-    def _open_producer(self, make: Callable[[AsyncClient], AsyncProducer]) -> tuple[AsyncProducer[Any, Any], Inbox]: ...
+    def _open_producer(
+        self, factory: Callable[[AsyncClient], AsyncProducer]
+    ) -> tuple[AsyncProducer[Any, Any], Inbox]: ...
 
     def _for_child(self) -> ProducerOwner: ...
 
@@ -53,22 +55,22 @@ class Producer(Generic[K, V]):
     children.
     """
 
-    def __init__(self, client: ProducerOwner, make: Callable[[AsyncClient], AsyncProducer]) -> None:
+    def __init__(self, client: ProducerOwner, factory: Callable[[AsyncClient], AsyncProducer]) -> None:
         self._client = client  # keeps the client alive: it closes when it is garbage collected
-        self._make = make
-        self._inner, self._inbox = client._open_producer(make)
+        self._factory = factory
+        self._inner, self._inbox = client._open_producer(factory)
         self._background = self._inbox.background
 
     def _reopen(self) -> None:
         """Connect again in a forked child. Raises `ClientForked` if the parent has sent records with this producer."""
-        with self._client._starting:
+        with self._client._start_lock:
             if not self._background.forked:
                 return  # another thread has already reconnected
             if self._inbox.used:
                 self._background.check()
             if self._inbox.closed:
                 raise ClientClosed("the producer is closed")
-            self._inner, self._inbox = self._client._for_child()._open_producer(self._make)
+            self._inner, self._inbox = self._client._for_child()._open_producer(self._factory)
             self._background = self._inbox.background  # last: other threads read it without the lock
 
     @property
@@ -170,7 +172,7 @@ class Producer(Generic[K, V]):
             delivery = handoff.put(topic, value, key, headers, partition, timestamp)
             if delivery is not None:
                 return delivery
-            if _wall_ms() != handoff.now_ms and self._inbox.waiting_bytes > _INBOX_BYTES:
+            if _wall_ms() != handoff.now_ms and self._inbox.waiting_bytes > _INBOX_THROTTLE_BYTES:
                 time.sleep(_PAUSE_SECONDS)
             handoff.now_ms = _wall_ms()
         self._background.check()
@@ -214,7 +216,7 @@ class Producer(Generic[K, V]):
         delivery = self._delivery(topic, value, key, headers, partition, timestamp)
         done = threading.Lock()
         done.acquire()
-        delivery._wake(done.release)
+        delivery._set_waiter(done.release)
         self._inbox.put(delivery)
         limit = seconds_left()
         if not done.acquire(timeout=limit):
@@ -282,16 +284,16 @@ class Producer(Generic[K, V]):
         self._background.run(self._flush, to_ms(timeout_ms))
 
     async def _flush(self, timeout_ms: int | None) -> None:
-        until = None if timeout_ms is None else self._background.loop.time() + timeout_ms / 1000
+        deadline = None if timeout_ms is None else self._background.loop.time() + timeout_ms / 1000
         try:
-            async with asyncio.timeout_at(until):
+            async with asyncio.timeout_at(deadline):
                 await self._inbox.drain()
         except TimeoutError:
             raise DeliveryTimeout(
                 f"{self.buffered_bytes} bytes were still not delivered after {timeout_ms} ms"
             ) from None
-        left = None if until is None else max(0, round((until - self._background.loop.time()) * 1000))
-        await self._inner.flush(left)
+        remaining_ms = None if deadline is None else max(0, round((deadline - self._background.loop.time()) * 1000))
+        await self._inner.flush(remaining_ms)
 
     @checked
     def close(self, timeout_ms: int | timedelta | None = None) -> None:

@@ -20,9 +20,9 @@ class SerializingProducer(Producer[Any, Any]):
     """Serializes in the calling thread, so the caller may change an object once it is sent."""
 
     def __init__(
-        self, client: ProducerOwner, make: Callable[[AsyncClient], AsyncProducer], serializer: RecordSerializer
+        self, client: ProducerOwner, factory: Callable[[AsyncClient], AsyncProducer], serializer: RecordSerializer
     ) -> None:
-        super().__init__(client, make)
+        super().__init__(client, factory)
         self._serializer = serializer
 
     def send_nowait(

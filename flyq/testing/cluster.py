@@ -38,9 +38,9 @@ _LOG_LINES = 15
 """Log lines per broker in `log_tails`."""
 
 _WAIT_SECONDS = 60.0
-_PAUSE = 0.05
-_REFUSALS = (InvalidRequest, InvalidReplicationFactor, UnknownBroker)
-_REQUEST_MS = 5_000
+_POLL_SECONDS = 0.05
+_PERMANENT_ERRORS = (InvalidRequest, InvalidReplicationFactor, UnknownBroker)
+_REQUEST_TIMEOUT_MS = 5_000
 
 
 class LocalCluster:
@@ -80,15 +80,15 @@ class LocalCluster:
         self._paused: set[int] = set()
         self._directory = directory
         self._last_id = size
-        self._leaving: set[int] = set()
+        self._decommissioned: set[int] = set()
         self._clock = clock or SystemClock()
         self._admin: Client | None = None
         self._running: dict[int, Child] = {}
         self._watchers: set[asyncio.Task[None]] = set()
-        self._ended: asyncio.Future[FlyqError] | None = None
+        self._unexpected_exit: asyncio.Future[FlyqError] | None = None
 
     async def __aenter__(self) -> LocalCluster:
-        self._ended = asyncio.get_running_loop().create_future()
+        self._unexpected_exit = asyncio.get_running_loop().create_future()
         try:
             await self.guard(self._start_all())
         except BaseException:
@@ -131,7 +131,7 @@ class LocalCluster:
         environment = {**module_environment(), **self._environment}
         command = [*module_command("flyq"), "serve", "-c", f"{self._directory}/{broker_id}/flyq.toml"]
         try:
-            child = await Child.start(command, self._log(broker_id), environment)
+            child = await Child.start(command, self._log_path(broker_id), environment)
         except OSError as error:
             raise FlyqError(f"broker {broker_id} could not be started: {error}") from error
         self._running[broker_id] = child
@@ -142,11 +142,15 @@ class LocalCluster:
     async def _watch(self, broker_id: int, child: Child) -> None:
         """Make `guard` fail if the broker exits unexpectedly."""
         code = await child.wait()
-        if broker_id in self._leaving:
+        if broker_id in self._decommissioned:
             return
-        if self._running.get(broker_id) is child and self._ended is not None and not self._ended.done():
+        if (
+            self._running.get(broker_id) is child
+            and self._unexpected_exit is not None
+            and not self._unexpected_exit.done()
+        ):
             del self._running[broker_id]
-            self._ended.set_result(FlyqError(f"broker {broker_id} exited unexpectedly with code {code}"))
+            self._unexpected_exit.set_result(FlyqError(f"broker {broker_id} exited unexpectedly with code {code}"))
 
     def pid(self, broker_id: int) -> int:
         """The process ID of a running broker."""
@@ -179,17 +183,17 @@ class LocalCluster:
 
     def check(self) -> None:
         """Raise `FlyqError` if a broker has exited unexpectedly."""
-        if self._ended is not None and self._ended.done():
-            raise self._ended.result()
+        if self._unexpected_exit is not None and self._unexpected_exit.done():
+            raise self._unexpected_exit.result()
 
     async def guard(self, work: Coroutine[Any, Any, T]) -> T:
         """Return the result of `work`, or cancel it and raise `FlyqError` if a broker exits unexpectedly."""
-        assert self._ended is not None
+        assert self._unexpected_exit is not None
         task = asyncio.ensure_future(work)
         try:
-            await asyncio.wait((task, self._ended), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((task, self._unexpected_exit), return_when=asyncio.FIRST_COMPLETED)
             if not task.done():
-                raise self._ended.result()
+                raise self._unexpected_exit.result()
             return task.result()
         finally:
             task.cancel()
@@ -199,10 +203,10 @@ class LocalCluster:
         """The end of each broker's log."""
         parts = []
         for broker_id in self.ids:
-            parts += [f"-- broker {broker_id}", *last_lines(self._log(broker_id), lines)]
+            parts += [f"-- broker {broker_id}", *last_lines(self._log_path(broker_id), lines)]
         return "\n".join(parts)
 
-    def _log(self, broker_id: int) -> str:
+    def _log_path(self, broker_id: int) -> str:
         return f"{self._directory}/{broker_id}/broker.log"
 
     def connect(self, client_id: str, **options: Unpack[ConnectionOptions]) -> Client:
@@ -214,15 +218,17 @@ class LocalCluster:
     async def connected(self) -> None:
         """Wait until all brokers are registered."""
 
-        async def answered() -> bool:
-            client = self.connect("local-cluster", request_timeout_ms=_REQUEST_MS, connect_timeout_ms=_REQUEST_MS)
+        async def responds() -> bool:
+            client = self.connect(
+                "local-cluster", request_timeout_ms=_REQUEST_TIMEOUT_MS, connect_timeout_ms=_REQUEST_TIMEOUT_MS
+            )
             client.events = SilentNotifier()
             await client.start()
             self._admin = client
             return True
 
-        await self._until(answered, "a broker responds")
-        await self._until(self._all_serve, "all brokers are registered")
+        await self._wait_until(responds, "a broker responds")
+        await self._wait_until(self._all_registered, "all brokers are registered")
 
     async def disconnect(self) -> None:
         """Close the internal admin client."""
@@ -231,13 +237,13 @@ class LocalCluster:
 
     async def restart(self, broker_id: int) -> None:
         """Start a killed broker and wait until its new incarnation is registered."""
-        before = (await self._brokers()).get(broker_id, 0)
+        old_incarnation = (await self._incarnations()).get(broker_id, 0)
         await self.launch(broker_id)
 
         async def registered() -> bool:
-            return (await self._brokers()).get(broker_id, before) != before
+            return (await self._incarnations()).get(broker_id, old_incarnation) != old_incarnation
 
-        await self._until(registered, f"broker {broker_id} has rejoined")
+        await self._wait_until(registered, f"broker {broker_id} has rejoined")
 
     async def add_broker(self, *, rack: str = "") -> int:
         """Add an observer to a cluster of three or five voters, and wait until it is registered.
@@ -257,9 +263,9 @@ class LocalCluster:
             return True
 
         async def registered() -> bool:
-            return broker_id in await self._brokers()
+            return broker_id in await self._incarnations()
 
-        await self._until(admitted, f"broker {broker_id} is added", fatal=_REFUSALS)
+        await self._wait_until(admitted, f"broker {broker_id} is added", fatal=_PERMANENT_ERRORS)
         cluster = await admin.describe_cluster()
         ports = self._ports.enter_context(reserved_ports(4))
         broker = parse_broker(f"{broker_id}@127.0.0.1:" + ":".join(map(str, ports[:3])))
@@ -268,7 +274,7 @@ class LocalCluster:
         write_broker(fs, plan_join(fs, self._directory, cluster, broker, now, rack=rack))
         self.ids.append(broker_id)
         await self.launch(broker_id)
-        await self._until(registered, f"broker {broker_id} is registered")
+        await self._wait_until(registered, f"broker {broker_id} is registered")
         return broker_id
 
     async def decommission(self, broker_id: int) -> None:
@@ -289,22 +295,22 @@ class LocalCluster:
                 if plan := await admin.plan_reassignments(drain=[broker_id]):
                     await admin.reassign_partitions(plan)
                     await admin.wait_for_reassignments([move.topic_partition for move in plan], timeout=_WAIT_SECONDS)
-            self._leaving.add(broker_id)
+            self._decommissioned.add(broker_id)
             await admin.remove_broker(broker_id)
             return True
 
-        await self._until(draining, f"broker {broker_id} is draining", fatal=_REFUSALS)
-        await self._until(removed, f"broker {broker_id} is removed")
+        await self._wait_until(draining, f"broker {broker_id} is draining", fatal=_PERMANENT_ERRORS)
+        await self._wait_until(removed, f"broker {broker_id} is removed")
         self.ids = [other for other in self.ids if other != broker_id]
         if broker_id in self._running:
             await self.kill(broker_id)
 
-    async def _until(
-        self, done: Callable[[], Awaitable[bool]], what: str, fatal: tuple[type[FlyqError], ...] = ()
+    async def _wait_until(
+        self, done: Callable[[], Awaitable[bool]], description: str, fatal: tuple[type[FlyqError], ...] = ()
     ) -> None:
         """Poll until `done` returns true or raises a `fatal` error."""
         deadline = self._clock.monotonic() + _WAIT_SECONDS
-        last: FlyqError | None = None
+        last_error: FlyqError | None = None
         while True:
             try:
                 if await done():
@@ -312,16 +318,16 @@ class LocalCluster:
             except fatal:
                 raise
             except FlyqError as error:
-                last = error
+                last_error = error
             if self._clock.monotonic() > deadline:
-                why = f": {last.message}" if last is not None else ""
-                raise NotAvailable(f"timed out after {_WAIT_SECONDS:g} s waiting until {what}{why}")
-            await asyncio.sleep(_PAUSE)
+                cause = f": {last_error.message}" if last_error is not None else ""
+                raise NotAvailable(f"timed out after {_WAIT_SECONDS:g} s waiting until {description}{cause}")
+            await asyncio.sleep(_POLL_SECONDS)
 
-    async def _all_serve(self) -> bool:
-        return set(await self._brokers()) == set(self.ids)
+    async def _all_registered(self) -> bool:
+        return set(await self._incarnations()) == set(self.ids)
 
-    async def _brokers(self) -> dict[int, int]:
+    async def _incarnations(self) -> dict[int, int]:
         """The incarnation (B1) of each unfenced broker."""
         assert self._admin is not None
         described = await self._admin.admin.describe_cluster()
@@ -334,19 +340,19 @@ class LocalCluster:
 
     async def wait_for_failover(self, topic: str, partitions: Iterable[int], broker_id: int) -> None:
         """Wait until each of these partitions has a leader that is not this broker."""
-        wanted = set(partitions)
+        selected = set(partitions)
 
-        async def moved() -> bool:
+        async def has_new_leaders() -> bool:
             states = await self.partitions(topic)
-            return all(state.leader not in (None, broker_id) for state in states if state.partition in wanted)
+            return all(state.leader not in (None, broker_id) for state in states if state.partition in selected)
 
-        await self._until(moved, f"the partitions of broker {broker_id} have new leaders")
+        await self._wait_until(has_new_leaders, f"the partitions of broker {broker_id} have new leaders")
 
     async def wait_in_sync(self, topic: str) -> None:
         """Wait until every replica of the topic is in sync and every partition has a leader."""
 
-        async def whole() -> bool:
+        async def all_in_sync() -> bool:
             states = await self.partitions(topic)
             return all(state.leader is not None and set(state.isr) == set(state.replicas) for state in states)
 
-        await self._until(whole, "every replica is in sync")
+        await self._wait_until(all_in_sync, "every replica is in sync")

@@ -13,7 +13,7 @@ from flyq.client.api import Client
 from flyq.host.temporary import temporary_directory
 from flyq.model.errors import FlyqError, UnknownPartition, UsageError
 from flyq.testing.cluster import LocalCluster
-from flyq.testing.helpers import TIMEOUT_SECONDS, AsyncHelpers, Helpers, Pending, blocking, require_name
+from flyq.testing.helpers import TIMEOUT_SECONDS, AsyncHelpers, ConditionNotMet, Helpers, blocking, require_name
 from flyq.testing.loop_thread import LoopThread
 from flyq.testing.settings import as_environment, broker_settings
 
@@ -51,7 +51,9 @@ class AsyncClusterHelpers(AsyncHelpers):
             for state in await client.admin.describe_partitions([topic]):
                 if state.partition == partition:
                     if state.leader not in self._running():
-                        raise Pending(f"leader {state.leader}, ISR {state.isr}, running brokers {[*self._running()]}")
+                        raise ConditionNotMet(
+                            f"leader {state.leader}, ISR {state.isr}, running brokers {[*self._running()]}"
+                        )
                     return state.leader
             return None
 
@@ -129,12 +131,12 @@ class AsyncClusterHelpers(AsyncHelpers):
 async def _require_in_sync(brokers: set[int], client: Client) -> None:
     cluster = await client.admin.describe_cluster()
     if fenced := brokers - {broker.broker_id for broker in cluster.brokers if not broker.fenced}:
-        raise Pending(f"brokers {sorted(fenced)} are fenced")
+        raise ConditionNotMet(f"brokers {sorted(fenced)} are fenced")
     for state in await client.admin.describe_partitions():
         if state.leader is None and not brokers.issuperset(state.replicas):
             continue  # the election may need the broker that is still down
         if state.leader is None or brokers.intersection(state.replicas).difference(state.isr):
-            raise Pending(f"{state.topic}-{state.partition} has leader {state.leader} and ISR {state.isr}")
+            raise ConditionNotMet(f"{state.topic}-{state.partition} has leader {state.leader} and ISR {state.isr}")
 
 
 class FlyqCluster(Helpers):

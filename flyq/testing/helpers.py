@@ -30,7 +30,7 @@ _GRACE_SECONDS = 5.0
 _RECORDS_SHOWN = 5
 
 
-class Pending(Exception):
+class ConditionNotMet(Exception):
     """The awaited condition does not hold yet. The message describes the current state."""
 
 
@@ -90,19 +90,19 @@ class AsyncHelpers:
         require_name("topic", topic)
         if not isinstance(count, int) or count < 0:
             raise UsageError(f"count must be a non-negative integer, not {count!r}")
-        found: dict[TopicPartition, list[ConsumerRecord]] = {}
+        by_partition: dict[TopicPartition, list[ConsumerRecord]] = {}
 
         async def check(client: Client) -> list[ConsumerRecord]:
             if count:
                 await _require_topics(client.admin, [topic])
-            await _read_new(client, topic, found)
-            records = [record for tp in sorted(found) for record in found[tp]]
+            await _read_new_records(client, topic, by_partition)
+            records = [record for tp in sorted(by_partition) for record in by_partition[tp]]
             if len(records) < count:
                 lines = [
                     f"\n  {topic}-{r.partition} offset {r.offset}: key={r.key!r:.80} value={r.value!r:.200}"
                     for r in records[-_RECORDS_SHOWN:]
                 ]
-                raise Pending(f"found {len(records)}{''.join(lines)}")
+                raise ConditionNotMet(f"found {len(records)}{''.join(lines)}")
             return records
 
         return await self._wait(f"{count or 'the'} record(s) in topic {topic!r}", check, timeout)
@@ -140,7 +140,7 @@ class AsyncHelpers:
         timeout: float | timedelta,
         address: str = "",
     ) -> T:
-        """Repeat `check` while it raises `Pending` or a transient error."""
+        """Repeat `check` while it raises `ConditionNotMet` or a transient error."""
         timeout = to_seconds(timeout)
         if not isinstance(timeout, int | float) or not timeout >= 0:
             raise UsageError(f"timeout must be a non-negative number of seconds, not {timeout!r}")
@@ -153,7 +153,7 @@ class AsyncHelpers:
                     try:
                         client = client or await stack.enter_async_context(self._connect(address))
                         return await check(client)
-                    except Pending as pending:
+                    except ConditionNotMet as pending:
                         observed = str(pending)
                     except FlyqError as error:
                         if isinstance(error, UnknownTopic) or not (
@@ -178,7 +178,7 @@ async def _require_topics(admin: Admin, topics: Sequence[str]) -> None:
     existing = {topic.name for topic in await admin.list_topics()}
     if missing := [name for name in topics if name not in existing]:
         others = sorted(name for name in existing if not is_internal(name))
-        raise Pending(f"topic {missing[0]!r} does not exist; existing topics: {others}")
+        raise ConditionNotMet(f"topic {missing[0]!r} does not exist; existing topics: {others}")
 
 
 async def _offset_ranges(admin: Admin, topics: Sequence[str]) -> dict[TopicPartition, range]:
@@ -189,10 +189,12 @@ async def _offset_ranges(admin: Admin, topics: Sequence[str]) -> dict[TopicParti
     return {tp: offsets for tp in partitions if (offsets := range(starts[tp].offset, ends[tp].offset))}
 
 
-async def _read_new(client: Client, topic: str, found: dict[TopicPartition, list[ConsumerRecord]]) -> None:
-    """Extend `found` up to the high watermarks."""
+async def _read_new_records(
+    client: Client, topic: str, by_partition: dict[TopicPartition, list[ConsumerRecord]]
+) -> None:
+    """Extend `by_partition` up to the high watermarks."""
     for tp, offsets in (await _offset_ranges(client.admin, [topic])).items():
-        records = found.setdefault(tp, [])
+        records = by_partition.setdefault(tp, [])
         start = records[-1].offset + 1 if records else offsets.start
         if start < offsets.stop:
             async with client.consumer(partitions=[tp], auto_offset_reset="earliest", fetch_max_wait_ms=10) as consumer:
@@ -206,7 +208,7 @@ async def _require_no_lag(admin: Admin, name: str, topics: Sequence[str]) -> Non
         [group] = (await admin.describe_groups([name])).values()
     except UnknownGroup:
         others = [listing.group.decode(errors="replace") for listing in await admin.list_groups()]
-        raise Pending(f"the group does not exist; existing groups: {others}") from None
+        raise ConditionNotMet(f"the group does not exist; existing groups: {others}") from None
     state = f"the group is {group.state} with {len(group.members)} member(s)"
     if not topics:
         used = {tp.topic for tp in group.offsets}
@@ -214,7 +216,7 @@ async def _require_no_lag(admin: Admin, name: str, topics: Sequence[str]) -> Non
             used.update(member.topics, (tp.topic for tp in member.assigned))
         topics = sorted(used & {topic.name for topic in await admin.list_topics()})
         if not topics:
-            raise Pending(f"{state} and subscribes to no existing topic")
+            raise ConditionNotMet(f"{state} and subscribes to no existing topic")
     await _require_topics(admin, topics)
     committed = {tp: commit.offset for tp, commit in group.offsets.items()}
     lagging = [
@@ -223,7 +225,7 @@ async def _require_no_lag(admin: Admin, name: str, topics: Sequence[str]) -> Non
         if committed.get(tp, -1) < offsets.stop
     ]
     if lagging:
-        raise Pending(state + "".join(lagging))
+        raise ConditionNotMet(state + "".join(lagging))
 
 
 def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:

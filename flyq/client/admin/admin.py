@@ -204,7 +204,7 @@ class Admin:
             UnknownTopic: A topic does not exist.
             UsageError: A position name is unknown.
         """
-        return await self._topics.list_offsets({tp: to_timestamp("at", where) for tp, where in at.items()})
+        return await self._topics.list_offsets({tp: to_timestamp("at", position) for tp, position in at.items()})
 
     async def delete_records(
         self, before: Mapping[TopicPartition, int], *, timeout_ms: int | timedelta = 30_000
@@ -638,8 +638,8 @@ class Admin:
 
     async def describe_cluster_configs(self) -> dict[str, m.ConfigValue]:
         """Return the cluster-wide topic defaults, with the source of each value."""
-        found = await self._executor.read(apis.DESCRIBE_CONFIGS, c.DescribeConfigsRequest())
-        return found.configs
+        response = await self._executor.read(apis.DESCRIBE_CONFIGS, c.DescribeConfigsRequest())
+        return response.configs
 
     async def alter_cluster_configs(
         self,
@@ -673,8 +673,8 @@ class Admin:
             to_ms(timeout_ms),
             validate_only,
         )
-        found = await self._executor.write(apis.ALTER_CONFIGS, request, to_ms(timeout_ms))
-        return found.configs
+        response = await self._executor.write(apis.ALTER_CONFIGS, request, to_ms(timeout_ms))
+        return response.configs
 
     async def add_broker(
         self, broker_id: int, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
@@ -1117,5 +1117,5 @@ class Admin:
         """
         limits: dict[str, Any] = dict(set or {})
         request = s.AlterQuotaRequest(subject, limits, list(remove), TIMEOUT_MS, validate_only)
-        found = await self._executor.write(apis.ALTER_QUOTA, request, TIMEOUT_MS)
-        return found.limits
+        response = await self._executor.write(apis.ALTER_QUOTA, request, TIMEOUT_MS)
+        return response.limits

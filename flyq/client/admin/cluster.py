@@ -46,17 +46,17 @@ class ClusterAdmin:
         states: dict[tuple[str, int], c.PartitionDescription] = {}
         async for state in self._pages(self._from_any_broker, request):
             states[state.topic, state.partition] = state
-        led = msgspec.structs.replace(request, led_only=True)
+        leader_request = msgspec.structs.replace(request, led_only=True)
 
-        async def ask(connection: Connection) -> list[c.PartitionDescription]:
-            async def of_this(page: c.DescribePartitionsRequest) -> c.DescribePartitionsResponse:
+        async def query(connection: Connection) -> list[c.PartitionDescription]:
+            async def fetch_page(page: c.DescribePartitionsRequest) -> c.DescribePartitionsResponse:
                 return await self._from_broker(connection, page)
 
-            return [state async for state in self._pages(of_this, led)]
+            return [state async for state in self._pages(fetch_page, leader_request)]
 
         leaders = {state.leader for state in states.values() if state.leader is not None}
-        for found in (await self._executor.ask_brokers(ask, None if unhealthy_only else sorted(leaders))).values():
-            for state in [] if isinstance(found, FlyqError) else found:
+        for result in (await self._executor.ask_brokers(query, None if unhealthy_only else sorted(leaders))).values():
+            for state in [] if isinstance(result, FlyqError) else result:
                 known = states.get((state.topic, state.partition))
                 if known is None or known.topic_id != state.topic_id or known.leader_epoch <= state.leader_epoch:
                     states[state.topic, state.partition] = state
@@ -72,11 +72,11 @@ class ClusterAdmin:
 
     async def _pages(
         self,
-        ask: Callable[[c.DescribePartitionsRequest], Awaitable[c.DescribePartitionsResponse]],
+        fetch_page: Callable[[c.DescribePartitionsRequest], Awaitable[c.DescribePartitionsResponse]],
         request: c.DescribePartitionsRequest,
     ) -> AsyncIterator[c.PartitionDescription]:
         while True:
-            response = await ask(request)
+            response = await fetch_page(request)
             for state in response.partitions:
                 yield state
             if response.next_page is None:
@@ -87,11 +87,11 @@ class ClusterAdmin:
         self, partitions: Iterable[TopicPartition], *, timeout_ms: int, validate_only: bool, raise_errors: bool
     ) -> dict[TopicPartition, ElectionOutcome]:
         tps = list(dict.fromkeys(partitions))
-        wanted = [c.Election(*await self._resolve(tp)) for tp in tps]
+        elections = [c.Election(*await self._resolve(tp)) for tp in tps]
         outcomes: dict[TopicPartition, ElectionOutcome] = {}
-        for at in range(0, len(tps), MAX_PARTITIONS_PER_REQUEST):
-            part = slice(at, at + MAX_PARTITIONS_PER_REQUEST)
-            request = c.ElectLeadersRequest(wanted[part], timeout_ms, validate_only)
+        for start in range(0, len(tps), MAX_PARTITIONS_PER_REQUEST):
+            part = slice(start, start + MAX_PARTITIONS_PER_REQUEST)
+            request = c.ElectLeadersRequest(elections[part], timeout_ms, validate_only)
             response = await self._executor.write(apis.ELECT_LEADERS, request, timeout_ms)
             for tp, result in zip(tps[part], response.partitions, strict=True):
                 error = error_from_code(result.error, result.message, result.details) if result.error else None
@@ -126,36 +126,39 @@ class ClusterAdmin:
 
     async def describe_health(self, *, raise_errors: bool) -> dict[int, list[str]]:
         health: dict[int, list[str]] = {}
-        for broker_id, found in (await self.health()).items():
-            if isinstance(found, FlyqError) and raise_errors:
-                raise found
-            health[broker_id] = [found.message] if isinstance(found, FlyqError) else found
+        for broker_id, result in (await self.health()).items():
+            if isinstance(result, FlyqError) and raise_errors:
+                raise result
+            health[broker_id] = [result.message] if isinstance(result, FlyqError) else result
         return health
 
     async def health(self) -> dict[int, list[str] | FlyqError]:
-        found = await self._executor.broadcast(apis.DESCRIBE_LOGS, m.DescribeLogsRequest([]))
-        return {broker: one if isinstance(one, FlyqError) else one.health for broker, one in found.items()}
+        responses = await self._executor.broadcast(apis.DESCRIBE_LOGS, m.DescribeLogsRequest([]))
+        return {
+            broker: response if isinstance(response, FlyqError) else response.health
+            for broker, response in responses.items()
+        }
 
     async def leader_logs(
         self, states: Iterable[c.PartitionDescription], *, silent: frozenset[int] = frozenset()
     ) -> dict[tuple[int, int], m.LogInfo]:
         """Return the leaders' logs by topic ID and partition. Skip brokers that are in `silent` or do not respond."""
-        led: dict[int, list[m.PartitionRef]] = {}
+        by_leader: dict[int, list[m.PartitionRef]] = {}
         for state in states:
             if state.leader is not None and state.leader not in silent:
-                led.setdefault(state.leader, []).append(m.PartitionRef(state.topic_id, state.partition))
+                by_leader.setdefault(state.leader, []).append(m.PartitionRef(state.topic_id, state.partition))
 
-        async def ask(connection: Connection) -> list[m.LogInfo]:
-            found: list[m.LogInfo] = []
-            wanted = led[connection.hello.broker_id]
-            for at in range(0, len(wanted), _LOGS_PER_REQUEST):
-                request = m.DescribeLogsRequest(partitions=wanted[at : at + _LOGS_PER_REQUEST])
-                answer = await self._executor.send(connection, apis.DESCRIBE_LOGS, request)
-                found += answer.partitions
-            return found
+        async def query(connection: Connection) -> list[m.LogInfo]:
+            infos: list[m.LogInfo] = []
+            refs = by_leader[connection.hello.broker_id]
+            for start in range(0, len(refs), _LOGS_PER_REQUEST):
+                request = m.DescribeLogsRequest(partitions=refs[start : start + _LOGS_PER_REQUEST])
+                response = await self._executor.send(connection, apis.DESCRIBE_LOGS, request)
+                infos += response.partitions
+            return infos
 
         logs: dict[tuple[int, int], m.LogInfo] = {}
-        for answer in (await self._executor.ask_brokers(ask, list(led))).values():
-            if not isinstance(answer, FlyqError):
-                logs.update(((log.topic_id, log.partition), log) for log in answer if not log.error)
+        for response in (await self._executor.ask_brokers(query, list(by_leader))).values():
+            if not isinstance(response, FlyqError):
+                logs.update(((log.topic_id, log.partition), log) for log in response if not log.error)
         return logs

@@ -16,7 +16,7 @@ from flyq.model.messages import compaction as k
 from flyq.model.messages.core import PartitionRef
 from flyq.protocol import apis
 
-_FIRST_POLL, _LONGEST_POLL = 0.05, 1.0
+_INITIAL_POLL_SECONDS, _MAX_POLL_SECONDS = 0.05, 1.0
 """Seconds between polls while waiting for compaction."""
 _IN_PROGRESS = ("running", "queued")
 
@@ -55,14 +55,14 @@ class CompactionAdmin:
     async def describe_compaction(
         self, topics: Iterable[str] | None, *, compacted_only: bool, raise_errors: bool
     ) -> list[BrokerCompaction]:
-        found: list[BrokerCompaction] = []
-        answers = await self.compaction_by_broker(topics, compacted_only=compacted_only)
-        failed = [answer for answer in answers.values() if isinstance(answer, FlyqError)]
-        if failed and (raise_errors or len(failed) == len(answers)):
-            raise failed[0]
-        for answer in answers.values():
-            found += [] if isinstance(answer, FlyqError) else answer
-        return sorted(found, key=lambda one: (one.info.topic, one.info.partition, one.broker_id))
+        replicas: list[BrokerCompaction] = []
+        results = await self.compaction_by_broker(topics, compacted_only=compacted_only)
+        errors = [result for result in results.values() if isinstance(result, FlyqError)]
+        if errors and (raise_errors or len(errors) == len(results)):
+            raise errors[0]
+        for result in results.values():
+            replicas += [] if isinstance(result, FlyqError) else result
+        return sorted(replicas, key=lambda replica: (replica.info.topic, replica.info.partition, replica.broker_id))
 
     async def compaction_by_broker(
         self, topics: Iterable[str] | None, *, compacted_only: bool
@@ -70,18 +70,18 @@ class CompactionAdmin:
         names = None if topics is None else list(dict.fromkeys(topics))
         request = k.DescribeCompactionRequest(names, compacted_only=compacted_only)
 
-        async def ask(connection: Connection) -> list[BrokerCompaction]:
-            found: list[BrokerCompaction] = []
-            wanted = request
+        async def query(connection: Connection) -> list[BrokerCompaction]:
+            replicas: list[BrokerCompaction] = []
+            page_request = request
             while True:
-                response = await self._executor.send(connection, apis.DESCRIBE_COMPACTION, wanted)
+                response = await self._executor.send(connection, apis.DESCRIBE_COMPACTION, page_request)
                 broker, limit = connection.hello.broker_id, response.bytes_per_second
-                found += [BrokerCompaction(broker, info, limit) for info in response.partitions]
+                replicas += [BrokerCompaction(broker, info, limit) for info in response.partitions]
                 if response.next_page is None:
-                    return found
-                wanted = msgspec.structs.replace(wanted, after=response.next_page)
+                    return replicas
+                page_request = msgspec.structs.replace(page_request, after=response.next_page)
 
-        return await self._executor.ask_brokers(ask)
+        return await self._executor.ask_brokers(query)
 
     async def run_compaction(
         self,
@@ -93,23 +93,25 @@ class CompactionAdmin:
         wait_seconds: float | None,
         validate_only: bool,
     ) -> list[CompactionOutcome]:
-        copies = await self.describe_compaction(topics, compacted_only=topics is None, raise_errors=False)
+        replicas = await self.describe_compaction(topics, compacted_only=topics is None, raise_errors=False)
         by_broker: dict[int, list[k.CompactionInfo]] = {}
-        for one in copies:
-            if (brokers is None or one.broker_id in brokers) and (
-                partitions is None or one.info.partition in partitions
+        for replica in replicas:
+            if (brokers is None or replica.broker_id in brokers) and (
+                partitions is None or replica.info.partition in partitions
             ):
-                by_broker.setdefault(one.broker_id, []).append(one.info)
+                by_broker.setdefault(replica.broker_id, []).append(replica.info)
         loop = asyncio.get_running_loop()
         deadline = None if wait_seconds is None else loop.time() + wait_seconds
-        rounds = [
-            self._run_on(broker_id, infos, deadline, wait=wait and not validate_only, validate_only=validate_only)
+        runs = [
+            self._run_on_broker(
+                broker_id, infos, deadline, wait=wait and not validate_only, validate_only=validate_only
+            )
             for broker_id, infos in by_broker.items()
         ]
-        found = [outcome for outcomes in await asyncio.gather(*rounds) for outcome in outcomes]
-        return sorted(found, key=lambda one: (one.topic, one.partition, one.broker_id))
+        all_outcomes = [outcome for outcomes in await asyncio.gather(*runs) for outcome in outcomes]
+        return sorted(all_outcomes, key=lambda replica: (replica.topic, replica.partition, replica.broker_id))
 
-    async def _run_on(
+    async def _run_on_broker(
         self,
         broker_id: int,
         infos: list[k.CompactionInfo],
@@ -118,72 +120,72 @@ class CompactionAdmin:
         wait: bool,
         validate_only: bool,
     ) -> list[CompactionOutcome]:
-        async def ask(connection: Connection) -> list[k.CompactionAccepted]:
+        async def query(connection: Connection) -> list[k.CompactionAccepted]:
             accepted: list[k.CompactionAccepted] = []
-            for at in range(0, len(infos), MAX_PARTITIONS_PER_REQUEST):
-                some = infos[at : at + MAX_PARTITIONS_PER_REQUEST]
-                request = k.RunCompactionRequest(_refs(some), validate_only)
+            for start in range(0, len(infos), MAX_PARTITIONS_PER_REQUEST):
+                chunk = infos[start : start + MAX_PARTITIONS_PER_REQUEST]
+                request = k.RunCompactionRequest(_refs(chunk), validate_only)
                 response = await self._executor.send(connection, apis.RUN_COMPACTION, request)
                 accepted += response.partitions
             return accepted
 
-        answer = (await self._executor.ask_brokers(ask, [broker_id]))[broker_id]
+        result = (await self._executor.ask_brokers(query, [broker_id]))[broker_id]
         outcomes = [CompactionOutcome(broker_id, info.topic, info.partition) for info in infos]
         pending: dict[tuple[int, int], CompactionOutcome] = {}
-        for at, outcome in enumerate(outcomes):
-            if isinstance(answer, FlyqError):
-                outcome.error = answer
+        for index, outcome in enumerate(outcomes):
+            if isinstance(result, FlyqError):
+                outcome.error = result
                 continue
-            _take(outcome, answer[at])
+            _copy_acceptance(outcome, result[index])
             if outcome.attempt:
-                pending[infos[at].topic_id, infos[at].partition] = outcome
+                pending[infos[index].topic_id, infos[index].partition] = outcome
         if wait:
-            await self._wait_for(broker_id, pending, deadline)
+            await self._wait_for_completion(broker_id, pending, deadline)
         return outcomes
 
-    async def _wait_for(
+    async def _wait_for_completion(
         self, broker_id: int, pending: dict[tuple[int, int], CompactionOutcome], deadline: float | None
     ) -> None:
-        pause, loop = _FIRST_POLL, asyncio.get_running_loop()
+        delay, loop = _INITIAL_POLL_SECONDS, asyncio.get_running_loop()
         while pending:
             if deadline is not None and loop.time() >= deadline:
                 for outcome in pending.values():
                     outcome.error = RequestTimedOut("compaction has not finished; it continues in the background")
                 return
-            await asyncio.sleep(pause)
-            pause = min(_LONGEST_POLL, pause * 1.5)
-            some = list(pending)[:MAX_PARTITIONS_PER_REQUEST]
-            infos = await self._poll(broker_id, [PartitionRef(*key) for key in some])
-            for at, key in enumerate(some):
-                if _is_over(pending[key], infos if isinstance(infos, FlyqError) else infos[at]):
+            await asyncio.sleep(delay)
+            delay = min(_MAX_POLL_SECONDS, delay * 1.5)
+            chunk = list(pending)[:MAX_PARTITIONS_PER_REQUEST]
+            infos = await self._poll(broker_id, [PartitionRef(*key) for key in chunk])
+            for index, key in enumerate(chunk):
+                if _attempt_has_ended(pending[key], infos if isinstance(infos, FlyqError) else infos[index]):
                     del pending[key]
 
     async def _poll(self, broker_id: int, refs: list[PartitionRef]) -> list[k.CompactionInfo] | FlyqError:
-        async def ask(connection: Connection) -> list[k.CompactionInfo]:
+        async def query(connection: Connection) -> list[k.CompactionInfo]:
             response = await self._executor.send(
                 connection, apis.DESCRIBE_COMPACTION, k.DescribeCompactionRequest(partitions=refs)
             )
             return response.partitions
 
-        return (await self._executor.ask_brokers(ask, [broker_id]))[broker_id]
+        return (await self._executor.ask_brokers(query, [broker_id]))[broker_id]
 
 
 def _refs(infos: Iterable[k.CompactionInfo]) -> list[PartitionRef]:
     return [PartitionRef(info.topic_id, info.partition) for info in infos]
 
 
-def _take(outcome: CompactionOutcome, accepted: k.CompactionAccepted) -> None:
-    fields: Mapping[str, Any] = {name: getattr(accepted, name) for name in _COPIED}
+def _copy_acceptance(outcome: CompactionOutcome, accepted: k.CompactionAccepted) -> None:
+    fields: Mapping[str, Any] = {name: getattr(accepted, name) for name in _ACCEPTANCE_FIELDS}
     for name, value in fields.items():
         setattr(outcome, name, value)
     if accepted.error:
         outcome.error = error_from_code(accepted.error, accepted.message, accepted.details)
 
 
-_COPIED = ("attempt", "state", "reason", "cleanable_bytes", "pass_bytes", "pass_segments")
+_ACCEPTANCE_FIELDS = ("attempt", "state", "reason", "cleanable_bytes", "pass_bytes", "pass_segments")
 
 
-def _is_over(outcome: CompactionOutcome, info: k.CompactionInfo | FlyqError) -> bool:
+def _attempt_has_ended(outcome: CompactionOutcome, info: k.CompactionInfo | FlyqError) -> bool:
     """Return whether the requested compaction attempt has ended. If so, store its result in `outcome`."""
     if isinstance(info, FlyqError):
         outcome.error = info

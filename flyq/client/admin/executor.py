@@ -23,16 +23,16 @@ T = TypeVar("T")
 
 GRACE_SECONDS = 2.0
 """How much longer the client waits than the timeout that it gives the broker."""
-_CONTROLLER_SECONDS = 2.0
-_QUIET_SECONDS = 1.0
-_BROKER_SECONDS = 3.0
+_CONTROLLER_TIMEOUT_SECONDS = 2.0
+_IDLE_SECONDS = 1.0
+_BROKER_TIMEOUT_SECONDS = 3.0
 """The timeout for connecting to or querying a specific broker. It is short because that broker may be down."""
 
 
 class RequestExecutor:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.broker_timeout = min(_BROKER_SECONDS, cluster.settings.request_timeout_ms / 1000)
+        self.broker_timeout = min(_BROKER_TIMEOUT_SECONDS, cluster.settings.request_timeout_ms / 1000)
 
     async def read(self, api: Api[Q, R], request: Q) -> R:
         """Send a read-only request to any broker, retrying on retriable errors."""
@@ -48,49 +48,54 @@ class RequestExecutor:
 
         There is no retry: after a lost response, a second attempt could hide that the first succeeded.
         """
-        connection = await self._controller()
+        connection = await self._controller_connection()
         seconds = timeout_ms / 1000 + GRACE_SECONDS
         broker = connection.hello.broker_id
-        sending = asyncio.ensure_future(self.cluster.request(connection, api, request, api.response, timeout=seconds))
-        watching = asyncio.ensure_future(self._wait_until_hung(connection))
+        request_task = asyncio.ensure_future(
+            self.cluster.request(connection, api, request, api.response, timeout=seconds)
+        )
+        hang_detector = asyncio.ensure_future(self._wait_until_hung(connection))
         try:
-            await asyncio.wait((sending, watching), return_when=asyncio.FIRST_COMPLETED)
-            if not sending.done():
-                watching.result()
+            await asyncio.wait((request_task, hang_detector), return_when=asyncio.FIRST_COMPLETED)
+            if not request_task.done():
+                hang_detector.result()
                 raise OutcomeUnknown(
                     f"broker {broker} stopped responding during {api.name}; the change may have taken effect"
                 )
-            return sending.result()[0]
+            return request_task.result()[0]
         except UnknownApi:
             raise UnknownApi(f"broker {broker} does not support {api.name}; upgrade it") from None
         finally:
-            sending.cancel()
-            watching.cancel()
+            request_task.cancel()
+            hang_detector.cancel()
 
     async def _wait_until_hung(self, connection: Connection) -> None:
         """Return once a metadata request to the broker times out and another broker has become the controller."""
         broker = connection.hello.broker_id
         while True:
-            await asyncio.sleep(_QUIET_SECONDS)
+            await asyncio.sleep(_IDLE_SECONDS)
             if len(self.cluster.cache.brokers) < 2:
                 continue
-            received = connection.last_received
+            previous_receive = connection.last_received
             with contextlib.suppress(FlyqError):
                 try:
                     await self.send(connection, METADATA, m.MetadataRequest(topics=[]))
                 except RequestTimedOut:
                     await self.cluster.refresh((), avoid=(broker,))
-                    if connection.last_received == received and self.cluster.cache.controller not in (None, broker):
+                    if connection.last_received == previous_receive and self.cluster.cache.controller not in (
+                        None,
+                        broker,
+                    ):
                         return
 
-    async def _controller(self) -> Connection:
+    async def _controller_connection(self) -> Connection:
         self.cluster.check_open()
         await self._confirm_controller()
         controller = self.cluster.cache.controller
         if controller is None or controller not in self.cluster.cache.brokers:
             return await self.cluster.any_connection()
         try:
-            async with asyncio.timeout(_CONTROLLER_SECONDS):
+            async with asyncio.timeout(_CONTROLLER_TIMEOUT_SECONDS):
                 return await self.cluster.connection(controller)
         except (TimeoutError, FlyqError):  # nothing was sent: another broker can safely be tried
             return await self.cluster.any_connection(frozenset((controller,)))
@@ -98,33 +103,37 @@ class RequestExecutor:
     async def _confirm_controller(self) -> None:
         """Refresh the metadata if the controller sent nothing recently: a hung broker keeps its connections open."""
         cluster, controller = self.cluster, self.cluster.cache.controller
-        if controller is None or len(cluster.cache.brokers) < 2 or not (known := cluster.ready_connection(controller)):
+        if (
+            controller is None
+            or len(cluster.cache.brokers) < 2
+            or not (connection := cluster.ready_connection(controller))
+        ):
             return
-        if asyncio.get_running_loop().time() - known.last_received > _QUIET_SECONDS:
+        if asyncio.get_running_loop().time() - connection.last_received > _IDLE_SECONDS:
             with contextlib.suppress(TimeoutError, FlyqError):
-                async with asyncio.timeout(_CONTROLLER_SECONDS):
+                async with asyncio.timeout(_CONTROLLER_TIMEOUT_SECONDS):
                     await cluster.refresh((), avoid=(controller,))
 
     async def ask_brokers(
-        self, ask: Callable[[Connection], Awaitable[T]], brokers: Iterable[int] | None = None
+        self, query: Callable[[Connection], Awaitable[T]], brokers: Iterable[int] | None = None
     ) -> dict[int, T | FlyqError]:
-        """Call `ask` concurrently for `brokers` (default: all), and return each result or error."""
+        """Call `query` concurrently for `brokers` (default: all), and return each result or error."""
         if brokers is None:
             await self.cluster.refresh(())
             brokers = sorted(self.cluster.cache.brokers)
 
-        async def one(broker: int) -> T | FlyqError:
+        async def query_broker(broker: int) -> T | FlyqError:
             try:
                 async with asyncio.timeout(self.broker_timeout):
                     connection = await self.cluster.connection(broker)
-                return await ask(connection)
+                return await query(connection)
             except TimeoutError:
                 return BrokerUnreachable(f"could not connect to broker {broker} within {self.broker_timeout:g} s")
             except FlyqError as error:
                 return error
 
-        wanted = list(brokers)
-        return dict(zip(wanted, await asyncio.gather(*map(one, wanted)), strict=True))
+        broker_ids = list(brokers)
+        return dict(zip(broker_ids, await asyncio.gather(*map(query_broker, broker_ids)), strict=True))
 
     async def send(self, connection: Connection, api: Api[Q, R], request: Q) -> R:
         """Send a request to one broker and wait up to `broker_timeout` seconds."""

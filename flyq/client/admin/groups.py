@@ -68,37 +68,37 @@ class GroupAdmin:
         self._cluster = executor.cluster
 
     async def list_groups(self) -> list[o.GroupListing]:
-        found: list[o.GroupListing] = []
+        listings: list[o.GroupListing] = []
         while True:
-            after = found[-1].group if found else b""
+            after = listings[-1].group if listings else b""
             page = await self._executor.read(apis.LIST_GROUPS, o.ListGroupsRequest(after))
-            found += page.groups
+            listings += page.groups
             if not page.more or not page.groups:
-                return found
+                return listings
 
     async def describe_groups(
         self, groups: Iterable[GroupName], *, raise_errors: bool
     ) -> dict[bytes, GroupDescription]:
-        ids = _ids(groups)
+        ids = _group_ids(groups)
         infos: list[o.GroupInfo] = []
         while len(infos) < len(ids):  # a response may cover fewer groups than requested
             request = o.DescribeGroupsRequest(ids[len(infos) : len(infos) + MAX_GROUPS_PER_REQUEST])
-            answer = await self._executor.read(apis.DESCRIBE_GROUPS, request)
-            if not answer.groups:
+            response = await self._executor.read(apis.DESCRIBE_GROUPS, request)
+            if not response.groups:
                 raise NotAvailable("the broker described none of the requested groups")
-            infos += answer.groups
+            infos += response.groups
         names = await self._topic_names()
-        found = {group: _described(group, info, names) for group, info in zip(ids, infos, strict=True)}
-        for described in found.values():
-            if raise_errors and described.error is not None:
-                raise described.error
-        return found
+        descriptions = {group: _group_description(group, info, names) for group, info in zip(ids, infos, strict=True)}
+        for description in descriptions.values():
+            if raise_errors and description.error is not None:
+                raise description.error
+        return descriptions
 
     async def group_offsets(self, group: GroupName) -> dict[TopicPartition, OffsetAndMetadata]:
-        found = await fetch_committed(self._cluster, id_bytes("group", group), None)
+        committed = await fetch_committed(self._cluster, id_bytes("group", group), None)
         names = await self._topic_names()
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
-        for (topic_id, partition), entry in found.items():
+        for (topic_id, partition), entry in committed.items():
             offset = as_offset(entry)
             if topic_id in names and offset is not None:
                 offsets[TopicPartition(names[topic_id], partition)] = offset
@@ -114,41 +114,41 @@ class GroupAdmin:
     async def delete_groups(
         self, groups: Iterable[GroupName], *, dry_run: bool, timeout_ms: int, raise_errors: bool
     ) -> dict[bytes, FlyqError | None]:
-        ids = _ids(groups)
-        found: dict[bytes, FlyqError | None] = {}
-        for at in range(0, len(ids), MAX_GROUPS_PER_REQUEST):
-            part = ids[at : at + MAX_GROUPS_PER_REQUEST]
+        ids = _group_ids(groups)
+        errors: dict[bytes, FlyqError | None] = {}
+        for start in range(0, len(ids), MAX_GROUPS_PER_REQUEST):
+            part = ids[start : start + MAX_GROUPS_PER_REQUEST]
             request = o.DeleteGroupsRequest(part, timeout_ms, dry_run)
-            answer = await self._executor.write(apis.DELETE_GROUPS, request, timeout_ms)
-            found |= {group: _error(result) for group, result in zip(part, answer.groups, strict=True)}
-        for error in found.values():
+            response = await self._executor.write(apis.DELETE_GROUPS, request, timeout_ms)
+            errors |= {group: _error(result) for group, result in zip(part, response.groups, strict=True)}
+        for error in errors.values():
             if raise_errors and error is not None:
                 raise error
-        return found
+        return errors
 
     async def remove_group_members(self, group: GroupName, members: Iterable[bytes], *, timeout_ms: int) -> int:
-        group_id, named = id_bytes("group", group), list(members)
+        group_id, member_ids = id_bytes("group", group), list(members)
 
         async def attempt() -> int:
-            found: o.FindCoordinatorResponse = await self._cluster.ask_any(
+            lookup: o.FindCoordinatorResponse = await self._cluster.ask_any(
                 apis.FIND_COORDINATOR, o.FindCoordinatorRequest(group_id), o.FindCoordinatorResponse
             )
-            if (error := _error(found)) is not None:
+            if (error := _error(lookup)) is not None:
                 raise error
-            if found.coordinator not in self._cluster.cache.brokers:
+            if lookup.coordinator not in self._cluster.cache.brokers:
                 await self._cluster.refresh(())
-            connection = await self._cluster.connection(found.coordinator)
-            request = o.RemoveMembersRequest(group_id, named, timeout_ms)
-            answer, _ = await self._cluster.request(
+            connection = await self._cluster.connection(lookup.coordinator)
+            request = o.RemoveMembersRequest(group_id, member_ids, timeout_ms)
+            response, _ = await self._cluster.request(
                 connection,
                 apis.REMOVE_MEMBERS,
                 request,
                 o.RemoveMembersResponse,
                 timeout=timeout_ms / 1000 + GRACE_SECONDS,
             )
-            if (error := _error(answer)) is not None:
+            if (error := _error(response)) is not None:
                 raise error
-            return answer.removed
+            return response.removed
 
         removed: int = await self._cluster.retrying(attempt, timeout=timeout_ms / 1000)
         return removed
@@ -164,25 +164,25 @@ class GroupAdmin:
         if not 1 <= len(offsets) <= MAX_COMMIT_ENTRIES:
             raise UsageError(f"a reset must cover 1 to {MAX_COMMIT_ENTRIES} partitions, not {len(offsets)}")
         parts = []
-        for tp, wanted in offsets.items():
+        for tp, target in offsets.items():
             view = await self._cluster.topic(tp[0])
-            offset = OffsetAndMetadata(wanted) if isinstance(wanted, int) else wanted
+            offset = OffsetAndMetadata(target) if isinstance(target, int) else target
             if offset is None:
                 parts.append(o.ResetPartition(view.topic_id, tp[1]))
                 continue
             p = as_partition((view.topic_id, tp[1]), offset, None)
             parts.append(o.ResetPartition(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata))
         request = o.ResetOffsetsRequest(id_bytes("group", group), parts, timeout_ms, dry_run)
-        await self._one(apis.RESET_OFFSETS, request, timeout_ms)
+        await self._write_or_raise(apis.RESET_OFFSETS, request, timeout_ms)
 
     async def alter_group(
         self, group: GroupName, set: Mapping[str, Any] | None, remove: Iterable[str], *, timeout_ms: int
     ) -> None:
         configs = config_strings(set or {})
         request = o.AlterGroupRequest(id_bytes("group", group), configs, list(remove), timeout_ms)
-        await self._one(apis.ALTER_GROUP, request, timeout_ms)
+        await self._write_or_raise(apis.ALTER_GROUP, request, timeout_ms)
 
-    async def _one(self, api: Api[Q, o.GroupResult], request: Q, timeout_ms: int) -> None:
+    async def _write_or_raise(self, api: Api[Q, o.GroupResult], request: Q, timeout_ms: int) -> None:
         result = await self._executor.write(api, request, timeout_ms)
         if (error := _error(result)) is not None:
             raise error
@@ -193,8 +193,13 @@ class GroupAdmin:
             "format": EXPORT_FORMAT,
             "group": id_bytes("group", group).decode("utf-8", "surrogateescape"),
             "offsets": [
-                {"topic": tp.topic, "partition": tp.partition, "offset": at.offset, "metadata": at.metadata}
-                for tp, at in sorted(offsets.items())
+                {
+                    "topic": tp.topic,
+                    "partition": tp.partition,
+                    "offset": committed.offset,
+                    "metadata": committed.metadata,
+                }
+                for tp, committed in sorted(offsets.items())
             ],
         }
 
@@ -222,26 +227,26 @@ class GroupAdmin:
         If `groups` is a mapping, it gives each group's expected number of offsets, which is used to size the requests.
         """
         expected = groups if isinstance(groups, Mapping) else dict.fromkeys(groups, 100)
-        found: dict[bytes, o.GroupInfo] = {}
-        async for info in self._described(expected):
-            found[info.group] = info
-        return found
+        descriptions: dict[bytes, o.GroupInfo] = {}
+        async for info in self._describe_in_chunks(expected):
+            descriptions[info.group] = info
+        return descriptions
 
-    async def _described(self, expected: Mapping[bytes, int]) -> AsyncIterator[o.GroupInfo]:
+    async def _describe_in_chunks(self, expected: Mapping[bytes, int]) -> AsyncIterator[o.GroupInfo]:
         """Yield each group's description. Groups that the broker omits to limit its response are requested again."""
-        left = list(expected)
-        while left:
-            some: list[bytes] = []
-            room = _OFFSETS_PER_RESPONSE
-            while len(some) < min(len(left), _GROUPS_PER_REQUEST) and (room > 0 or not some):
-                room -= expected[left[len(some)]]
-                some.append(left[len(some)])
-            answer = await self._executor.read(apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest(some))
-            if not answer.groups:
+        remaining = list(expected)
+        while remaining:
+            chunk: list[bytes] = []
+            offset_budget = _OFFSETS_PER_RESPONSE
+            while len(chunk) < min(len(remaining), _GROUPS_PER_REQUEST) and (offset_budget > 0 or not chunk):
+                offset_budget -= expected[remaining[len(chunk)]]
+                chunk.append(remaining[len(chunk)])
+            response = await self._executor.read(apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest(chunk))
+            if not response.groups:
                 raise NotAvailable("the broker described none of the requested groups")
-            for info in answer.groups:
+            for info in response.groups:
                 yield info
-            left = left[len(answer.groups) :]
+            remaining = remaining[len(response.groups) :]
 
     async def measure_lag(
         self, offsets: Mapping[TopicPartition, int], *, timeout: float, times: bool = True
@@ -255,12 +260,12 @@ class GroupAdmin:
         """Send offset resets that the CLI has prepared. They are atomic only if they fit in one request."""
         for part in request_parts(resets):
             request = o.ResetOffsetsRequest(group, part, timeout_ms, dry_run)
-            answer = await self._executor.write(apis.RESET_OFFSETS, request, timeout_ms)
-            if answer.error:
-                raise error_from_code(answer.error, answer.message, answer.details)
+            response = await self._executor.write(apis.RESET_OFFSETS, request, timeout_ms)
+            if response.error:
+                raise error_from_code(response.error, response.message, response.details)
 
 
-def _ids(groups: Iterable[GroupName]) -> list[bytes]:
+def _group_ids(groups: Iterable[GroupName]) -> list[bytes]:
     if isinstance(groups, str | bytes):
         raise UsageError("groups must be a list of group IDs")
     return list(dict.fromkeys(id_bytes("group", group) for group in groups))
@@ -270,7 +275,7 @@ def _error(result: Result) -> FlyqError | None:
     return error_from_code(result.error, result.message, result.details) if result.error else None
 
 
-def _described(group: bytes, info: o.GroupInfo, names: Mapping[int, str]) -> GroupDescription:
+def _group_description(group: bytes, info: o.GroupInfo, names: Mapping[int, str]) -> GroupDescription:
     if (error := _error(info)) is not None:
         return GroupDescription(group, error=error)
     members = [

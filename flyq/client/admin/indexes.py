@@ -58,38 +58,38 @@ class IndexAdmin:
         self._cluster = executor.cluster
 
     async def describe_indexes(self, states: Sequence[PartitionDescription]) -> list[BrokerIndex]:
-        async def ask(refs: list[PartitionRef], connection: Connection) -> list[i.IndexInfo]:
-            found: list[i.IndexInfo] = []
+        async def query(refs: list[PartitionRef], connection: Connection) -> list[i.IndexInfo]:
+            indexes: list[i.IndexInfo] = []
             while refs:
                 request = i.DescribeIndexesRequest(refs)
                 response = await self._executor.send(connection, apis.DESCRIBE_INDEXES, request)
-                found += response.indexes
-                answered = {(index.topic_id, index.partition) for index in response.indexes}
-                refs = [ref for ref in refs if (ref.topic_id, ref.partition) not in answered] if answered else []
-            return found
+                indexes += response.indexes
+                described = {(index.topic_id, index.partition) for index in response.indexes}
+                refs = [ref for ref in refs if (ref.topic_id, ref.partition) not in described] if described else []
+            return indexes
 
-        found: list[BrokerIndex] = []
+        indexes: list[BrokerIndex] = []
         for broker_id, refs in _by_broker(states):
-            answer = (await self._executor.ask_brokers(functools.partial(ask, refs), [broker_id]))[broker_id]
-            if not isinstance(answer, FlyqError):
-                found += [BrokerIndex(broker_id, index) for index in answer]
-        return found
+            results = (await self._executor.ask_brokers(functools.partial(query, refs), [broker_id]))[broker_id]
+            if not isinstance(results, FlyqError):
+                indexes += [BrokerIndex(broker_id, index) for index in results]
+        return indexes
 
     async def verify_indexes(self, states: Sequence[PartitionDescription], kinds: Collection[str]) -> list[IndexCheck]:
-        wanted = [
+        targets = [
             (broker, state, i.OFFSETS_AND_TIMES)
             for state in states
             for broker in state.replicas
             if not kinds or i.OFFSETS_AND_TIMES in kinds
         ]
         by_id = {(state.topic_id, state.partition): state for state in states}
-        for found in await self.describe_indexes(states):
-            index = found.index
+        for broker_index in await self.describe_indexes(states):
+            index = broker_index.index
             if index.kind != i.OFFSETS_AND_TIMES and (not kinds or index.kind in kinds):
-                wanted.append((found.broker_id, by_id[index.topic_id, index.partition], index.kind))
+                targets.append((broker_index.broker_id, by_id[index.topic_id, index.partition], index.kind))
         limit = asyncio.Semaphore(4)
 
-        async def one(broker_id: int, state: PartitionDescription, kind: str) -> IndexCheck:
+        async def verify_index(broker_id: int, state: PartitionDescription, kind: str) -> IndexCheck:
             check = IndexCheck(broker_id, state.topic, state.partition, [], kind=kind)
             async with limit:
                 try:
@@ -98,7 +98,7 @@ class IndexAdmin:
                     return msgspec.structs.replace(check, error=error)
             return check
 
-        return list(await asyncio.gather(*(one(*each) for each in wanted)))
+        return list(await asyncio.gather(*(verify_index(*target) for target in targets)))
 
     async def _verify(self, broker_id: int, state: PartitionDescription, kind: str, faults: list[i.IndexGap]) -> None:
         offset = 0
@@ -114,22 +114,26 @@ class IndexAdmin:
     async def rebuild_indexes(self, states: Sequence[PartitionDescription], kinds: Sequence[str]) -> list[IndexRebuild]:
         names = {(state.topic_id, state.partition): state.topic for state in states}
 
-        async def ask(refs: list[PartitionRef], connection: Connection) -> list[i.RebuildResult]:
+        async def query(refs: list[PartitionRef], connection: Connection) -> list[i.RebuildResult]:
             request = i.RebuildIndexesRequest(refs, list(kinds))
             response = await self._executor.send(connection, apis.REBUILD_INDEXES, request)
             return response.partitions
 
-        found: list[IndexRebuild] = []
+        rebuilds: list[IndexRebuild] = []
         for broker_id, refs in _by_broker(states):
-            answer = (await self._executor.ask_brokers(functools.partial(ask, refs), [broker_id]))[broker_id]
-            if isinstance(answer, FlyqError):
-                found += [IndexRebuild(broker_id, names[r.topic_id, r.partition], r.partition, 0, answer) for r in refs]
+            results = (await self._executor.ask_brokers(functools.partial(query, refs), [broker_id]))[broker_id]
+            if isinstance(results, FlyqError):
+                rebuilds += [
+                    IndexRebuild(broker_id, names[r.topic_id, r.partition], r.partition, 0, results) for r in refs
+                ]
                 continue
-            for result in answer:
+            for result in results:
                 error = error_from_code(result.error, result.message, result.details) if result.error else None
                 name = names[result.topic_id, result.partition]
-                found.append(IndexRebuild(broker_id, name, result.partition, result.segments, error, result.secondary))
-        return found
+                rebuilds.append(
+                    IndexRebuild(broker_id, name, result.partition, result.segments, error, result.secondary)
+                )
+        return rebuilds
 
 
 def _by_broker(states: Iterable[PartitionDescription]) -> list[tuple[int, list[PartitionRef]]]:
@@ -139,7 +143,7 @@ def _by_broker(states: Iterable[PartitionDescription]) -> list[tuple[int, list[P
         for broker in state.replicas:
             refs.setdefault(broker, []).append(PartitionRef(state.topic_id, state.partition))
     return [
-        (broker, found[at : at + MAX_PARTITIONS_PER_REQUEST])
-        for broker, found in sorted(refs.items())
-        for at in range(0, len(found), MAX_PARTITIONS_PER_REQUEST)
+        (broker, broker_refs[start : start + MAX_PARTITIONS_PER_REQUEST])
+        for broker, broker_refs in sorted(refs.items())
+        for start in range(0, len(broker_refs), MAX_PARTITIONS_PER_REQUEST)
     ]

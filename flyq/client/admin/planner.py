@@ -22,7 +22,7 @@ class Planner:
         available: The brokers that may receive replicas.
         replicas: The current placement, with the preferred leader first.
         sizes: The size of each partition's log, where known.
-        room: The bytes that each broker can still take, where known. Negative if its disk is full.
+        free_bytes: The usable disk space of each broker, where known. Negative if its disk is full.
     """
 
     def __init__(
@@ -31,11 +31,11 @@ class Planner:
         available: Collection[int],
         replicas: Mapping[TopicPartition, Sequence[int]],
         sizes: Mapping[TopicPartition, int] | None = None,
-        room: Mapping[int, int] | None = None,
+        free_bytes: Mapping[int, int] | None = None,
     ) -> None:
         self._initial = replicas
         self._sizes = sizes or {}
-        self._room = dict(room or {})
+        self._free_bytes = dict(free_bytes or {})
         self.replicas = {tp: list(brokers) for tp, brokers in sorted(replicas.items())}
         self._racks = racks
         self._available = sorted(available)
@@ -47,23 +47,23 @@ class Planner:
         for tp in partitions:
             replicas = self.replicas[tp]
             for old in [broker for broker in replicas if broker in brokers]:
-                staying = [broker for broker in replicas if broker not in brokers]
-                self._replace(tp, old, self._best_addition(tp, staying, len(replicas)))
+                kept_replicas = [broker for broker in replicas if broker not in brokers]
+                self._replace(tp, old, self._best_addition(tp, kept_replicas, len(replicas)))
 
     def resize(self, tp: TopicPartition, factor: int, isr: Collection[int]) -> None:
         """Add or drop replicas, dropping those outside `isr` first. Raises `InvalidReplicationFactor`."""
         replicas = self.replicas[tp]
 
-        def value(broker: int) -> tuple[int, ...]:
+        def keep_priority(broker: int) -> tuple[int, ...]:
             racks_left = self._rack_count(other for other in replicas if other != broker)
             return broker in isr, broker in self._available, -racks_left, broker == replicas[0], -self._load[broker]
 
         while len(replicas) > factor:
-            replicas.remove(old := min(replicas, key=value))
-            self._count(tp, old, -1)
+            replicas.remove(old := min(replicas, key=keep_priority))
+            self._adjust_load(tp, old, -1)
         while len(replicas) < factor:
             replicas.append(new := self._best_addition(tp, replicas, factor))
-            self._count(tp, new, 1)
+            self._adjust_load(tp, new, 1)
 
     def rebalance(self) -> None:
         """Even out replicas and preferred leaders. Replicas on unavailable brokers stay where they are."""
@@ -117,25 +117,25 @@ class Planner:
 
     def _balance_leaders(self) -> None:
         """Even out the preferred leaders by reordering replica lists, which copies no data."""
-        leads = Counter(replicas[0] for replicas in self.replicas.values())
-        writable = {broker for broker in self._available if self._room.get(broker, 0) >= 0}
+        leader_counts = Counter(replicas[0] for replicas in self.replicas.values())
+        writable = {broker for broker in self._available if self._free_bytes.get(broker, 0) >= 0}
         moved = True
         while moved:
             moved = False
             for replicas in self.replicas.values():
                 old = replicas[0]
-                new = min((b for b in replicas if b in writable), key=leads.__getitem__, default=old)
-                if leads[old] - leads[new] > 1:
+                new = min((b for b in replicas if b in writable), key=leader_counts.__getitem__, default=old)
+                if leader_counts[old] - leader_counts[new] > 1:
                     replicas.remove(new)
                     replicas.insert(0, new)
-                    leads.update({old: -1, new: 1})
+                    leader_counts.update({old: -1, new: 1})
                     moved = True
 
-    def _best_addition(self, tp: TopicPartition, staying: Sequence[int], factor: int) -> int:
-        candidates = [broker for broker in self._available if broker not in staying]
+    def _best_addition(self, tp: TopicPartition, kept_replicas: Sequence[int], factor: int) -> int:
+        candidates = [broker for broker in self._available if broker not in kept_replicas]
         if not candidates:
             raise InvalidReplicationFactor(
-                f"{tp} needs {factor} replicas, but only {len(staying)} brokers can hold one; "
+                f"{tp} needs {factor} replicas, but only {len(kept_replicas)} brokers can hold one; "
                 "add or start a broker, or use a lower replication factor"
             )
         fitting = [broker for broker in candidates if self._fits(tp, broker)]
@@ -144,24 +144,28 @@ class Planner:
                 f"{tp} ({format_size(self._sizes.get(tp, 0))}) does not fit on the disk of broker "
                 f"{' or '.join(map(str, candidates))}, counting the other moves; free disk space or add a broker"
             )
-        racks = Counter(map(self._rack, staying))
+        racks = Counter(map(self._rack, kept_replicas))
         return min(fitting, key=lambda b: (racks[self._rack(b)], self._load[b], self._topic_load[tp.topic, b]))
 
     def _fits(self, tp: TopicPartition, broker: int) -> bool:
-        return broker in self._initial[tp] or broker not in self._room or self._sizes.get(tp, 0) <= self._room[broker]
+        return (
+            broker in self._initial[tp]
+            or broker not in self._free_bytes
+            or self._sizes.get(tp, 0) <= self._free_bytes[broker]
+        )
 
     def _replace(self, tp: TopicPartition, old: int, new: int) -> None:
         replicas = self.replicas[tp]
         replicas[replicas.index(old)] = new
-        self._count(tp, old, -1)
-        self._count(tp, new, 1)
+        self._adjust_load(tp, old, -1)
+        self._adjust_load(tp, new, 1)
 
-    def _count(self, tp: TopicPartition, broker: int, change: int) -> None:
+    def _adjust_load(self, tp: TopicPartition, broker: int, change: int) -> None:
         self._load[broker] += change
         self._topic_load[tp.topic, broker] += change
         # An existing replica frees its space only after the copying has ended.
-        if broker in self._room and broker not in self._initial[tp]:
-            self._room[broker] -= change * self._sizes.get(tp, 0)
+        if broker in self._free_bytes and broker not in self._initial[tp]:
+            self._free_bytes[broker] -= change * self._sizes.get(tp, 0)
 
     def _topic_gap(self, topic: str, old: int, new: int) -> int:
         return self._topic_load[topic, old] - self._topic_load[topic, new]

@@ -36,12 +36,12 @@ from flyq.protocol import apis
 
 T = TypeVar("T")
 
-_PER_REQUEST = 500
+_ITEMS_PER_REQUEST = 500
 """A number of partitions or topic names that always fits in one request."""
 _POLL_SECONDS = 0.2
 _HEADROOM_SHARE, _MAX_HEADROOM = 0.05, 1 << 30
 """A move must leave this much of a disk free, for metadata and for records that arrive meanwhile."""
-_UPGRADE = "a broker is too old to reassign partitions; upgrade all brokers first"
+_UPGRADE_MESSAGE = "a broker is too old to reassign partitions; upgrade all brokers first"
 
 
 class Reassignment(msgspec.Struct, frozen=True):
@@ -78,7 +78,7 @@ class Reassignment(msgspec.Struct, frozen=True):
 Targets = Mapping[TopicPartition, Sequence[int]] | Iterable[Reassignment]
 
 
-class _Observed(NamedTuple):
+class _PartitionStatus(NamedTuple):
     """A partition with its state and its leader's log, if these are known."""
 
     assignment: r.Assignment
@@ -89,14 +89,14 @@ class _Observed(NamedTuple):
     def topic_partition(self) -> TopicPartition:
         return TopicPartition(self.assignment.topic, self.assignment.partition)
 
-    def incoming(self) -> dict[int, int]:
+    def incoming_bytes(self) -> dict[int, int]:
         """Estimate the bytes that each new replica has yet to receive."""
-        one, state, log = self
+        assignment, state, log = self
         if state is None or log is None:
             return {}
         records = max(1, log.log_end_offset - log.log_start_offset)
         lags = {f.broker_id: min(f.lag_records, records) for f in state.followers if f.lag_records >= 0}
-        copying = set(one.target) - set(one.original) - set(state.isr)
+        copying = set(assignment.target) - set(assignment.original) - set(state.isr)
         return {broker: log.size * lags.get(broker, records) // records for broker in copying}
 
 
@@ -109,26 +109,31 @@ class ReassignmentAdmin:
         self, topics: Iterable[str] | None = None, *, all_partitions: bool = False
     ) -> dict[TopicPartition, r.Assignment]:
         names = None if topics is None else sorted(set(topics))
-        found = {}
-        for some in [None] if names is None else _chunks(names):
-            request = r.ListReassignmentsRequest(some, all_partitions=all_partitions)
+        assignments = {}
+        for chunk in [None] if names is None else _chunks(names):
+            request = r.ListReassignmentsRequest(chunk, all_partitions=all_partitions)
             while True:
                 try:
                     page = await self._executor.read(apis.LIST_REASSIGNMENTS, request)
                 except UnknownApi:
-                    raise UnknownApi(_UPGRADE) from None
-                found.update({TopicPartition(one.topic, one.partition): one for one in page.partitions})
+                    raise UnknownApi(_UPGRADE_MESSAGE) from None
+                assignments.update(
+                    {
+                        TopicPartition(assignment.topic, assignment.partition): assignment
+                        for assignment in page.partitions
+                    }
+                )
                 if page.next_page is None:
                     break
                 request.after = page.next_page
-        return found
+        return assignments
 
-    async def _named(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, r.Assignment]:
-        found = await self._assignments({topic for topic, _ in partitions}, all_partitions=True)
+    async def _assignments_of(self, partitions: Collection[TopicPartition]) -> dict[TopicPartition, r.Assignment]:
+        assignments = await self._assignments({topic for topic, _ in partitions}, all_partitions=True)
         for tp in map(TopicPartition._make, partitions):
-            if tp not in found:
+            if tp not in assignments:
                 raise UnknownPartition(f"topic {tp.topic} has no partition {tp.partition}")
-        return {tp: found[tp] for tp in map(TopicPartition._make, partitions)}
+        return {tp: assignments[tp] for tp in map(TopicPartition._make, partitions)}
 
     async def plan(
         self, topics: Iterable[str] | None, factor: int | None, drain: Collection[int]
@@ -145,20 +150,22 @@ class ReassignmentAdmin:
             raise UnknownBroker(f"unknown broker {unknown[0]}; known brokers: {', '.join(map(str, sorted(racks)))}")
         available = {b.broker_id for b in brokers if not b.fenced and not b.draining} - set(drain)
         rebalance = factor is None and not drain
-        counted = selected if rebalance or topics is None else await self._assignments(all_partitions=True) | selected
+        all_assignments = (
+            selected if rebalance or topics is None else await self._assignments(all_partitions=True) | selected
+        )
         if drain and factor is None:
-            selected = {tp: one for tp, one in selected.items() if {*one.original, *one.target}.intersection(drain)}
-        observed = await self._observe(list(selected.values()))
-        sizes = {one.topic_partition: one.log.size for one in observed if one.log is not None}
-        room = await self._room(available)
-        planner = Planner(racks, available, {tp: one.target for tp, one in counted.items()}, sizes, room)
+            selected = {tp: a for tp, a in selected.items() if {*a.original, *a.target}.intersection(drain)}
+        statuses = await self._fetch_statuses(list(selected.values()))
+        sizes = {status.topic_partition: status.log.size for status in statuses if status.log is not None}
+        free_bytes = await self._free_bytes(available)
+        planner = Planner(racks, available, {tp: a.target for tp, a in all_assignments.items()}, sizes, free_bytes)
 
         def compute() -> None:
             if rebalance:
                 planner.rebalance()
             if factor is not None:
-                for tp, one in selected.items():
-                    planner.resize(tp, factor, one.isr)
+                for tp, assignment in selected.items():
+                    planner.resize(tp, factor, assignment.isr)
             planner.drain(selected, drain)
 
         await asyncio.to_thread(compute)  # takes seconds for the largest clusters
@@ -171,82 +178,86 @@ class ReassignmentAdmin:
             raise InvalidRequest(f"the throttle must be 0 (unlimited) or a positive number of bytes, not {throttle}")
         expected = {}
         if isinstance(targets, Mapping):
-            wanted = {TopicPartition(*tp): list(replicas) for tp, replicas in targets.items()}
+            target_replicas = {TopicPartition(*tp): list(replicas) for tp, replicas in targets.items()}
         else:
             plan = list(targets)
-            wanted = {one.topic_partition: one.target for one in plan}
-            expected = {one.topic_partition: one.original for one in plan}
-        current = await self._named(wanted)
-        observed = await self._observe(_retargeted(current, wanted))
-        await self._check_room(current, observed)
-        changes = [_progress(one) for one in observed]
-        entries = [r.ReplicaTarget(a.topic_id, a.partition, wanted[tp], expected.get(tp)) for tp, a in current.items()]
+            target_replicas = {move.topic_partition: move.target for move in plan}
+            expected = {move.topic_partition: move.original for move in plan}
+        current = await self._assignments_of(target_replicas)
+        statuses = await self._fetch_statuses(_retargeted(current, target_replicas))
+        await self._check_disk_space(current, statuses)
+        changes = [_progress(status) for status in statuses]
+        entries = [
+            r.ReplicaTarget(a.topic_id, a.partition, target_replicas[tp], expected.get(tp)) for tp, a in current.items()
+        ]
         await self._alter(entries, throttle, timeout_ms, validate_only)
-        return changes if throttle is None else [msgspec.structs.replace(one, throttle=throttle) for one in changes]
+        return changes if throttle is None else [msgspec.structs.replace(move, throttle=throttle) for move in changes]
 
-    async def _check_room(self, current: Mapping[TopicPartition, r.Assignment], changes: list[_Observed]) -> None:
+    async def _check_disk_space(
+        self, current: Mapping[TopicPartition, r.Assignment], changes: list[_PartitionStatus]
+    ) -> None:
         """Raise `InvalidRequest` if the new replicas do not fit on a broker's disk.
 
         Only brokers that gain a replica are checked, so that a running move can always be throttled or undone.
         """
-        gaining: set[int] = set()
+        receiving_brokers: set[int] = set()
         needed: Counter[int] = Counter()
-        for one in changes:
-            before = current[one.topic_partition]
-            gaining |= set(one.assignment.target) - {*before.original, *before.target}
-            needed.update(one.incoming())
-        if not gaining:
+        for status in changes:
+            before = current[status.topic_partition]
+            receiving_brokers |= set(status.assignment.target) - {*before.original, *before.target}
+            needed.update(status.incoming_bytes())
+        if not receiving_brokers:
             return
-        room = await self._room(gaining, excluded=current)
-        for broker in sorted(room):
-            if needed[broker] > room[broker]:
+        free_bytes = await self._free_bytes(receiving_brokers, excluded=current)
+        for broker in sorted(free_bytes):
+            if needed[broker] > free_bytes[broker]:
                 raise InvalidRequest(
                     f"the plan does not fit on broker {broker}: it would copy {format_size(needed[broker])} there, but "
-                    f"the disk has room for {format_size(max(0, room[broker]))}, counting the moves in progress and "
-                    "a reserve; free disk space, move fewer partitions or choose another broker"
+                    f"the disk has room for {format_size(max(0, free_bytes[broker]))}, counting the moves in "
+                    "progress and a reserve; free disk space, move fewer partitions or choose another broker"
                 )
 
-    async def _room(self, brokers: Collection[int], excluded: Collection[TopicPartition] = ()) -> dict[int, int]:
+    async def _free_bytes(self, brokers: Collection[int], excluded: Collection[TopicPartition] = ()) -> dict[int, int]:
         """Return the usable disk space of each responding broker, in bytes.
 
         Space that running reassignments still need is subtracted, except for the partitions in `excluded`.
         """
 
-        async def ask(connection: Connection) -> DescribeBrokerResponse:
+        async def query(connection: Connection) -> DescribeBrokerResponse:
             request = DescribeBrokerRequest()
             return await self._executor.send(connection, apis.DESCRIBE_BROKER, request)
 
-        incoming: Counter[int] = Counter()
-        running = [one for tp, one in (await self._assignments()).items() if tp not in excluded]
-        for one in await self._observe(running):
-            incoming.update(one.incoming())
-        room = {}
-        for broker, about in (await self._executor.ask_brokers(ask, sorted(brokers))).items():
-            if not isinstance(about, FlyqError) and about.disk_total > 0:
-                headroom = min(int(about.disk_total * _HEADROOM_SHARE), _MAX_HEADROOM)
-                room[broker] = about.disk_free - headroom - incoming[broker]
-        return room
+        incoming_bytes: Counter[int] = Counter()
+        running = [assignment for tp, assignment in (await self._assignments()).items() if tp not in excluded]
+        for status in await self._fetch_statuses(running):
+            incoming_bytes.update(status.incoming_bytes())
+        free_bytes = {}
+        for broker, description in (await self._executor.ask_brokers(query, sorted(brokers))).items():
+            if not isinstance(description, FlyqError) and description.disk_total > 0:
+                headroom = min(int(description.disk_total * _HEADROOM_SHARE), _MAX_HEADROOM)
+                free_bytes[broker] = description.disk_free - headroom - incoming_bytes[broker]
+        return free_bytes
 
     async def cancel(
         self, partitions: Iterable[TopicPartition] | None, timeout_ms: int, validate_only: bool
     ) -> list[TopicPartition]:
-        current = await self._assignments() if partitions is None else await self._named(list(partitions))
-        entries = [r.ReplicaTarget(one.topic_id, one.partition) for one in current.values()]
+        current = await self._assignments() if partitions is None else await self._assignments_of(list(partitions))
+        entries = [r.ReplicaTarget(assignment.topic_id, assignment.partition) for assignment in current.values()]
         changed = await self._alter(entries, None, timeout_ms, validate_only)
         return [tp for tp, cancelled in zip(current, changed, strict=True) if cancelled]
 
     async def _alter(
         self, entries: list[r.ReplicaTarget], throttle: int | None, timeout_ms: int, validate_only: bool
     ) -> list[bool]:
-        if len(entries) > _PER_REQUEST and not validate_only:
+        if len(entries) > _ITEMS_PER_REQUEST and not validate_only:
             await self._alter(entries, throttle, timeout_ms, True)
         changed = []
-        for some in _chunks(entries):
-            request = r.AlterReassignmentsRequest(some, throttle, timeout_ms, validate_only)
+        for chunk in _chunks(entries):
+            request = r.AlterReassignmentsRequest(chunk, throttle, timeout_ms, validate_only)
             try:
                 response = await self._executor.write(apis.ALTER_REASSIGNMENTS, request, timeout_ms)
             except UnknownApi:
-                raise UnknownApi(_UPGRADE) from None
+                raise UnknownApi(_UPGRADE_MESSAGE) from None
             changed += response.changed
         return changed
 
@@ -254,12 +265,12 @@ class ReassignmentAdmin:
         return await self._with_progress(list((await self._assignments(topics)).values()))
 
     async def wait(self, partitions: Iterable[TopicPartition] | None, timeout: float | None) -> None:
-        wanted = None if partitions is None else set(partitions)
+        selected = None if partitions is None else set(partitions)
         try:
             async with asyncio.timeout(timeout):
                 while True:
                     try:
-                        if not any(wanted is None or tp in wanted for tp in await self._assignments()):
+                        if not any(selected is None or tp in selected for tp in await self._assignments()):
                             return
                     except FlyqError as error:
                         if not error.retriable:
@@ -269,21 +280,21 @@ class ReassignmentAdmin:
             raise RequestTimedOut(f"the reassignments did not end within {timeout} s; they continue") from None
 
     async def _with_progress(self, assignments: list[r.Assignment]) -> list[Reassignment]:
-        return [_progress(one) for one in await self._observe(assignments)]
+        return [_progress(status) for status in await self._fetch_statuses(assignments)]
 
-    async def _observe(self, assignments: list[r.Assignment]) -> list[_Observed]:
-        wanted = {(one.topic_id, one.partition) for one in assignments}
+    async def _fetch_statuses(self, assignments: list[r.Assignment]) -> list[_PartitionStatus]:
+        selected = {(assignment.topic_id, assignment.partition) for assignment in assignments}
         states = {}
-        for topics in _chunks(sorted({one.topic for one in assignments})):
+        for topics in _chunks(sorted({assignment.topic for assignment in assignments})):
             with suppress(UnknownTopic):  # deleted meanwhile
                 described = await self._cluster.describe_partitions(topics, unhealthy_only=False)
-                states.update({key: s for s in described if (key := (s.topic_id, s.partition)) in wanted})
+                states.update({key: s for s in described if (key := (s.topic_id, s.partition)) in selected})
         logs = await self._cluster.leader_logs(states.values())
-        return [_Observed(a, states.get(key := (a.topic_id, a.partition)), logs.get(key)) for a in assignments]
+        return [_PartitionStatus(a, states.get(key := (a.topic_id, a.partition)), logs.get(key)) for a in assignments]
 
 
 def _chunks(items: list[T]) -> list[list[T]]:
-    return [items[at : at + _PER_REQUEST] for at in range(0, len(items), _PER_REQUEST)]
+    return [items[start : start + _ITEMS_PER_REQUEST] for start in range(0, len(items), _ITEMS_PER_REQUEST)]
 
 
 def _retargeted(
@@ -291,20 +302,28 @@ def _retargeted(
 ) -> list[r.Assignment]:
     """Return the partitions that change or are already being reassigned, with their new targets."""
     return [
-        msgspec.structs.replace(one, target=targets[tp])
-        for tp, one in current.items()
-        if not one.original == one.target == targets[tp]
+        msgspec.structs.replace(assignment, target=targets[tp])
+        for tp, assignment in current.items()
+        if not assignment.original == assignment.target == targets[tp]
     ]
 
 
-def _progress(observed: _Observed) -> Reassignment:
-    one, state, log = observed
+def _progress(status: _PartitionStatus) -> Reassignment:
+    assignment, state, log = status
     size = remaining = None
     if state is not None and log is not None:
-        size = log.size * len(set(one.target) - set(one.original))
-        remaining = sum(observed.incoming().values())
+        size = log.size * len(set(assignment.target) - set(assignment.original))
+        remaining = sum(status.incoming_bytes().values())
     problems = state.problems if state is not None else []
     problem = "; ".join(p.reason for p in problems if p.kind in (REASSIGNMENT_STUCK, LEADERLESS, OFFLINE))
     return Reassignment(
-        one.topic, one.partition, one.original, one.target, one.throttle, one.started_ms, size, remaining, problem
+        assignment.topic,
+        assignment.partition,
+        assignment.original,
+        assignment.target,
+        assignment.throttle,
+        assignment.started_ms,
+        size,
+        remaining,
+        problem,
     )

@@ -30,20 +30,20 @@ class SecurityAdmin:
         self._executor = executor
 
     async def describe_users(self) -> dict[str, s.UserInfo]:
-        found: dict[str, s.UserInfo] = {}
+        users: dict[str, s.UserInfo] = {}
         after = ""
         while True:
             page = await self._executor.read(apis.DESCRIBE_USERS, s.DescribeUsersRequest(after))
-            found.update((user.name, user) for user in page.users)
+            users.update((user.name, user) for user in page.users)
             after = page.next_page
             if not after:
-                return found
+                return users
 
     async def create_user(self, name: str, password: str | None, *, validate_only: bool) -> None:
-        await self._change_user(s.UserChange(s.Change.CREATE, name, *await _scram(password)), validate_only)
+        await self._change_user(s.UserChange(s.Change.CREATE, name, *await _scram_verifiers(password)), validate_only)
 
     async def alter_user(self, name: str, password: str | None, *, validate_only: bool) -> None:
-        await self._change_user(s.UserChange(s.Change.ALTER, name, *await _scram(password)), validate_only)
+        await self._change_user(s.UserChange(s.Change.ALTER, name, *await _scram_verifiers(password)), validate_only)
 
     async def delete_user(self, name: str, *, validate_only: bool) -> None:
         await self._change_user(s.UserChange(s.Change.DELETE, name), validate_only)
@@ -51,17 +51,17 @@ class SecurityAdmin:
     async def _change_user(self, change: s.UserChange, validate_only: bool) -> None:
         request = s.AlterUsersRequest([change], TIMEOUT_MS, validate_only)
         response = await self._executor.write(apis.ALTER_USERS, request, TIMEOUT_MS)
-        _raise(response.users)
+        _raise_first_error(response.users)
 
     async def describe_tokens(self) -> dict[str, s.TokenInfo]:
-        found: dict[str, s.TokenInfo] = {}
+        tokens: dict[str, s.TokenInfo] = {}
         after = ""
         while True:
             page = await self._executor.read(apis.DESCRIBE_TOKENS, s.DescribeTokensRequest(after))
-            found.update((token.token_id, token) for token in page.tokens)
+            tokens.update((token.token_id, token) for token in page.tokens)
             after = page.next_page
             if not after:
-                return found
+                return tokens
 
     async def create_token(
         self, user: str, *, expires_ms: int, scopes: Sequence[Operation], note: str, validate_only: bool
@@ -81,8 +81,8 @@ class SecurityAdmin:
         validate_only: bool,
     ) -> None:
         user = await self._owner(token_id)
-        wanted = None if scopes is None else list(scopes)
-        change = s.TokenChange(s.Change.ALTER, user, token_id, None, wanted, expires_ms, note)
+        scope_list = None if scopes is None else list(scopes)
+        change = s.TokenChange(s.Change.ALTER, user, token_id, None, scope_list, expires_ms, note)
         await self._change_token(change, validate_only)
 
     async def delete_token(self, token_id: str, *, validate_only: bool) -> None:
@@ -97,35 +97,37 @@ class SecurityAdmin:
     async def _change_token(self, change: s.TokenChange, validate_only: bool) -> None:
         request = s.AlterTokensRequest([change], TIMEOUT_MS, validate_only)
         response = await self._executor.write(apis.ALTER_TOKENS, request, TIMEOUT_MS)
-        _raise(response.tokens)
+        _raise_first_error(response.tokens)
 
     async def describe_acls(self) -> list[Acl]:
-        found: list[Acl] = []
+        acls: list[Acl] = []
         after: s.AclInfo | None = None
         while True:
             page = await self._executor.read(apis.DESCRIBE_ACLS, s.DescribeAclsRequest(after, True))
-            found += map(_acl, page.acls)
+            acls += map(_acl, page.acls)
             if not page.more:
-                return found
+                return acls
             after = page.acls[-1]
 
     async def alter_acls(self, add: Iterable[Acl], remove: Iterable[Acl], *, validate_only: bool) -> tuple[int, int]:
-        request = s.AlterAclsRequest(list(map(_info, add)), list(map(_info, remove)), None, TIMEOUT_MS, validate_only)
-        found = await self._executor.write(apis.ALTER_ACLS, request, TIMEOUT_MS)
-        return found.added, found.removed
+        request = s.AlterAclsRequest(
+            list(map(_acl_info, add)), list(map(_acl_info, remove)), None, TIMEOUT_MS, validate_only
+        )
+        response = await self._executor.write(apis.ALTER_ACLS, request, TIMEOUT_MS)
+        return response.added, response.removed
 
     async def describe_quotas(self) -> dict[str, dict[str, int]]:
-        found: dict[str, dict[str, int]] = {}
+        quotas: dict[str, dict[str, int]] = {}
         after = ""
         while True:
             page = await self._executor.read(apis.DESCRIBE_QUOTAS, s.DescribeQuotasRequest(after))
-            found.update((quota.subject, quota.limits) for quota in page.quotas)
+            quotas.update((quota.subject, quota.limits) for quota in page.quotas)
             after = page.next_page
             if not after:
-                return found
+                return quotas
 
 
-async def _scram(password: str | None) -> tuple[s.Scram | None, s.ScramSha512 | None]:
+async def _scram_verifiers(password: str | None) -> tuple[s.Scram | None, s.ScramSha512 | None]:
     if password is None:
         return None, None
     sha256, sha512 = await asyncio.to_thread(new_credentials, password)
@@ -134,7 +136,7 @@ async def _scram(password: str | None) -> tuple[s.Scram | None, s.ScramSha512 | 
     return s.Scram(*astuple(sha256)), s.ScramSha512(*astuple(sha512))
 
 
-def _raise(results: Sequence[Any]) -> None:
+def _raise_first_error(results: Sequence[Any]) -> None:
     for result in results:
         if result.error:
             error: FlyqError = error_from_code(result.error, result.message, result.details)
@@ -145,5 +147,5 @@ def _acl(info: s.AclInfo) -> Acl:
     return Acl(info.principal, info.operation, info.resource_kind, info.pattern, info.prefix, info.allow)
 
 
-def _info(acl: Acl) -> s.AclInfo:
+def _acl_info(acl: Acl) -> s.AclInfo:
     return s.AclInfo(acl.principal, acl.operation, acl.resource_kind, acl.pattern, acl.prefix, acl.allow)

@@ -76,38 +76,40 @@ class TopicAdmin:
     async def describe_topics(
         self, topics: Iterable[str] | None, *, raise_errors: bool
     ) -> dict[str, m.TopicDescription]:
-        found: dict[str, m.TopicDescription] = {}
+        descriptions: dict[str, m.TopicDescription] = {}
         names = None if topics is None else _names(topics)
         page = ""
         while True:
             request = m.DescribeTopicsRequest(names, page)
             response = await self._executor.read(apis.DESCRIBE_TOPICS, request)
-            found.update((topic.name, topic) for topic in response.topics)
+            descriptions.update((topic.name, topic) for topic in response.topics)
             page = response.next_page
             if not page:
                 break
-        for topic in found.values():
+        for topic in descriptions.values():
             if topic.error and raise_errors:
                 raise error_from_code(topic.error, topic.message, topic.details)
-        return found
+        return descriptions
 
     async def list_offsets(self, at: Mapping[TopicPartition, int | str]) -> dict[TopicPartition, m.OffsetResult]:
-        wanted = {}
-        for tp, where in at.items():
-            number = OFFSETS.get(where) if isinstance(where, str) else where
+        positions = {}
+        for tp, position in at.items():
+            number = OFFSETS.get(position) if isinstance(position, str) else position
             if number is None:
-                raise UsageError(f"unknown offset position {where!r}{did_you_mean(str(where), OFFSETS)}")
-            wanted[tp] = number
-        found = await list_offsets(self._cluster, wanted)
-        first_error(found)
-        return {tp: result for tp, result in found.items() if not isinstance(result, FlyqError)}
+                raise UsageError(f"unknown offset position {position!r}{did_you_mean(str(position), OFFSETS)}")
+            positions[tp] = number
+        results = await list_offsets(self._cluster, positions)
+        first_error(results)
+        return {tp: result for tp, result in results.items() if not isinstance(result, FlyqError)}
 
     async def delete_records(
         self, before: Mapping[TopicPartition, int], *, timeout_ms: int
     ) -> dict[TopicPartition, int]:
-        async def ask(connection: Connection, partitions: list[LeaderRef]) -> list[lm.DeleteRecordsResult]:
-            wanted = [lm.DeleteRecordsPartition(led.topic_id, led.tp.partition, before[led.tp]) for led in partitions]
-            request = lm.DeleteRecordsRequest(wanted, timeout_ms)
+        async def query(connection: Connection, partitions: list[LeaderRef]) -> list[lm.DeleteRecordsResult]:
+            deletions = [
+                lm.DeleteRecordsPartition(ref.topic_id, ref.tp.partition, before[ref.tp]) for ref in partitions
+            ]
+            request = lm.DeleteRecordsRequest(deletions, timeout_ms)
             response, _ = await self._cluster.request(
                 connection,
                 apis.DELETE_RECORDS,
@@ -117,17 +119,17 @@ class TopicAdmin:
             )
             return response.partitions
 
-        found = await ask_leaders(self._cluster, before, ask, timeout=timeout_ms / 1000 + GRACE_SECONDS)
-        first_error(found)
-        return {tp: result.log_start_offset for tp, result in found.items() if not isinstance(result, FlyqError)}
+        results = await ask_leaders(self._cluster, before, query, timeout=timeout_ms / 1000 + GRACE_SECONDS)
+        first_error(results)
+        return {tp: result.log_start_offset for tp, result in results.items() if not isinstance(result, FlyqError)}
 
     async def describe_logs(
         self, topics: Iterable[str] | None, *, segments: bool, details: bool, raise_errors: bool
     ) -> list[BrokerLog]:
         names = None if topics is None else _names(topics)
 
-        async def ask(connection: Connection) -> list[m.LogInfo]:
-            found: list[m.LogInfo] = []
+        async def query(connection: Connection) -> list[m.LogInfo]:
+            infos: list[m.LogInfo] = []
             page: list[Any] | None = None
             while True:
                 request = m.DescribeLogsRequest(names, page, segments or details, details=details)
@@ -138,25 +140,25 @@ class TopicAdmin:
                     m.DescribeLogsResponse,
                     timeout=None if details else self._executor.broker_timeout,  # details are read from disk
                 )
-                found += response.partitions
+                infos += response.partitions
                 page = response.next_page
                 if page is None:
-                    return found
+                    return infos
 
         logs: list[BrokerLog] = []
-        for broker_id, found in (await self._executor.ask_brokers(ask)).items():
-            if not isinstance(found, FlyqError):
-                logs += [BrokerLog(broker_id, log) for log in found]
+        for broker_id, infos in (await self._executor.ask_brokers(query)).items():
+            if not isinstance(infos, FlyqError):
+                logs += [BrokerLog(broker_id, log) for log in infos]
             elif raise_errors:
-                raise found
+                raise infos
         return logs
 
     async def _refresh_metadata(self, names: list[str]) -> None:
         """Refresh cached metadata of changed topics, without invalidating it for producers and consumers."""
-        used = [name for name in names if name in self._cluster.cache.topics or name in self._cluster.cache.errors]
-        if used:
+        cached = [name for name in names if name in self._cluster.cache.topics or name in self._cluster.cache.errors]
+        if cached:
             try:
-                await self._cluster.refresh(used)
+                await self._cluster.refresh(cached)
             except FlyqError:
                 return  # the change succeeded; stale metadata is refreshed on use
 
@@ -176,14 +178,14 @@ class TopicAdmin:
         return outcomes
 
     async def list_topics(self) -> list[m.TopicInfo]:
-        found: list[m.TopicInfo] = []
+        topics: list[m.TopicInfo] = []
         page = ""
         while True:
             response = await self._executor.read(apis.METADATA, m.MetadataRequest(after=page))
-            found += response.topics
+            topics += response.topics
             page = response.next_page
             if not page:
-                return found
+                return topics
 
 
 def _names(topics: Iterable[str]) -> list[str]:
@@ -192,7 +194,7 @@ def _names(topics: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(topics))
 
 
-def _known_keys(name: str, spec: Mapping[str, Any], known: tuple[str, ...]) -> None:
+def _check_keys(name: str, spec: Mapping[str, Any], known: tuple[str, ...]) -> None:
     if not hasattr(spec, "items"):
         raise wrong_type(f"topics[{name!r}]", 'a dict such as {"num_partitions": 3}', spec)
     for key in spec:
@@ -200,7 +202,7 @@ def _known_keys(name: str, spec: Mapping[str, Any], known: tuple[str, ...]) -> N
             raise UsageError(f"topic {name!r}: unknown option {key!r}{did_you_mean(str(key), known)}")
 
 
-def _number(name: str, spec: Mapping[str, Any], key: str, default: int) -> int:
+def _int_option(name: str, spec: Mapping[str, Any], key: str, default: int) -> int:
     value = spec.get(key, default)
     if type(value) is not int:
         raise UsageError(f"topic {name!r}: {key} must be an integer, not {value!r}")
@@ -208,22 +210,22 @@ def _number(name: str, spec: Mapping[str, Any], key: str, default: int) -> int:
 
 
 def _new_topic(name: str, spec: Mapping[str, Any]) -> m.NewTopic:
-    _known_keys(name, spec, NEW_TOPIC_KEYS)
+    _check_keys(name, spec, NEW_TOPIC_KEYS)
     return m.NewTopic(
         name,
-        _number(name, spec, "num_partitions", 1),
-        _number(name, spec, "replication_factor", 0),
+        _int_option(name, spec, "num_partitions", 1),
+        _int_option(name, spec, "replication_factor", 0),
         config_strings(spec.get("configs") or {}),
     )
 
 
 def _alteration(name: str, spec: Mapping[str, Any]) -> m.TopicAlteration:
-    _known_keys(name, spec, CHANGE_KEYS)
+    _check_keys(name, spec, CHANGE_KEYS)
     return m.TopicAlteration(
         name,
         config_strings(spec.get("set") or {}),
         list(spec.get("remove") or ()),
-        _number(name, spec, "num_partitions", 0),
+        _int_option(name, spec, "num_partitions", 0),
     )
 
 

@@ -15,17 +15,19 @@ from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 
 
 class BackupRun:
-    """Writes one backup to a directory that is open for writing. `advance` receives the size of each copied chunk."""
+    """Writes one backup to a directory that is open for writing. `on_progress` receives each copied chunk's size."""
 
     def __init__(
-        self, remote: Remote, directory: BackupDirectory, advance: Callable[[int], None], *, full: bool = False
+        self, remote: Remote, directory: BackupDirectory, on_progress: Callable[[int], None], *, full: bool = False
     ) -> None:
         self._remote = remote
         self._directory = directory
-        self._advance = advance
+        self._on_progress = on_progress
         self._full = full
         self.previous = directory.read_manifest() if MANIFEST in directory.names() else None
-        self._known = {_identity(topic) for topic in self.previous.metadata.topics} if self.previous else set()
+        self._previous_topics = (
+            {_identity(topic) for topic in self.previous.metadata.topics} if self.previous else set()
+        )
         self._copied: dict[tuple[str, int], PartitionBackup] = {}
         self._skipped: dict[str, str] = {}
         self._losses: list[str] = []
@@ -62,14 +64,16 @@ class BackupRun:
     async def _copy(self, topic: ExportedTopic, number: int, workers: Executor) -> None:
         if topic.name in self._skipped:
             return
-        earlier = self.previous.partitions[topic.name] if self.previous and _identity(topic) in self._known else []
-        previous = earlier[number] if number < len(earlier) else None
+        previous_partitions = (
+            self.previous.partitions[topic.name] if self.previous and _identity(topic) in self._previous_topics else []
+        )
+        previous = previous_partitions[number] if number < len(previous_partitions) else None
         copy = PartitionCopy(self._remote, self._directory, workers, topic, number)
         try:
             reuse = previous is not None and not self._full and self._has_files(previous)
             if previous is not None and not reuse:
                 await copy.check_truncation(previous)
-            self._copied[topic.name, number] = await copy.run(previous if reuse else None, self._advance)
+            self._copied[topic.name, number] = await copy.run(previous if reuse else None, self._on_progress)
         except (UnknownTopic, UnknownPartition):
             self._skipped[topic.name] = "it was deleted during the backup"
         if copy.truncated:
@@ -83,7 +87,7 @@ class BackupRun:
 
     def _commit(self, manifest: Manifest) -> None:
         self.warnings += [f"topic {name} is not included: {reason}" for name, reason in self._skipped.items()]
-        deleted = self._known - set(map(_identity, manifest.metadata.topics))
+        deleted = self._previous_topics - set(map(_identity, manifest.metadata.topics))
         losses = self._losses + [f"topic {name} was deleted" for name, _, _ in sorted(deleted)]
         if losses and self.previous is not None:  # the previous backup may hold the only copy of the lost records
             name = self._directory.keep(self.previous)

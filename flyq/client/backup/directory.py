@@ -20,7 +20,7 @@ from flyq.records.header import HEADER_SIZE, claimed_size, parse_header
 MANIFEST = "manifest"
 CHUNK_BYTES = 4 * MIB
 _LOCK = "backup.lock"
-_KEPT_MANIFEST = re.compile(r"manifest-[0-9a-f]{16}")
+_KEPT_MANIFEST_NAME = re.compile(r"manifest-[0-9a-f]{16}")
 _MAX_MANIFEST_BYTES = GIB
 
 
@@ -34,14 +34,14 @@ class Chunk(NamedTuple):
 
 def leading_batches(data: memoryview, offset: int, *, below: int = MAX_OFFSET, check_crc: bool = False) -> Chunk:
     """Return the valid, consecutive batches at the start of `data`, from `offset` up to `below` (exclusive)."""
-    at, last_epoch = 0, -1
-    while len(data) - at >= HEADER_SIZE:
-        epoch = parse_header(data, at).leader_epoch
-        size, offset = scan_run(data[at:], offset, below, epoch, check_crc)
+    position, last_epoch = 0, -1
+    while len(data) - position >= HEADER_SIZE:
+        epoch = parse_header(data, position).leader_epoch
+        size, offset = scan_run(data[position:], offset, below, epoch, check_crc)
         if not size:
             break
-        at, last_epoch = at + size, epoch
-    return Chunk(data[:at], offset, last_epoch)
+        position, last_epoch = position + size, epoch
+    return Chunk(data[:position], offset, last_epoch)
 
 
 class BackupDirectory(PrivateDirectory):
@@ -61,8 +61,8 @@ class BackupDirectory(PrivateDirectory):
         except BrokenPipeError:
             raise
         except OSError as error:
-            kind = StorageFull if error.errno in NO_ROOM else StorageFailed
-            raise kind(f"{error.filename or self.path}: {error.strerror}") from None
+            error_type = StorageFull if error.errno in NO_ROOM else StorageFailed
+            raise error_type(f"{error.filename or self.path}: {error.strerror}") from None
 
     def check_destination(self) -> None:
         """Raise `ForeignFolder` if the directory holds something other than a backup."""
@@ -72,7 +72,7 @@ class BackupDirectory(PrivateDirectory):
 
     def read_manifest(self, name: str = MANIFEST) -> Manifest:
         """Read and validate a manifest. Raises `CorruptState`, `UnsupportedVersion` or `UsageError`."""
-        if name != MANIFEST and not _KEPT_MANIFEST.fullmatch(name):
+        if name != MANIFEST and not _KEPT_MANIFEST_NAME.fullmatch(name):
             raise UsageError(f"{name!r} is not a manifest name; use one of: {', '.join([MANIFEST, *self.kept()])}")
         path = self.path_of(name)
         try:
@@ -90,7 +90,7 @@ class BackupDirectory(PrivateDirectory):
         return name
 
     def kept(self) -> list[str]:
-        return list(filter(_KEPT_MANIFEST.fullmatch, self.names()))
+        return list(filter(_KEPT_MANIFEST_NAME.fullmatch, self.names()))
 
     def remove_unused(self) -> None:
         """Delete the data files that no manifest lists."""
@@ -113,18 +113,18 @@ class BackupDirectory(PrivateDirectory):
 
     def chunks(self, file: DataFile, chunk_bytes: int = CHUNK_BYTES) -> Iterator[Chunk]:
         """Read a file, checking its offsets but no checksums. Raises `CorruptState`."""
-        at, offset = 0, file.base_offset
-        while at < file.size or offset != file.next_offset:
-            data = self.read(file.name, min(chunk_bytes, max(file.size - at, 0)), at)
+        position, offset = 0, file.base_offset
+        while position < file.size or offset != file.next_offset:
+            data = self.read(file.name, min(chunk_bytes, max(file.size - position, 0)), position)
             if len(data) >= HEADER_SIZE and len(data) < (size := claimed_size(data, 0)) <= MAX_BATCH_BYTES:
-                data = self.read(file.name, size, at)
+                data = self.read(file.name, size, position)
             chunk = leading_batches(memoryview(data), offset)
             if not chunk.data:
-                raise CorruptState(f"{self.path_of(file.name)} is damaged: no valid batch at byte {at}")
-            at, offset = at + len(chunk.data), chunk.next_offset
+                raise CorruptState(f"{self.path_of(file.name)} is damaged: no valid batch at byte {position}")
+            position, offset = position + len(chunk.data), chunk.next_offset
             yield chunk
 
-    def problems(self, files: Iterable[DataFile], advance: Callable[[int], None]) -> dict[str, str]:
+    def problems(self, files: Iterable[DataFile], on_progress: Callable[[int], None]) -> dict[str, str]:
         """Verify the size, offsets and checksum of each file. Return an error message by name for each bad file."""
         found = {}
         for file in files:
@@ -136,7 +136,7 @@ class BackupDirectory(PrivateDirectory):
                 problem = f"{self.path_of(file.name)}: {error.strerror}"
             if problem:
                 found[file.name] = problem
-            advance(file.size)
+            on_progress(file.size)
         return found
 
     def _checksum_problem(self, file: DataFile) -> str:

@@ -24,7 +24,7 @@ from flyq.records.builder import clip_hole
 from flyq.records.header import parse_header
 
 FILE_BYTES = 64 * MIB
-_ATTEMPTS = 5
+_MAX_ATTEMPTS = 5
 
 
 class PartitionCopy:
@@ -39,18 +39,18 @@ class PartitionCopy:
         self._topic = topic
         self._partition = partition
         self._file: OsFile | None = None
-        self._writing: Future[None] | None = None
+        self._pending_write: Future[None] | None = None
         self.truncated = False
         """Whether the cluster has lost records that were already copied."""
 
-    async def run(self, previous: PartitionBackup | None, advance: Callable[[int], None]) -> PartitionBackup:
+    async def run(self, previous: PartitionBackup | None, on_progress: Callable[[int], None]) -> PartitionBackup:
         """Continue from `previous` if possible, and otherwise copy the whole partition."""
-        for _ in range(_ATTEMPTS):
+        for _ in range(_MAX_ATTEMPTS):
             backup = (
                 PartitionBackup(previous.start_offset, list(previous.files)) if previous else PartitionBackup(0, [])
             )
             try:
-                complete = await self._extend(backup, advance)
+                complete = await self._extend(backup, on_progress)
             except LogTruncated:
                 complete, self.truncated = False, True
             await self._close_file()
@@ -58,8 +58,8 @@ class PartitionCopy:
                 return backup
             previous = None
         raise NotAvailable(
-            f"{self._topic.name}-{self._partition}: tombstones expired during each of {_ATTEMPTS} attempts to copy the "
-            "partition; increase delete.retention.ms"
+            f"{self._topic.name}-{self._partition}: tombstones expired during each of {_MAX_ATTEMPTS} attempts to "
+            "copy the partition; increase delete.retention.ms"
         )
 
     async def check_truncation(self, previous: PartitionBackup) -> None:
@@ -69,16 +69,16 @@ class PartitionCopy:
         except LogTruncated:
             self.truncated = True
 
-    async def _extend(self, backup: PartitionBackup, advance: Callable[[int], None]) -> bool:
+    async def _extend(self, backup: PartitionBackup, on_progress: Callable[[int], None]) -> bool:
         """Copy up to the log end. Return False if `backup` must be discarded."""
-        target, horizon, reused = MAX_OFFSET, 0, backup.size
+        target, horizon, reused_bytes = MAX_OFFSET, 0, backup.size
         while backup.end_offset < target:
             log, data = await self._read_after(backup, CHUNK_BYTES)
             if log.log_start_offset < backup.start_offset:  # the new leader had not applied a deletion
                 return False
             backup.start_offset = log.log_start_offset
             while backup.files and backup.files[0].next_offset <= backup.start_offset:
-                reused -= backup.files.pop(0).size
+                reused_bytes -= backup.files.pop(0).size
             if not backup.files:
                 await self._close_file()
                 horizon = log.tombstone_horizon
@@ -86,14 +86,16 @@ class PartitionCopy:
             # that had expired when the copy began (below `horizon`) are harmless: their older values were gone too.
             if log.tombstone_horizon > max(horizon, backup.end_offset):
                 return False
-            if reused > 2 * (log.log_size + FILE_BYTES):  # compaction has since removed most of the reused records
+            if reused_bytes > 2 * (
+                log.log_size + FILE_BYTES
+            ):  # compaction has since removed most of the reused records
                 return False
             horizon = min(horizon, log.tombstone_horizon)
             # Compaction may have removed records in favour of newer ones, so copy far enough to include the newer ones.
             target = max(min(target, log.log_end_offset), log.compactable_to)
             if data:
                 await self._append(backup, data)
-                advance(len(data))
+                on_progress(len(data))
         return True
 
     async def _read_after(self, backup: PartitionBackup, max_bytes: int) -> tuple[ExportRecordsResponse, memoryview]:
@@ -121,16 +123,16 @@ class PartitionCopy:
         entry.next_offset, entry.last_epoch = chunk.next_offset, chunk.last_epoch
         entry.size += len(data)
         entry.crc32c = crc32c(data, entry.crc32c)
-        await self._written()
-        self._writing = self._workers.submit(append_all, self._file, data)
+        await self._wait_for_write()
+        self._pending_write = self._workers.submit(append_all, self._file, data)
 
-    async def _written(self) -> None:
-        if self._writing is not None:
-            await asyncio.wrap_future(self._writing)
+    async def _wait_for_write(self) -> None:
+        if self._pending_write is not None:
+            await asyncio.wrap_future(self._pending_write)
 
     async def _close_file(self) -> None:
         if self._file is not None:
-            await self._written()
+            await self._wait_for_write()
             await asyncio.wrap_future(self._workers.submit(self._file.sync))
             self._file.close()
             self._file = None

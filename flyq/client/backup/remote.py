@@ -43,8 +43,8 @@ class Remote:
         first, metadata = await self._page(0)
         self.principal, response = first.principal, first
         while response.next_page:
-            response, more = await self._page(response.next_page)
-            metadata.groups += more.groups
+            response, page_metadata = await self._page(response.next_page)
+            metadata.groups += page_metadata.groups
 
         async def catch_up() -> None:
             await self._cluster.refresh(())
@@ -88,7 +88,7 @@ class Remote:
         """Send an idempotent request to a partition's leader, with retries."""
         tp, data = TopicPartition(topic, request.partition), memoryview(b"")
 
-        async def ask(connection: Connection, leaders: list[LeaderRef]) -> list[PartitionResponse]:
+        async def send(connection: Connection, leaders: list[LeaderRef]) -> list[PartitionResponse]:
             nonlocal data
             if leaders[0].topic_id != request.topic_id:
                 raise UnknownTopic(f"topic {topic!r} was deleted and recreated")
@@ -98,7 +98,7 @@ class Remote:
             assert isinstance(result, api.response)
             return [result]
 
-        outcome = await ask_leaders(self._cluster, [tp], ask)
+        outcome = await ask_leaders(self._cluster, [tp], send)
         first_error(outcome)
         return cast(PartitionResponse, outcome[tp]), data
 

@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 _ITEMS_PER_REQUEST = 50
 """The number of maximum-size offsets or ACLs that fit into one request."""
-_LONGEST_HOLE = 2**31 - 1
+_MAX_HOLE_OFFSETS = 2**31 - 1
 
 
 class RestoreRun:
@@ -52,15 +52,15 @@ class RestoreRun:
         """Check that the cluster would accept the topics, without changing it."""
         await for_each(self._plan.pending, lambda topic: self._restore_topic(topic, validate_only=True))
 
-    async def run(self, advance: Callable[[int], None]) -> None:
-        """Restore everything. `advance` receives the size of each restored chunk."""
+    async def run(self, on_progress: Callable[[int], None]) -> None:
+        """Restore everything. `on_progress` receives the size of each restored chunk."""
         remote, topics, additions = self._remote, self._plan.pending, self._plan.additions
         if additions.configs:
             await remote.call(apis.ALTER_CONFIGS, AlterConfigsRequest(additions.configs))
         await for_each(topics, self._restore_topic)
         await remote.metadata()  # so that the client knows the new topics
         partitions = ((topic, number) for topic in topics for number in range(len(topic.partitions)))
-        await for_each(partitions, lambda item: self._restore_partition(*item, advance))
+        await for_each(partitions, lambda item: self._restore_partition(*item, on_progress))
         await for_each(additions.groups, self._restore_group)
         await self._restore_access(additions)
         await for_each(topics, lambda topic: self._restore_topic(topic, self._topic_ids[topic.source_id]))
@@ -77,7 +77,7 @@ class RestoreRun:
             raise type(error)(f"{topic.new.name}: {error.message}", error.details) from None
         self._topic_ids[topic.source_id] = response.topic_id
 
-    async def _restore_partition(self, topic: TopicPlan, number: int, advance: Callable[[int], None]) -> None:
+    async def _restore_partition(self, topic: TopicPlan, number: int, on_progress: Callable[[int], None]) -> None:
         partition = topic.partitions[number]
         request = b.RestoreRecordsRequest(self._topic_ids[topic.source_id], number, partition.start_offset)
 
@@ -86,22 +86,22 @@ class RestoreRun:
             return response.next_offset
 
         offset = await send()
-        advance(sum(file.size for file in partition.files if file.next_offset <= offset))
+        on_progress(sum(file.size for file in partition.files if file.next_offset <= offset))
         while offset != partition.end_offset:
             chunks = self._chunks(partition, offset)
             chunk = await asyncio.to_thread(next, chunks, None)
             if chunk is None or parse_header(chunk.data).base_offset != offset:
                 raise CorruptState(f"{topic.new.name}-{number} does not match the backup; delete the topic")
             while chunk is not None:
-                offset, following = await asyncio.gather(send(chunk.data), asyncio.to_thread(next, chunks, None))
-                advance(len(chunk.data))
-                chunk = following if offset == chunk.next_offset else None
+                offset, next_chunk = await asyncio.gather(send(chunk.data), asyncio.to_thread(next, chunks, None))
+                on_progress(len(chunk.data))
+                chunk = next_chunk if offset == chunk.next_offset else None
 
     def _chunks(self, partition: PartitionBackup, offset: int) -> Iterator[Chunk]:
         """Yield the batches from `offset` on. Empty "hole" batches fill the offsets before the first file."""
         first = partition.files[0].base_offset if partition.files else partition.start_offset
-        for base in range(offset, first, _LONGEST_HOLE):
-            end = min(base + _LONGEST_HOLE, first)
+        for base in range(offset, first, _MAX_HOLE_OFFSETS):
+            end = min(base + _MAX_HOLE_OFFSETS, first)
             yield Chunk(memoryview(hole_batch(base, end - 1, 0)), end, 0)
         for file in partition.files:
             for chunk in self._directory.chunks(file) if file.next_offset > offset else ():
@@ -124,7 +124,9 @@ class RestoreRun:
             if starts:
                 request = o.OffsetCommitRequest(group.group, START_MEMBER, 0, 1, starts)
                 response, _ = await call(apis.OFFSET_COMMIT, request)
-                _check(response.partitions, OffsetConflict, GroupHasMembers)  # Kafka groups take no start offsets
+                _raise_first_error(
+                    response.partitions, OffsetConflict, GroupHasMembers
+                )  # Kafka groups take no start offsets
         if group.configs:
             with suppress(UnknownGroup):  # brokers before 0.3.0 cannot keep a group without offsets
                 await call(apis.ALTER_GROUP, o.AlterGroupRequest(group.group, group.configs))
@@ -133,19 +135,19 @@ class RestoreRun:
         call = self._remote.call
         for users in _pages(additions.users):
             created, _ = await call(apis.ALTER_USERS, s.AlterUsersRequest(users))
-            _check(created.users, UserExists)
+            _raise_first_error(created.users, UserExists)
         for tokens in _pages(additions.tokens):
             issued, _ = await call(apis.ALTER_TOKENS, s.AlterTokensRequest(tokens))
-            _check(issued.tokens, MetadataConflict)
+            _raise_first_error(issued.tokens, MetadataConflict)
         for acls in _pages(additions.acls):
             await call(apis.ALTER_ACLS, s.AlterAclsRequest(acls))
 
 
 def _pages(items: list[T]) -> Iterator[list[T]]:
-    return (items[at : at + _ITEMS_PER_REQUEST] for at in range(0, len(items), _ITEMS_PER_REQUEST))
+    return (items[start : start + _ITEMS_PER_REQUEST] for start in range(0, len(items), _ITEMS_PER_REQUEST))
 
 
-def _check(results: Iterable[Result], *ignored: type[FlyqError]) -> None:
+def _raise_first_error(results: Iterable[Result], *ignored: type[FlyqError]) -> None:
     for result in results:
         if result.error and not isinstance(error := error_from_code(result.error, result.message), ignored):
             raise error

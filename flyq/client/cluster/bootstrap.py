@@ -27,10 +27,10 @@ def parse_bootstrap(bootstrap: str | Sequence[str]) -> tuple[Address, ...]:
     if not isinstance(bootstrap, str) and not all(isinstance(part, str) for part in bootstrap):
         raise UsageError("bootstrap addresses must be strings such as 'localhost:7171'")
     texts = bootstrap.split(",") if isinstance(bootstrap, str) else [p for text in bootstrap for p in text.split(",")]
-    found = dict.fromkeys(_parse(text.strip()) for text in texts if text.strip())
-    if not found:
+    addresses = dict.fromkeys(_parse(text.strip()) for text in texts if text.strip())
+    if not addresses:
         raise UsageError("no bootstrap address was given; pass one such as 'localhost:7171'")
-    return tuple(found)
+    return tuple(addresses)
 
 
 def _parse(text: str) -> Address:

@@ -11,7 +11,7 @@ from random import Random
 
 from flyq.client.cluster.bootstrap import Address
 
-PATIENCE = 0.5
+HEDGE_DELAY_SECONDS = 0.5
 """Seconds without a response after which a request is also sent to another broker."""
 
 
@@ -20,38 +20,43 @@ class BrokerSelector:
 
     def __init__(self, random: Random, request_seconds: float) -> None:
         self._random = random
-        self.hedge_delay = min(PATIENCE, request_seconds / 4)
-        self._asked: dict[int, float] = {}
-        self._unanswered: dict[int, float] = {}
+        self.hedge_delay = min(HEDGE_DELAY_SECONDS, request_seconds / 4)
+        self._last_request_at: dict[int, float] = {}
+        self._pending_since: dict[int, float] = {}
 
     def asked(self, broker: int, now: float) -> None:
-        self._asked[broker] = now
-        self._unanswered.setdefault(broker, now)
+        self._last_request_at[broker] = now
+        self._pending_since.setdefault(broker, now)
 
     def answered(self, broker: int) -> None:
         """Note that the broker has responded or reconnected."""
-        self._unanswered.pop(broker, None)
+        self._pending_since.pop(broker, None)
 
-    def heard(self, broker: int, at: float) -> None:
-        """Note that data arrived from the broker at time `at`, perhaps the response to an abandoned request."""
-        if self._unanswered.get(broker, at) < at:
-            del self._unanswered[broker]
+    def heard(self, broker: int, received_at: float) -> None:
+        """Record that data arrived from the broker, perhaps the response to an abandoned request."""
+        if self._pending_since.get(broker, received_at) < received_at:
+            del self._pending_since[broker]
 
     def is_silent(self, broker: int, now: float) -> bool:
-        return now - self._unanswered.get(broker, now) >= self.hedge_delay
+        return now - self._pending_since.get(broker, now) >= self.hedge_delay
 
-    def order(self, brokers: Iterable[int], is_open: frozenset[int], avoid: frozenset[int], now: float) -> list[int]:
-        mixed = list(brokers)
-        self._random.shuffle(mixed)
+    def order(self, brokers: Iterable[int], connected: frozenset[int], avoid: frozenset[int], now: float) -> list[int]:
+        shuffled = list(brokers)
+        self._random.shuffle(shuffled)
 
         def rank(broker: int) -> tuple[bool, bool, bool, float]:
-            return broker in avoid, self.is_silent(broker, now), broker not in is_open, self._asked.get(broker, 0.0)
+            return (
+                broker in avoid,
+                self.is_silent(broker, now),
+                broker not in connected,
+                self._last_request_at.get(broker, 0.0),
+            )
 
-        return sorted(mixed, key=rank)
+        return sorted(shuffled, key=rank)
 
     def addresses(self, bootstrap: Sequence[Address], known: Iterable[Address]) -> list[Address]:
         """Return the bootstrap addresses that belong to no known broker, in random order."""
-        taken = set(known)
-        left = [address for address in bootstrap if address not in taken]
-        self._random.shuffle(left)
-        return left
+        known_addresses = set(known)
+        remaining = [address for address in bootstrap if address not in known_addresses]
+        self._random.shuffle(remaining)
+        return remaining

@@ -43,7 +43,7 @@ M = TypeVar("M", bound=Message)
 T = TypeVar("T")
 
 
-class _Link:
+class _BrokerLink:
     """The connection state of one broker."""
 
     __slots__ = ("broker_id", "connection", "failures", "not_before", "opening")
@@ -79,7 +79,7 @@ class Cluster:
         """Callbacks for when a different cluster is found at this cluster's addresses."""
         self._bootstrap = tuple(bootstrap)
         self._connector = connector
-        self._links: dict[int, _Link] = {}
+        self._links: dict[int, _BrokerLink] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         self._loop = asyncio.get_running_loop()
         self._selector = BrokerSelector(self.random, settings.request_timeout_ms / 1000)
@@ -94,7 +94,7 @@ class Cluster:
     async def start(self) -> None:
         """Connect to one broker and discover the others. Raises `BrokerUnreachable`, listing every address tried."""
         await self.refresh(())
-        self.spawn(self._age(), "flyq-metadata")
+        self.spawn(self._refresh_periodically(), "flyq-metadata")
 
     async def aclose(self) -> None:
         """Close all connections, within `close_timeout_ms`."""
@@ -122,10 +122,10 @@ class Cluster:
         # Not `create_task`: an eager task factory would run the work before the caller has stored the task.
         task: asyncio.Task[Any] = asyncio.Task(work, loop=self._loop, name=name)
         self._tasks.add(task)
-        task.add_done_callback(self._done)
+        task.add_done_callback(self._on_task_done)
         return task
 
-    def _done(self, task: asyncio.Task[Any]) -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():
             task.exception()  # mark it as retrieved, so that asyncio does not log it if the task is never awaited
@@ -151,7 +151,7 @@ class Cluster:
 
     def open_soon(self, broker_id: int) -> asyncio.Task[Connection]:
         """Connect to a broker in the background, after the backoff of its last failure."""
-        link = self._links.setdefault(broker_id, _Link(broker_id))
+        link = self._links.setdefault(broker_id, _BrokerLink(broker_id))
         if link.opening is None:
             link.opening = self.spawn(self._open(link), f"flyq-connect-{broker_id}")
         return link.opening
@@ -168,7 +168,7 @@ class Cluster:
         Raises `BrokerUnreachable`, listing each address and its error.
         """
         self.check_open()
-        return await self._first(self._attempts(avoid))
+        return await self._first_success(self._connection_attempts(avoid))
 
     async def ask_any(
         self,
@@ -186,28 +186,30 @@ class Cluster:
         """
         self.check_open()
 
-        async def ask(way: Callable[[], Awaitable[Connection]]) -> M:
-            connection = await way()
+        async def send(get_connection: Callable[[], Awaitable[Connection]]) -> M:
+            connection = await get_connection()
             broker = connection.hello.broker_id
             self._selector.asked(broker, self._loop.time())
             try:
-                answer, _ = await self.request(connection, api, message, response)
+                result, _ = await self.request(connection, api, message, response)
                 self._selector.answered(broker)
                 if accept is not None:
-                    accept(broker, answer)
+                    accept(broker, result)
             except FlyqError as error:
                 raise RequestFailed(error) from None
-            return answer
+            return result
 
-        return await self._first([functools.partial(ask, way) for way in self._attempts(avoid)])
+        return await self._first_success(
+            [functools.partial(send, get_connection) for get_connection in self._connection_attempts(avoid)]
+        )
 
-    async def _first(self, attempts: Sequence[Callable[[], Awaitable[T]]]) -> T:
+    async def _first_success(self, attempts: Sequence[Callable[[], Awaitable[T]]]) -> T:
         try:
-            found = await hedge(attempts, self._selector.hedge_delay)
+            result = await hedge(attempts, self._selector.hedge_delay)
         except AllFailed as failed:
-            answers = broker_errors(failed.errors)
-            if answers:
-                raise answers[-1] from None
+            request_errors = broker_errors(failed.errors)
+            if request_errors:
+                raise request_errors[-1] from None
             tried = [error.message for error in failed.errors]
             message = "no broker responded; tried " + "; ".join(dict.fromkeys(tried))
             if self._is_replaced(failed.errors):
@@ -226,20 +228,22 @@ class Cluster:
                 f"{message}. Is the broker running, and is this its client port (default 7171)?", {"tried": tried[:50]}
             ) from None
         self._unreachable = self._replaced = False
-        return found
+        return result
 
     def _is_replaced(self, errors: Sequence[FlyqError]) -> bool:
         """Whether a different cluster responded at all bootstrap addresses, or at most of the known broker addresses.
 
         A few such responses may only mean that an address was reused.
         """
-        foreign = {error.details.get("foreign_address") for error in errors}
-        known = {str(Address(at.host, at.port)) for at in self.cache.brokers.values()}
-        return foreign.issuperset(map(str, self._bootstrap)) or 2 * len(foreign & known) > len(known)
+        other_cluster_addresses = {error.details.get("foreign_address") for error in errors}
+        known = {str(Address(address.host, address.port)) for address in self.cache.brokers.values()}
+        return other_cluster_addresses.issuperset(map(str, self._bootstrap)) or 2 * len(
+            other_cluster_addresses & known
+        ) > len(known)
 
-    def _attempts(self, avoid: frozenset[int]) -> list[Callable[[], Awaitable[Connection]]]:
+    def _connection_attempts(self, avoid: frozenset[int]) -> list[Callable[[], Awaitable[Connection]]]:
         """Return one connection attempt per broker, in order of preference."""
-        known = {broker: Address(at.host, at.port) for broker, at in self.cache.brokers.items()}
+        known = {broker: Address(address.host, address.port) for broker, address in self.cache.brokers.items()}
         ready = {b: connection for b in self._links if (connection := self.ready_connection(b)) is not None}
         for broker, connection in ready.items():
             self._selector.heard(broker, connection.last_received)
@@ -247,14 +251,15 @@ class Cluster:
         attempts: list[Callable[[], Awaitable[Connection]]] = []
         attempts += [functools.partial(self.connection, broker) for broker in order if broker not in avoid]
         attempts += [
-            functools.partial(self._adopted, at) for at in self._selector.addresses(self._bootstrap, known.values())
+            functools.partial(self._connect_and_register, address)
+            for address in self._selector.addresses(self._bootstrap, known.values())
         ]
         return attempts + [functools.partial(self.connection, broker) for broker in order if broker in avoid]
 
-    async def _adopted(self, address: Address) -> Connection:
-        return self._adopt(await self._connect(address))
+    async def _connect_and_register(self, address: Address) -> Connection:
+        return self._register(await self._connect(address))
 
-    async def _open(self, link: _Link) -> Connection:
+    async def _open(self, link: _BrokerLink) -> Connection:
         try:
             wait = link.not_before - self._loop.time()
             if wait > 0:
@@ -271,7 +276,7 @@ class Cluster:
             raise
         finally:
             link.opening = None
-        self._adopt(connection)
+        self._register(connection)
         return connection
 
     async def _connect(self, address: Address, broker_id: int | None = None) -> Connection:
@@ -279,8 +284,8 @@ class Cluster:
         try:
             connection = await self._connector(address)
         except FlyqError as error:
-            where = "" if str(address) in error.message else f"{address}: "
-            raise type(error)(f"{where}{error.message}", error.details) from None
+            prefix = "" if str(address) in error.message else f"{address}: "
+            raise type(error)(f"{prefix}{error.message}", error.details) from None
         hello = connection.hello
         try:
             if self.cache.cluster_id and hello.cluster_id != self.cache.cluster_id:
@@ -294,8 +299,8 @@ class Cluster:
                     f"{address}: is advertised as broker {broker_id}, but broker {hello.broker_id} responded; check "
                     "the advertised addresses"
                 )
-            spoken = {r.key for r in hello.apis if r.min_version <= 1 <= r.max_version}
-            missing = [a.name for a in apis.APIS.values() if 0 < a.key < apis.NEEDED and a.key not in spoken]
+            supported = {r.key for r in hello.apis if r.min_version <= 1 <= r.max_version}
+            missing = [a.name for a in apis.APIS.values() if 0 < a.key < apis.NEEDED and a.key not in supported]
             if missing:
                 raise UnsupportedVersion(
                     f"{address}: the broker ({hello.broker_version}) does not support version 1 of {', '.join(missing)}"
@@ -305,30 +310,30 @@ class Cluster:
             raise
         return connection
 
-    def _adopt(self, connection: Connection) -> Connection:
+    def _register(self, connection: Connection) -> Connection:
         """Register and return a new connection. If the broker has a usable one, return that and close the new one."""
         if self._closed:
             connection.abort()
             raise ClientClosed("the client is closed")
         broker_id = connection.hello.broker_id
-        link = self._links.setdefault(broker_id, _Link(broker_id))
+        link = self._links.setdefault(broker_id, _BrokerLink(broker_id))
         if link.connection is not None and _is_usable(link.connection):
             connection.abort()
             return link.connection
         link.connection = connection
-        connection.on_refusal = self._refused
+        connection.on_refusal = self._on_rejected_request
         link.failures = 0
         self._selector.answered(broker_id)
-        connection.closed.add_done_callback(functools.partial(self._lost, link, connection))
+        connection.closed.add_done_callback(functools.partial(self._on_connection_lost, link, connection))
         self.events.emit("connected", f"connected to broker {broker_id}", broker=broker_id)
         return connection
 
-    def _refused(self, error: FlyqError) -> None:
+    def _on_rejected_request(self, error: FlyqError) -> None:
         """Refresh all topics if an acks=0 request reached the wrong broker; the error does not name the partition."""
         if isinstance(error, MetadataError) and not self._closed:
             self.refresh_soon(self.cache.topics)
 
-    def _lost(self, link: _Link, connection: Connection, _: object) -> None:
+    def _on_connection_lost(self, link: _BrokerLink, connection: Connection, _: object) -> None:
         if link.connection is connection:
             link.connection = None
             link.failures += 1
@@ -347,13 +352,13 @@ class Cluster:
             await asyncio.sleep(min(wait, seconds))
         try:
             async with asyncio.timeout(seconds):
-                answer, payload = await connection.start_call(api, message)
+                result, payload = await connection.start_call(api, message)
         except TimeoutError:
             raise RequestTimedOut(
                 f"broker {connection.hello.broker_id} did not respond to {api.name} within {seconds:g} s"
             ) from None
-        assert isinstance(answer, response)
-        return answer, payload
+        assert isinstance(result, response)
+        return result, payload
 
     async def retrying(self, attempt: Callable[[], Any], *, timeout: float | None = None) -> Any:
         """Await `attempt()`, retrying retriable errors with backoff.
@@ -385,7 +390,7 @@ class Cluster:
 
     def refresh_soon(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> asyncio.Task[None]:
         """Start a `refresh` in the background and return its task."""
-        return self._refresher.soon(topics, avoid)
+        return self._refresher.schedule(topics, avoid)
 
     async def topic(self, name: str, *, timeout: float | None = None) -> TopicView:
         """Return a topic's metadata, fetching it if it is not cached. Raises `UnknownTopic` or the broker's error."""
@@ -398,14 +403,14 @@ class Cluster:
             raise InvalidName(f"a topic name must be str, not {type(name).__name__}")
         check_topic_name(name)
 
-        async def ask() -> TopicView:
+        async def fetch() -> TopicView:
             await self.refresh((name,))
             found = self.cache.topics.get(name)
             if found is None:
                 raise self.cache.errors.get(name) or UnknownTopic(f"topic {name!r} does not exist")
             return found
 
-        found: TopicView = await self.retrying(ask, timeout=timeout)
+        found: TopicView = await self.retrying(fetch, timeout=timeout)
         return found
 
     def take_hint(self, tp: TopicPartition, topic_id: int, error: FlyqError) -> None:
@@ -414,7 +419,7 @@ class Cluster:
         if view is not None and view.topic_id == topic_id:
             self.cache.take_hint(tp.topic, tp.partition, error.details)
 
-    async def _age(self) -> None:
+    async def _refresh_periodically(self) -> None:
         """Refresh cached topics periodically, because leaders and partition counts can change without any error."""
         while True:
             await asyncio.sleep(self.settings.metadata_max_age_ms / 1000)

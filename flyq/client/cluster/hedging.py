@@ -29,8 +29,8 @@ class RequestFailed(FlyqError):
 
 def broker_errors(errors: Sequence[FlyqError]) -> list[FlyqError]:
     """Return the errors from brokers that were reached: request errors, or else authentication failures."""
-    answers = [error.error for error in errors if isinstance(error, RequestFailed)]
-    return answers or [error for error in errors if isinstance(error, AuthenticationFailed)]
+    request_errors = [error.error for error in errors if isinstance(error, RequestFailed)]
+    return request_errors or [error for error in errors if isinstance(error, AuthenticationFailed)]
 
 
 async def hedge(attempts: Iterable[Callable[[], Awaitable[T]]], hedge_delay: float) -> T:
@@ -39,14 +39,14 @@ async def hedge(attempts: Iterable[Callable[[], Awaitable[T]]], hedge_delay: flo
     An attempt still pending after `hedge_delay` seconds continues concurrently with the next. Raises `AllFailed` if all
     raise a `FlyqError`; any other exception propagates immediately.
     """
-    left = list(reversed(list(attempts)))
+    remaining = list(reversed(list(attempts)))
     running: set[asyncio.Future[T]] = set()
     errors: list[FlyqError] = []
     try:
-        while left or running:
-            if left:
-                running.add(asyncio.ensure_future(left.pop()()))
-            timeout = hedge_delay if left else None
+        while remaining or running:
+            if remaining:
+                running.add(asyncio.ensure_future(remaining.pop()()))
+            timeout = hedge_delay if remaining else None
             done, _ = await asyncio.wait(running, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 running.discard(task)

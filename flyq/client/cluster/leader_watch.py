@@ -32,14 +32,14 @@ from flyq.model.ids import TopicPartition
 SUSPECT_SECONDS = 1.0
 """Seconds without a response after which other brokers are asked for a newer leader. This is less than the 1.5 s after
 which the cluster elects a new one (B5)."""
-_FAST_SECONDS = 0.25
-_FAST_FOR = 15.0
-"""For this many seconds after a failure, the polling delay is capped at `_FAST_SECONDS`, since failovers are quick."""
-_BEHIND_SECONDS = 0.0025
-_FORGET_SECONDS = 60.0
+_FAST_POLL_SECONDS = 0.25
+_FAST_POLL_PERIOD_SECONDS = 15.0
+"""For this long after a failure, the polling delay is capped at `_FAST_POLL_SECONDS`, since failovers are quick."""
+_STALE_BROKER_BACKOFF_SECONDS = 0.0025
+_WATCH_EXPIRY_SECONDS = 60.0
 """Seconds after the last report until polling stops. A caller that still needs the leader reports it again."""
 
-_LEADERSHIP = (
+_LEADERSHIP_ERRORS = (
     NotLeader, FencedLeaderEpoch, LeaseExpired, UnknownTopicId, PartitionOffline, LogClosed, BrokerShuttingDown,
     BrokerUnreachable, ConnectionLost, RequestTimedOut,
 )  # fmt: skip
@@ -47,7 +47,7 @@ _LEADERSHIP = (
 
 def is_leadership(error: FlyqError) -> bool:
     """Whether the error suggests that the partition may have a different leader now."""
-    return isinstance(error, _LEADERSHIP)
+    return isinstance(error, _LEADERSHIP_ERRORS)
 
 
 class WatchedCluster(Protocol):
@@ -76,27 +76,27 @@ class NewLeaderBackoff:
 
         `key` identifies the caller whose attempts are counted.
         """
-        known = error.details.get("leader_epoch")
-        older = isinstance(error, NotLeader) and type(known) is int and known < epoch
-        if not older and not isinstance(error, NotReady):
+        broker_epoch = error.details.get("leader_epoch")
+        is_stale = isinstance(error, NotLeader) and type(broker_epoch) is int and broker_epoch < epoch
+        if not is_stale and not isinstance(error, NotReady):
             self.times.pop(key, None)
             return None
         times = self.times[key] = self.times.get(key, 0) + 1
-        return _BEHIND_SECONDS * 2.0 ** min(times, 10)
+        return _STALE_BROKER_BACKOFF_SECONDS * 2.0 ** min(times, 10)
 
 
-class _Lost:
-    """A partition that waits for a new leader. `epoch` is the failed leader's; `tell` holds the callbacks to notify."""
+class _LostLeader:
+    """A partition that waits for a new leader. `broker` and `epoch` are those of the failed leader."""
 
-    __slots__ = ("broker", "due", "epoch", "since", "tell", "until")
+    __slots__ = ("broker", "callbacks", "due", "epoch", "expires_at", "since")
 
     def __init__(self, broker: int | None, epoch: int, due: float, since: float) -> None:
         self.broker = broker
         self.epoch = epoch
         self.due = due
         self.since = since
-        self.until = due + _FORGET_SECONDS
-        self.tell: dict[Callable[[], None], None] = {}
+        self.expires_at = due + _WATCH_EXPIRY_SECONDS
+        self.callbacks: dict[Callable[[], None], None] = {}
 
 
 class LeaderWatch:
@@ -106,7 +106,7 @@ class LeaderWatch:
         self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[None] | None = None
         self._earlier = asyncio.Event()
-        self.lost_leaders: dict[TopicPartition, _Lost] = {}
+        self.lost_leaders: dict[TopicPartition, _LostLeader] = {}
 
     def has_newer(self, tp: TopicPartition, epoch: int) -> bool:
         """Whether the cache has a leader with an epoch above `epoch`."""
@@ -114,9 +114,9 @@ class LeaderWatch:
         return view is not None and view.leader is not None and view.leader_epoch > epoch
 
     def lost(
-        self, tp: TopicPartition, broker: int | None, epoch: int, tell: Callable[[], None], *, after: float = 0.0
+        self, tp: TopicPartition, broker: int | None, epoch: int, callback: Callable[[], None], *, after: float = 0.0
     ) -> None:
-        """Report that the leader of `epoch` failed, and call `tell` once a newer leader is known.
+        """Report that the leader of `epoch` failed, and call `callback` once a newer leader is known.
 
         `broker` is that leader, or None if there was none. Polling starts after `after` seconds, unless `found` is
         called first.
@@ -124,21 +124,21 @@ class LeaderWatch:
         now = self._loop.time()
         entry = self.lost_leaders.get(tp)
         if entry is None or entry.epoch < epoch:
-            entry = self.lost_leaders[tp] = _Lost(broker, epoch, now + after, now)
+            entry = self.lost_leaders[tp] = _LostLeader(broker, epoch, now + after, now)
         entry.due = min(entry.due, now + after)
-        entry.until = now + after + _FORGET_SECONDS
-        entry.tell[tell] = None
+        entry.expires_at = now + after + _WATCH_EXPIRY_SECONDS
+        entry.callbacks[callback] = None
         self._earlier.set()
         if self._task is None:
             self._task = self._cluster.spawn(self._run(), "flyq-leader-watch")
 
-    def found(self, tp: TopicPartition, tell: Callable[[], None] | None = None) -> None:
-        """Stop watching a partition, or only remove the callback `tell` if given. Cheap when nothing is watched."""
+    def found(self, tp: TopicPartition, callback: Callable[[], None] | None = None) -> None:
+        """Stop watching a partition, or only remove the callback `callback` if given. Cheap when nothing is watched."""
         entry = self.lost_leaders.get(tp) if self.lost_leaders else None
         if entry is not None:
-            if tell is not None:
-                entry.tell.pop(tell, None)
-            if tell is None or not entry.tell:
+            if callback is not None:
+                entry.callbacks.pop(callback, None)
+            if callback is None or not entry.callbacks:
                 del self.lost_leaders[tp]
 
     async def _run(self) -> None:
@@ -152,7 +152,7 @@ class LeaderWatch:
                     await self._sleep(wait)
                     continue
                 attempt += 1
-                await self._ask(attempt)
+                await self._poll(attempt)
         finally:
             self._task = None
 
@@ -163,24 +163,26 @@ class LeaderWatch:
         except TimeoutError:
             return
 
-    async def _ask(self, attempt: int) -> None:
+    async def _poll(self, attempt: int) -> None:
         now = self._loop.time()
         due = {tp: entry for tp, entry in self.lost_leaders.items() if entry.due <= now}
         avoid = {entry.broker for entry in due.values() if entry.broker is not None}
         with contextlib.suppress(FlyqError):  # reported as `metadata_failed`
             await self._cluster.refresh({tp.topic for tp in due}, avoid)
-        tell: dict[Callable[[], None], None] = {}
+        callbacks: dict[Callable[[], None], None] = {}
         now = self._loop.time()
         for tp, entry in due.items():
             if self.lost_leaders.get(tp) is not entry:
                 continue
             if self.has_newer(tp, entry.epoch):
                 del self.lost_leaders[tp]
-                tell |= entry.tell
-            elif entry.until <= now or self._cluster.cache.leader(tp.topic, tp.partition) is None:
+                callbacks |= entry.callbacks
+            elif entry.expires_at <= now or self._cluster.cache.leader(tp.topic, tp.partition) is None:
                 del self.lost_leaders[tp]
             else:
                 delay = self._cluster.backoff.delay(attempt)
-                entry.due = now + (min(delay, _FAST_SECONDS) if now - entry.since < _FAST_FOR else delay)
-        for call in tell:
-            call()
+                entry.due = now + (
+                    min(delay, _FAST_POLL_SECONDS) if now - entry.since < _FAST_POLL_PERIOD_SECONDS else delay
+                )
+        for callback in callbacks:
+            callback()

@@ -31,15 +31,15 @@ class LeaderRef(NamedTuple):
     leader_epoch: int
 
 
-Ask = Callable[[Connection, list[LeaderRef]], Awaitable[list[R]]]
+LeaderRequest = Callable[[Connection, list[LeaderRef]], Awaitable[list[R]]]
 """Sends a request about some partitions to their leader, and returns one result per partition, in order."""
 
 
-async def locate(
+async def group_by_leader(
     cluster: Cluster, tps: Iterable[TopicPartition]
 ) -> tuple[dict[int, list[LeaderRef]], dict[TopicPartition, FlyqError]]:
     """Group partitions by leader. Also returns the error for each partition whose leader is not known."""
-    found: dict[int, list[LeaderRef]] = {}
+    by_leader: dict[int, list[LeaderRef]] = {}
     errors: dict[TopicPartition, FlyqError] = {}
     for tp in map(TopicPartition._make, tps):  # applications may pass plain pairs
         try:
@@ -56,37 +56,39 @@ async def locate(
         if leader is None:
             errors[tp] = NotLeader(view.no_leader(tp.partition))
         else:
-            found.setdefault(leader, []).append(LeaderRef(tp, view.topic_id, epoch))
-    return found, errors
+            by_leader.setdefault(leader, []).append(LeaderRef(tp, view.topic_id, epoch))
+    return by_leader, errors
 
 
 async def ask_leaders(
-    cluster: Cluster, tps: Iterable[TopicPartition], ask: Ask[R], *, timeout: float | None = None
+    cluster: Cluster, tps: Iterable[TopicPartition], send: LeaderRequest[R], *, timeout: float | None = None
 ) -> dict[TopicPartition, R | FlyqError]:
-    """Call `ask` on each partition's leader, and return each partition's result or last error.
+    """Call `send` on each partition's leader, and return each partition's result or last error.
 
     Retriable errors are retried for up to `timeout` seconds (default: `request_timeout_ms`).
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + (cluster.settings.request_timeout_ms / 1000 if timeout is None else timeout)
     outcome: dict[TopicPartition, R | FlyqError] = {}
-    left = list(dict.fromkeys(tps))
+    remaining = list(dict.fromkeys(tps))
     attempt = 0
-    while left:
+    while remaining:
         cluster.check_open()
-        led, errors = await locate(cluster, left)
+        by_leader, errors = await group_by_leader(cluster, remaining)
         outcome.update(errors)
-        rounds = [_ask_or_move_on(cluster, broker, some, ask, deadline) for broker, some in led.items()]
-        for answers in await asyncio.gather(*rounds):
-            outcome.update(answers)
-        left = [tp for tp in left if isinstance(error := outcome[tp], FlyqError) and error.retriable]
+        requests = [
+            _send_until_leader_changes(cluster, broker, refs, send, deadline) for broker, refs in by_leader.items()
+        ]
+        for results in await asyncio.gather(*requests):
+            outcome.update(results)
+        remaining = [tp for tp in remaining if isinstance(error := outcome[tp], FlyqError) and error.retriable]
         attempt += 1
         delay = cluster.backoff.delay(attempt)
-        if left and loop.time() + delay >= deadline:
+        if remaining and loop.time() + delay >= deadline:
             break
-        if left:
+        if remaining:
             await asyncio.sleep(delay)
-            await _refresh(cluster, left)
+            await _refresh(cluster, remaining)
     return outcome
 
 
@@ -97,57 +99,57 @@ async def _refresh(cluster: Cluster, tps: Iterable[TopicPartition]) -> None:
         return  # the next attempt reports any error
 
 
-async def _ask_or_move_on(
-    cluster: Cluster, broker: int, partitions: list[LeaderRef], ask: Ask[R], deadline: float
+async def _send_until_leader_changes(
+    cluster: Cluster, broker: int, partitions: list[LeaderRef], send: LeaderRequest[R], deadline: float
 ) -> dict[TopicPartition, R | FlyqError]:
-    """Call `ask` on a broker, giving up early if it does not respond and one of the partitions gets a new leader."""
-    asking = asyncio.ensure_future(_ask_one(cluster, broker, partitions, ask, deadline))
-    moved: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    """Call `send` on a broker, giving up early if it does not respond and one of the partitions gets a new leader."""
+    request_task = asyncio.ensure_future(_send_to_broker(cluster, broker, partitions, send, deadline))
+    leader_changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-    def tell() -> None:
-        if not moved.done():
-            moved.set_result(None)
+    def on_new_leader() -> None:
+        if not leader_changed.done():
+            leader_changed.set_result(None)
 
     try:
-        for led in partitions:
-            cluster.watch.lost(led.tp, broker, led.leader_epoch, tell, after=cluster.watch.suspect_seconds)
-        either: list[asyncio.Future[Any]] = [asking, moved]
-        await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
-        if asking.done():
-            return asking.result()
-        late = RequestTimedOut(f"broker {broker} did not respond and is no longer the leader")
-        return {led.tp: late for led in partitions}
+        for ref in partitions:
+            cluster.watch.lost(ref.tp, broker, ref.leader_epoch, on_new_leader, after=cluster.watch.suspect_seconds)
+        futures: list[asyncio.Future[Any]] = [request_task, leader_changed]
+        await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
+        if request_task.done():
+            return request_task.result()
+        timeout_error = RequestTimedOut(f"broker {broker} did not respond and is no longer the leader")
+        return {ref.tp: timeout_error for ref in partitions}
     finally:
-        asking.cancel()
-        for led in partitions:
-            cluster.watch.found(led.tp, tell)
+        request_task.cancel()
+        for ref in partitions:
+            cluster.watch.found(ref.tp, on_new_leader)
 
 
-async def _ask_one(
-    cluster: Cluster, broker: int, partitions: list[LeaderRef], ask: Ask[R], deadline: float
+async def _send_to_broker(
+    cluster: Cluster, broker: int, partitions: list[LeaderRef], send: LeaderRequest[R], deadline: float
 ) -> dict[TopicPartition, R | FlyqError]:
     outcome: dict[TopicPartition, R | FlyqError] = {}
     try:
         async with asyncio.timeout_at(deadline):
             connection = await cluster.connection(broker)
-            for at in range(0, len(partitions), MAX_PARTITIONS_PER_REQUEST):
-                some = partitions[at : at + MAX_PARTITIONS_PER_REQUEST]
-                for led, result in zip(some, await ask(connection, some), strict=True):
-                    outcome[led.tp] = _classify(cluster, led, result)
+            for start in range(0, len(partitions), MAX_PARTITIONS_PER_REQUEST):
+                chunk = partitions[start : start + MAX_PARTITIONS_PER_REQUEST]
+                for ref, result in zip(chunk, await send(connection, chunk), strict=True):
+                    outcome[ref.tp] = _result_or_error(cluster, ref, result)
     except TimeoutError:
-        late = RequestTimedOut(f"broker {broker} did not respond in time")
-        return {**{led.tp: late for led in partitions}, **outcome}
+        timeout_error = RequestTimedOut(f"broker {broker} did not respond in time")
+        return {**{ref.tp: timeout_error for ref in partitions}, **outcome}
     except FlyqError as error:
-        return {**{led.tp: error for led in partitions}, **outcome}
+        return {**{ref.tp: error for ref in partitions}, **outcome}
     return outcome
 
 
-def _classify(cluster: Cluster, led: LeaderRef, result: R) -> R | FlyqError:
+def _result_or_error(cluster: Cluster, ref: LeaderRef, result: R) -> R | FlyqError:
     if not result.error:
         return result
     error = error_from_code(result.error, result.message, result.details)
     if isinstance(error, MetadataError):
-        cluster.take_hint(led.tp, led.topic_id, error)
+        cluster.take_hint(ref.tp, ref.topic_id, error)
     return error
 
 
@@ -156,14 +158,14 @@ async def list_offsets(
 ) -> dict[TopicPartition, OffsetResult | FlyqError]:
     """Look up each partition's offset at `AT_EARLIEST`, `AT_LATEST`, `AT_LOG_END` or a timestamp."""
 
-    async def ask(connection: Connection, partitions: list[LeaderRef]) -> list[OffsetResult]:
-        queries = [OffsetQuery(led.topic_id, led.tp.partition, at[led.tp], led.leader_epoch) for led in partitions]
+    async def send(connection: Connection, partitions: list[LeaderRef]) -> list[OffsetResult]:
+        queries = [OffsetQuery(ref.topic_id, ref.tp.partition, at[ref.tp], ref.leader_epoch) for ref in partitions]
         response, _ = await cluster.request(
             connection, apis.LIST_OFFSETS, ListOffsetsRequest(queries), ListOffsetsResponse
         )
         return response.partitions
 
-    return await ask_leaders(cluster, at, ask, timeout=timeout)
+    return await ask_leaders(cluster, at, send, timeout=timeout)
 
 
 def first_error(outcome: Mapping[TopicPartition, object]) -> None:

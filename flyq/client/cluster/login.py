@@ -23,10 +23,10 @@ from flyq.protocol.apis import AUTHENTICATE
 from flyq.security.authn.scram import ScramClient
 from flyq.security.tls.port_tls import endpoint_binding
 
-_AGAIN = 0.8
+_REAUTHENTICATION_FRACTION = 0.8
 """The fraction of the session lifetime after which the client reauthenticates."""
 
-FIRST_SECONDS = 1.0
+INITIAL_BACKOFF_SECONDS = 1.0
 LONGEST_SECONDS = 600.0
 
 
@@ -61,10 +61,10 @@ async def open_connection(
     except BaseException:
         connection.abort()
         raise
-    staying = asyncio.get_running_loop().create_task(
+    reauthentication = asyncio.get_running_loop().create_task(
         _reauthenticate(connection, login, seconds, timeout), name="flyq-login"
     )
-    connection.closed.add_done_callback(lambda _: staying.cancel())
+    connection.closed.add_done_callback(lambda _: reauthentication.cancel())
     return connection
 
 
@@ -75,20 +75,20 @@ async def _scram_login(connection: ClientConnection, login: Login, timeout: floa
     mechanism = SCRAM if binding is None else SCRAM_PLUS
     scram = ScramClient(login.user, login.password, secrets.token_urlsafe(24), binding)
 
-    async def say(data: bytes) -> AuthenticateResponse:
+    async def exchange(data: bytes) -> AuthenticateResponse:
         message = AuthenticateRequest(mechanism, data)
         return await connection.call(AUTHENTICATE, message, AuthenticateResponse, timeout=timeout)
 
-    answer = await say(scram.first())
-    answer = await say(await asyncio.to_thread(scram.final, answer.data))
-    scram.check(answer.data)
-    return answer.session_ms / 1000
+    response = await exchange(scram.first())
+    response = await exchange(await asyncio.to_thread(scram.final, response.data))
+    scram.check(response.data)
+    return response.session_ms / 1000
 
 
 async def _reauthenticate(connection: ClientConnection, login: Login, seconds: float, timeout: float) -> None:
     """Reauthenticate before each session expires. A rejection aborts the connection; reconnecting reports the error."""
     while True:
-        await asyncio.sleep(seconds * _AGAIN)
+        await asyncio.sleep(seconds * _REAUTHENTICATION_FRACTION)
         try:
             seconds = await _scram_login(connection, login, timeout)
         except (ConnectionLost, RequestTimedOut):
@@ -98,10 +98,10 @@ async def _reauthenticate(connection: ClientConnection, login: Login, seconds: f
             return
 
 
-class _Refusal(NamedTuple):
+class _LoginFailure(NamedTuple):
     message: str
-    times: int
-    until: float
+    attempts: int
+    retry_at: float
 
 
 class LoginBackoff:
@@ -114,24 +114,24 @@ class LoginBackoff:
         """`clock` returns monotonic seconds."""
         self._connector = connector
         self._clock = clock
-        self._refusals: dict[Address, _Refusal] = {}
+        self._failures: dict[Address, _LoginFailure] = {}
 
     async def __call__(self, address: Address) -> Connection:
-        known = self._refusals.get(address)
-        if known is not None:
-            if self._clock() < known.until:
-                raise AuthenticationFailed(known.message)
-            self._refusals[address] = known._replace(until=float("inf"))  # one attempt at a time
+        last_failure = self._failures.get(address)
+        if last_failure is not None:
+            if self._clock() < last_failure.retry_at:
+                raise AuthenticationFailed(last_failure.message)
+            self._failures[address] = last_failure._replace(retry_at=float("inf"))  # one attempt at a time
         try:
             connection = await self._connector(address)
         except AuthenticationFailed as error:
-            times = 1 if known is None else known.times + 1
-            pause = min(LONGEST_SECONDS, FIRST_SECONDS * 2.0 ** min(times - 1, 20))
-            self._refusals[address] = _Refusal(error.message, times, self._clock() + pause)
+            attempts = 1 if last_failure is None else last_failure.attempts + 1
+            delay = min(LONGEST_SECONDS, INITIAL_BACKOFF_SECONDS * 2.0 ** min(attempts - 1, 20))
+            self._failures[address] = _LoginFailure(error.message, attempts, self._clock() + delay)
             raise
         except BaseException:
-            if known is not None:
-                self._refusals[address] = known
+            if last_failure is not None:
+                self._failures[address] = last_failure
             raise
-        self._refusals.pop(address, None)
+        self._failures.pop(address, None)
         return connection

@@ -11,7 +11,7 @@ from flyq.model.errors import FlyqError, error_from_code
 from flyq.model.ids import BrokerAddress
 from flyq.model.messages.core import MetadataResponse, TopicInfo
 
-_ERRORS_KEPT = 1000
+_MAX_CACHED_ERRORS = 1000
 
 
 class PartitionView(NamedTuple):
@@ -34,8 +34,8 @@ class TopicView(msgspec.Struct, frozen=True):
 
     def no_leader(self, partition: int) -> str:
         """Return the error message for a partition without a leader."""
-        why = self.leaderless.get(partition)
-        return f"{self.name}-{partition} has no leader" + (f": {why}" if why else "")
+        reason = self.leaderless.get(partition)
+        return f"{self.name}-{partition} has no leader" + (f": {reason}" if reason else "")
 
 
 class MetadataCache:
@@ -48,7 +48,7 @@ class MetadataCache:
         self.brokers: dict[int, BrokerAddress] = {}
         self.topics: dict[str, TopicView] = {}
         self.errors: dict[str, FlyqError] = {}
-        """The latest lookup error by topic name, for the `_ERRORS_KEPT` topics that failed most recently."""
+        """The latest lookup error by topic name, for the `_MAX_CACHED_ERRORS` topics that failed most recently."""
         self.fetched_at: dict[str, float] = {}
         """When each of `topics` was last received, in monotonic seconds."""
         self.listeners: set[Callable[[str], None]] = set()
@@ -105,7 +105,7 @@ class MetadataCache:
             self.fetched_at.pop(info.name, None)
             self.errors.pop(info.name, None)
             self.errors[info.name] = error_from_code(info.error, info.message, info.details)
-            if len(self.errors) > _ERRORS_KEPT:
+            if len(self.errors) > _MAX_CACHED_ERRORS:
                 del self.errors[next(iter(self.errors))]
             return
         self.errors.pop(info.name, None)

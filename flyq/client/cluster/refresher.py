@@ -42,15 +42,15 @@ class Refresher:
 
     def __init__(self, cluster: MetadataSource) -> None:
         self._cluster = cluster
-        self._wanted: set[str] = set()
+        self._pending_topics: set[str] = set()
         self._avoid: set[int] = set()
         self._next: asyncio.Task[None] | None = None
         self._current: asyncio.Task[None] | None = None
         self._failing = False
 
-    def soon(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> asyncio.Task[None]:
+    def schedule(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> asyncio.Task[None]:
         """Schedule a refresh of the brokers and `topics`. Brokers in `avoid`, which may be behind, are tried last."""
-        self._wanted.update(topics)
+        self._pending_topics.update(topics)
         self._avoid.update(avoid)
         if self._next is None:
             self._next = self._cluster.spawn(self._run(), "flyq-refresh")
@@ -62,13 +62,13 @@ class Refresher:
                 await asyncio.wait([self._current])
         finally:
             self._current, self._next = self._next, None
-            wanted, self._wanted = sorted(self._wanted), set()
+            topics, self._pending_topics = sorted(self._pending_topics), set()
             avoid, self._avoid = frozenset(self._avoid), set()
         try:
-            for start in range(0, max(len(wanted), 1), MAX_TOPICS_PER_REQUEST):
-                await self._fetch(wanted[start : start + MAX_TOPICS_PER_REQUEST], avoid)
+            for start in range(0, max(len(topics), 1), MAX_TOPICS_PER_REQUEST):
+                await self._fetch(topics[start : start + MAX_TOPICS_PER_REQUEST], avoid)
         except FlyqError as error:
-            self._cluster.events.emit("metadata_failed", error.message, quiet=self._failing, topics=wanted[:10])
+            self._cluster.events.emit("metadata_failed", error.message, quiet=self._failing, topics=topics[:10])
             self._failing = True
             raise
         self._failing = False
@@ -77,12 +77,14 @@ class Refresher:
         after = ""
         while True:
             request = MetadataRequest(topics=topics, after=after)
-            page = await self._cluster.ask_any(apis.METADATA, request, MetadataResponse, avoid=avoid, accept=self._take)
+            page = await self._cluster.ask_any(
+                apis.METADATA, request, MetadataResponse, avoid=avoid, accept=self._apply_response
+            )
             if not page.next_page:
                 return
             after = page.next_page
 
-    def _take(self, broker: int, response: Message) -> None:
+    def _apply_response(self, broker: int, response: Message) -> None:
         """Apply a response to the cache. Raises `NotReady` if it is older than the cache (C1)."""
         assert isinstance(response, MetadataResponse)
         cache = self._cluster.cache
