@@ -52,7 +52,7 @@ def text(encoding: str = "utf-8") -> Codec[str]:
 
 
 def _exact_text(codec: Codec[str], encoding: str) -> Codec[str]:
-    """Some legacy encodings map several characters to the same bytes."""
+    """Make a codec reject lossy encoding: some legacy encodings map several characters to the same bytes."""
 
     def encode_exactly(value: str) -> bytes:
         data = codec.encode(value)
@@ -70,7 +70,7 @@ def json(model: object = ...) -> Codec[Any]: ...
 def json(model: Any = Any) -> Codec[Any]:
     """Return a JSON codec. Decoding validates the data against `model`.
 
-    Encoding refuses NaN, infinities, and pydantic secrets that would be masked.
+    Encoding rejects NaN, infinities, and pydantic secrets that would be masked.
 
     Args:
         model: A dataclass, a `msgspec.Struct`, a pydantic model, or a type such as `list[int]`.
@@ -137,7 +137,10 @@ def _codec(
     may_change: Callable[[Any, bytes], bool] | None = None,
     lossy_fields: Collection[str] | None = (),
 ) -> Codec[Any]:
-    """Refuse instances of other classes, and values for which `may_change` holds if `check_round_trip` finds a loss."""
+    """Return a codec that rejects instances of other classes, and values that would not survive a round trip.
+
+    The round trip is checked only if `may_change(value, data)` is true.
+    """
     is_class = isinstance(model, type) and (
         is_dataclass(model) or issubclass(model, msgspec.Struct) or _uses_pydantic(model)
     )

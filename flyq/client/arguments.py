@@ -126,7 +126,7 @@ def _value_type(typed_dict: Any) -> Any:
 
 
 def _expanded(annotation: str, namespace: Mapping[str, Any]) -> str:
-    """Replace the names of option types in an annotation by what they accept, for an error message."""
+    """Replace the names of option types in an annotation by their definitions, for an error message."""
 
     def expand(name: re.Match[str]) -> str:
         hint = namespace.get(name[0])

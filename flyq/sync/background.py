@@ -41,7 +41,10 @@ class Closable(Protocol):
 
 
 class Background:
-    """The background event loop and its thread; get it from `current`. Any thread may call `run`, `do` and `tell`."""
+    """The background event loop and its thread; get it from `current`.
+
+    Any thread may call `run`, `do` and `tell`.
+    """
 
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()

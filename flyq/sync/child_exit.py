@@ -7,11 +7,11 @@ import threading
 from collections.abc import Callable
 
 _PRIORITY = -1000
-"""Finalizers run from high to low priority. This one runs late, because the application's may still send records."""
+"""Finalizers run from high to low priority. FlyQ's runs late, because others may still send records."""
 
 
 def at_child_exit(handler: Callable[[], None]) -> None:
-    """If this process is such a child, call `handler` once its target and its non-daemon threads have ended."""
+    """In a fork or forkserver child, call `handler` once its target and its non-daemon threads have ended."""
     if "multiprocessing.util" not in sys.modules:
         return
     from multiprocessing import get_start_method, parent_process, util

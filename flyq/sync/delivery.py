@@ -62,10 +62,10 @@ class Delivery:
         self._inner: batch.Delivery | None = None
         self._error: FlyqError | None = None
         self._event: threading.Event | None = None
-        self._tell: list[Callable[[], None]] | None = None
+        self._tell: list[Callable[[], None]] | None = None  # completion callbacks; `_records.pyx` uses this name
         self._urgent = False  # a thread is waiting for the result
 
-    # -- for users ----------------------------------------------------------------------------------------
+    # -- public API ---------------------------------------------------------------------------------------
 
     @property
     def done(self) -> bool:
@@ -288,7 +288,7 @@ class Inbox:
         self._close_timeout_ms = close_timeout_ms
         self._max_bytes = producer.settings.buffer_memory
         self._entries: deque[Entry] = deque()
-        self._awake = False
+        self._awake = False  # the loop is processing entries, or is scheduled to
         self._space_waiter: asyncio.Task[None] | None = None
         self._close_task: asyncio.Task[None] | None = None
         self._transfer_callbacks: dict[Delivery, Callable[[], None]] = {}

@@ -264,7 +264,7 @@ class Producer(Generic[K, V]):
                 raise
             raise TimeoutError(f"{error}; some of the records for {topic} may still be delivered") from None
 
-    # -- room, flush, close -------------------------------------------------------------------------------
+    # -- buffer space, flush, close -----------------------------------------------------------------------
 
     @same_doc(AsyncProducer.room)
     def room(self, size: int = 1) -> None:

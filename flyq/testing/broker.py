@@ -25,7 +25,7 @@ _interval_lock = threading.Lock()
 def _short_switch_interval() -> Iterator[None]:
     """Lower the interpreter's switch interval while any broker runs.
 
-    A thread demands the GIL only after waiting a whole interval, and every release restarts that wait. A busy event
+    A thread requests the GIL only after waiting a whole interval, and every release restarts that wait. A busy event
     loop releases the GIL to poll its sockets and takes it back before a thread on another core has woken up. If it
     polls more often than the interval, as a send loop does, the broker's thread is starved.
     """

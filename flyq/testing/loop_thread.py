@@ -72,7 +72,7 @@ class LoopThread(Generic[S]):
         self._thread.start()
 
     def _request_stop(self) -> None:
-        """A start in progress finishes first, because cancelling it could leak descriptors."""
+        """Stop the server once it has started. Cancelling a start in progress could leak file descriptors."""
         task, self._task = self._task, None
         if task is not None:
             with contextlib.suppress(RuntimeError):  # the loop is closed after a failed start

@@ -142,7 +142,7 @@ class ClusterAdmin:
     async def leader_logs(
         self, states: Iterable[c.PartitionDescription], *, silent: frozenset[int] = frozenset()
     ) -> dict[tuple[int, int], m.LogInfo]:
-        """Return the leaders' logs by topic ID and partition. Skip brokers that are in `silent` or do not respond."""
+        """Return the leaders' logs by topic ID and partition. Skip unresponsive brokers and those in `silent`."""
         by_leader: dict[int, list[m.PartitionRef]] = {}
         for state in states:
             if state.leader is not None and state.leader not in silent:

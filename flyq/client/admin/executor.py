@@ -25,6 +25,7 @@ GRACE_SECONDS = 2.0
 """How much longer the client waits than the timeout that it gives the broker."""
 _CONTROLLER_TIMEOUT_SECONDS = 2.0
 _IDLE_SECONDS = 1.0
+"""How long the controller may send nothing before the client checks that it is still responsive."""
 _BROKER_TIMEOUT_SECONDS = 3.0
 """The timeout for connecting to or querying a specific broker. It is short because that broker may be down."""
 

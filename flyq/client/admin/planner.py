@@ -77,7 +77,7 @@ class Planner:
         def towards_mean(topic: str, old: int, new: int) -> bool:
             return load[old] > mean > load[new]
 
-        # The stricter conditions come first, so that a replica rarely goes to a broker that must give one up later.
+        # The stricter conditions come first, so that a replica rarely goes to a broker that later loses one.
         self._move_while(lambda *move: towards_mean(*move) and self._topic_gap(*move) > 1)
         self._move_while(towards_mean)
         self._move_while(lambda *move: True)

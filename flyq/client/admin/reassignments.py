@@ -51,12 +51,12 @@ class Reassignment(msgspec.Struct, frozen=True):
         topic: The topic's name.
         partition: The partition's number.
         original: The replicas before the change.
-        target: The replicas after it, with the preferred leader first.
+        target: The replicas after the change, with the preferred leader first.
         throttle: Bytes per second, or 0 for no limit.
-        started_ms: When it started, or 0 if it is only planned.
+        started_ms: When the reassignment started, or 0 if it is only planned.
         size_bytes: The log's size times the number of new replicas; None if the leader did not respond.
-        remaining_bytes: An estimate of how much of that is still to be copied.
-        problem: Why it cannot make progress, or an empty string.
+        remaining_bytes: An estimate of how much of `size_bytes` is still to be copied.
+        problem: Why the reassignment cannot make progress, or an empty string.
     """
 
     topic: str

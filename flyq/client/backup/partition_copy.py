@@ -70,7 +70,10 @@ class PartitionCopy:
             self.truncated = True
 
     async def _extend(self, backup: PartitionBackup, on_progress: Callable[[int], None]) -> bool:
-        """Copy up to the log end. Return False if `backup` must be discarded."""
+        """Copy up to the log end. Return False if `backup` must be discarded.
+
+        The log's `tombstone_horizon` is the offset below which tombstones may have expired.
+        """
         target, horizon, reused_bytes = MAX_OFFSET, 0, backup.size
         while backup.end_offset < target:
             log, data = await self._read_after(backup, CHUNK_BYTES)

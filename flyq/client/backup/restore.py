@@ -126,7 +126,7 @@ class RestoreRun:
                 response, _ = await call(apis.OFFSET_COMMIT, request)
                 _raise_first_error(
                     response.partitions, OffsetConflict, GroupHasMembers
-                )  # Kafka groups take no start offsets
+                )  # Kafka groups reject start offsets
         if group.configs:
             with suppress(UnknownGroup):  # brokers before 0.3.0 cannot keep a group without offsets
                 await call(apis.ALTER_GROUP, o.AlterGroupRequest(group.group, group.configs))

@@ -29,7 +29,7 @@ class BrokerSelector:
         self._pending_since.setdefault(broker, now)
 
     def answered(self, broker: int) -> None:
-        """Note that the broker has responded or reconnected."""
+        """Record that the broker has responded or reconnected."""
         self._pending_since.pop(broker, None)
 
     def heard(self, broker: int, received_at: float) -> None:

@@ -30,7 +30,7 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 
 SUSPECT_SECONDS = 1.0
-"""Seconds without a response after which other brokers are asked for a newer leader. This is less than the 1.5 s after
+"""Seconds without a response after which other brokers are polled for a newer leader. This is less than the 1.5 s after
 which the cluster elects a new one (B5)."""
 _FAST_POLL_SECONDS = 0.25
 _FAST_POLL_PERIOD_SECONDS = 15.0

@@ -102,7 +102,7 @@ async def _refresh(cluster: Cluster, tps: Iterable[TopicPartition]) -> None:
 async def _send_until_leader_changes(
     cluster: Cluster, broker: int, partitions: list[LeaderRef], send: LeaderRequest[R], deadline: float
 ) -> dict[TopicPartition, R | FlyqError]:
-    """Call `send` on a broker, giving up early if it does not respond and one of the partitions gets a new leader."""
+    """Call `send` on a broker. Fail early if the broker is unresponsive and a partition gets a new leader."""
     request_task = asyncio.ensure_future(_send_to_broker(cluster, broker, partitions, send, deadline))
     leader_changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -169,6 +169,7 @@ async def list_offsets(
 
 
 def first_error(outcome: Mapping[TopicPartition, object]) -> None:
+    """Raise the first error in `outcome`, if any, with the partition added to its message."""
     for tp, result in outcome.items():
         if isinstance(result, FlyqError):
             raise type(result)(f"{tp}: {result.message}", result.details)
