@@ -32,7 +32,7 @@ class _BackwardReader:
         self._settings = settings
         self._start = start
         self._end = end
-        self._bytes = min(_FIRST_BYTES, settings.max_partition_fetch_bytes)
+        self._fetch_bytes = min(_FIRST_BYTES, settings.max_partition_fetch_bytes)
 
     async def fill(self) -> bool:
         """Fetch until a record is buffered. Return False at the start of the log."""
@@ -45,22 +45,26 @@ class _BackwardReader:
                 records = to_records(self.tp.topic, self.tp.partition, data, header, self._start)
                 self.records += [record for record in records if record.offset < self._end]
             self._end = max(self._start, batches[0][1].base_offset)
-            self._bytes = min(self._bytes * 2, settings.max_partition_fetch_bytes)
+            self._fetch_bytes = min(self._fetch_bytes * 2, settings.max_partition_fetch_bytes)
         return bool(self.records)
 
     def _batches(self, payload: memoryview) -> list[tuple[memoryview, BatchHeader]]:
         """Split a response into batches. Raises `CorruptBatch` unless they are contiguous and reach `_end`."""
-        found = [(payload[at : at + header.size], header) for at, header in iter_headers(payload)]
-        follow = all(one.next_offset == after.base_offset for (_, one), (_, after) in pairwise(found))
-        if not follow or not found[-1][1].base_offset < self._end <= found[-1][1].next_offset:
+        batches = [(payload[position : position + header.size], header) for position, header in iter_headers(payload)]
+        contiguous = all(
+            previous.next_offset == following.base_offset for (_, previous), (_, following) in pairwise(batches)
+        )
+        if not contiguous or not batches[-1][1].base_offset < self._end <= batches[-1][1].next_offset:
             raise CorruptBatch(f"{self.tp}: the batches before offset {self._end} are not contiguous")
-        return found
+        return batches
 
     async def _fetch(self) -> memoryview:
         payloads: list[memoryview] = []
 
-        async def ask(connection: Connection, led: list[LeaderRef]) -> list[FetchResult]:
-            part = FetchPartition(led[0].topic_id, self.tp.partition, self._end, self._bytes, led[0].leader_epoch)
+        async def send_request(connection: Connection, leaders: list[LeaderRef]) -> list[FetchResult]:
+            part = FetchPartition(
+                leaders[0].topic_id, self.tp.partition, self._end, self._fetch_bytes, leaders[0].leader_epoch
+            )
             request = FetchRequest([part], 0, 1, self._settings.fetch_max_bytes, backwards=True)
             response, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)
             if not payload and not response.partitions[0].error:
@@ -68,7 +72,7 @@ class _BackwardReader:
             payloads[:] = [payload]
             return response.partitions
 
-        first_error(await ask_leaders(self._cluster, [self.tp], ask))
+        first_error(await ask_leaders(self._cluster, [self.tp], send_request))
         return payloads[0]
 
 
@@ -83,16 +87,16 @@ async def read_backwards(
     first_error(ends)
     starts = await list_offsets(cluster, dict.fromkeys(tps, AT_EARLIEST))
     first_error(starts)
-    walks = []
+    readers = []
     for tp in tps:
         start, end = starts[tp], ends[tp]
         if not isinstance(start, FlyqError) and not isinstance(end, FlyqError):
-            walks.append(_BackwardReader(cluster, settings, tp, start.offset, end.offset))
-    left = count
-    while left > 0:
-        walks = [walk for walk in walks if await walk.fill()]
-        if not walks:
+            readers.append(_BackwardReader(cluster, settings, tp, start.offset, end.offset))
+    remaining = count
+    while remaining > 0:
+        readers = [reader for reader in readers if await reader.fill()]
+        if not readers:
             return
-        newest = max(walks, key=lambda walk: walk.records[-1].timestamp)
+        newest = max(readers, key=lambda reader: reader.records[-1].timestamp)
         yield newest.records.pop()
-        left -= 1
+        remaining -= 1

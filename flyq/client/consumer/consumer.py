@@ -28,7 +28,7 @@ from flyq.client.consumer.backwards import read_backwards
 from flyq.client.consumer.cursor import Cursor
 from flyq.client.consumer.decode import is_heavy, read_run
 from flyq.client.consumer.discovery import TopicDiscovery
-from flyq.client.consumer.fetch_state import POLICY, PartitionState, Reset
+from flyq.client.consumer.fetch_state import RESET_POLICIES, PartitionState, Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.lag import Lag, lag_of
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
@@ -101,7 +101,7 @@ class Consumer(Generic[K, V]):
         self._chunk: Chunk | None = None
         self._found = PollBuffer()
         """The records collected by the poll in progress."""
-        self._asking = False
+        self._reading = False
         self._yield_at = 0.0
         self._turn_records = 1
         """The target number of records per turn. Batches are decoded whole, so a turn may exceed it."""
@@ -138,13 +138,13 @@ class Consumer(Generic[K, V]):
                 self._topics = await self._discovery.initial_topics()
                 self._fetcher.resolver.drops_deleted = True
             if self._topics:
-                wanted = [
+                partitions = [
                     TopicPartition(topic, partition)
                     for topic in self._topics
                     for partition in range(len((await self._cluster.topic(topic)).partitions))
                 ]
                 self._fetcher.topics = self._topics
-                await self._assign(wanted)
+                await self._assign(partitions)
             elif self._partitions:
                 await self._assign(self._partitions)
             if self._discovery is not None and not self._closed:
@@ -156,7 +156,7 @@ class Consumer(Generic[K, V]):
     def _discovered(self, topics: Mapping[str, TopicView]) -> None:
         fetcher = self._open_fetcher()
         fetcher.topics = tuple(topics)
-        fetcher.resolver.soon()
+        fetcher.resolver.wake()
 
     def _stop_discovery(self) -> None:
         if self._discovery is not None and self._fetcher is not None:
@@ -200,19 +200,19 @@ class Consumer(Generic[K, V]):
 
     async def _assign(self, partitions: Iterable[TopicPartition]) -> None:
         fetcher = self._open_fetcher()
-        wanted = await self._topic_ids(partitions)
-        fetcher.state.assign(wanted.items(), POLICY[self.settings.auto_offset_reset])
+        topic_ids = await self._topic_ids(partitions)
+        fetcher.state.assign(topic_ids.items(), RESET_POLICIES[self.settings.auto_offset_reset])
         fetcher.changed()
-        await self._resolved(wanted)
+        await self._wait_for_positions(topic_ids)
 
     async def _topic_ids(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
-        wanted: dict[TopicPartition, int] = {}
+        topic_ids: dict[TopicPartition, int] = {}
         for topic, partition in partitions:
             view = await self._cluster.topic(topic)
             if not 0 <= partition < len(view.partitions):
                 raise UnknownPartition(f"topic {topic} has partitions 0 to {len(view.partitions) - 1}, not {partition}")
-            wanted[TopicPartition(topic, partition)] = view.topic_id
-        return wanted
+            topic_ids[TopicPartition(topic, partition)] = view.topic_id
+        return topic_ids
 
     @property
     def assignment(self) -> frozenset[TopicPartition]:
@@ -249,7 +249,7 @@ class Consumer(Generic[K, V]):
             UsageError: A partition is not assigned to this consumer.
             RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
         """
-        await self._look_up(Reset(AT_EARLIEST), partitions)
+        await self._seek_by_lookup(Reset(AT_EARLIEST), partitions)
 
     @checked
     async def seek_to_end(self, *partitions: TopicPartition) -> None:
@@ -262,7 +262,7 @@ class Consumer(Generic[K, V]):
             UsageError: A partition is not assigned to this consumer.
             RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
         """
-        await self._look_up(Reset(AT_LATEST), partitions)
+        await self._seek_by_lookup(Reset(AT_LATEST), partitions)
 
     @checked
     async def seek_to_time(self, timestamp_ms: int | datetime, *partitions: TopicPartition) -> None:
@@ -281,7 +281,7 @@ class Consumer(Generic[K, V]):
             raise UsageError(
                 f"timestamp_ms must be a non-negative integer (milliseconds since 1970), not {timestamp_ms!r}"
             )
-        await self._look_up(Reset(timestamp_ms), partitions)
+        await self._seek_by_lookup(Reset(timestamp_ms), partitions)
 
     async def position(self, partition: TopicPartition) -> int:
         """Get the position of a partition, waiting for any pending offset lookup.
@@ -297,7 +297,7 @@ class Consumer(Generic[K, V]):
             RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
         """
         self._state(partition)
-        await self._resolved([partition])
+        await self._wait_for_positions([partition])
         return self._state(partition).position
 
     @checked
@@ -395,8 +395,8 @@ class Consumer(Generic[K, V]):
             UsageError: A timestamp is not a non-negative integer.
             FlyqError: A topic or partition does not exist, or its leader did not respond in time.
         """
-        timestamps = {tp: to_timestamp("times", at) for tp, at in times.items()}
-        if any(type(at) is not int or at < 0 for at in timestamps.values()):
+        timestamps = {tp: to_timestamp("times", timestamp) for tp, timestamp in times.items()}
+        if any(type(timestamp) is not int or timestamp < 0 for timestamp in timestamps.values()):
             raise UsageError("timestamps must be non-negative integers (milliseconds since 1970)")
         found = await list_offsets(self._cluster, timestamps)
         first_error(found)
@@ -419,7 +419,7 @@ class Consumer(Generic[K, V]):
         if (failed := self._current_undecodable()) is not None and failed.raised:
             self._undecodable = None
             failed.state.position = failed.error.record.offset + 1
-            if self._hand_out({failed.state.tp: [failed.error.record]}):  # a group commits it like a returned record
+            if self._deliver({failed.state.tp: [failed.error.record]}):  # a group commits it like a returned record
                 skipped[failed.state.tp] = failed.state.position
             fetcher.changed()
             return skipped
@@ -449,17 +449,17 @@ class Consumer(Generic[K, V]):
             for record in cursor:
                 yield record
             del cursor  # frees its batches while waiting for more
-            self._begin_call()
+            self._on_poll()
 
     async def _next_records(self) -> tuple[AnyRecord, Cursor]:
         """Wait for a record. Return it with a cursor over the decoded records that follow it."""
         while True:
-            self._begin_call()
+            self._on_poll()
             self._resize_turn()
             chunk = await self._next_chunk(None)
             if chunk is not None and (cursor := self._open_cursor(chunk)) is not None:
                 record = chunk.records[chunk.at]
-                self._returned(chunk, chunk.at + 1, record)
+                self._mark_returned(chunk, chunk.at + 1, record)
                 if chunk.at < len(chunk.records):
                     chunk.state.on_settle = partial(self._close_cursor, chunk, cursor)
                 return record, cursor
@@ -468,8 +468,8 @@ class Consumer(Generic[K, V]):
         """Size turns to last about `_YIELD_INTERVAL`. A slow application then gets one batch per partition in turn."""
         chunk = self._chunk
         if chunk is not None and chunk.is_valid and chunk.at == len(chunk.records):
-            affordable = int(chunk.at * _YIELD_INTERVAL / max(stopwatch() - self._turn_started, 1e-6))
-            self._turn_records = max(1, min(affordable, 2 * self._turn_records, _MAX_TURN_RECORDS))
+            records_per_interval = int(chunk.at * _YIELD_INTERVAL / max(stopwatch() - self._turn_started, 1e-6))
+            self._turn_records = max(1, min(records_per_interval, 2 * self._turn_records, _MAX_TURN_RECORDS))
 
     def _open_cursor(self, chunk: Chunk) -> Cursor | None:
         """Return a cursor that starts after the chunk's next record, or None if that record may not be returned."""
@@ -477,9 +477,9 @@ class Consumer(Generic[K, V]):
 
     def _close_cursor(self, chunk: Chunk, cursor: Cursor) -> None:
         if (end := cursor.stop()) > chunk.at:
-            self._returned(chunk, end, chunk.records[end - 1])
+            self._mark_returned(chunk, end, chunk.records[end - 1])
 
-    def _returned(self, chunk: Chunk, end: int, last: ConsumerRecord) -> None:
+    def _mark_returned(self, chunk: Chunk, end: int, last: ConsumerRecord) -> None:
         """Account for the records from `chunk.at` to `end`, which iteration has returned one at a time."""
         chunk.at = end
         chunk.state.position = last.offset + 1 if end < len(chunk.records) else chunk.next_offset
@@ -493,11 +493,11 @@ class Consumer(Generic[K, V]):
         Raises:
             FlyqError: See `getmany`.
         """
-        self._begin_call()
+        self._on_poll()
         self._resize_turn()
         while True:
             chunk = await self._next_chunk(None)
-            if chunk is not None and (found := self._hand_out({chunk.state.tp: chunk.take(1)})):
+            if chunk is not None and (found := self._deliver({chunk.state.tp: chunk.take(1)})):
                 return found[chunk.state.tp][0]
 
     async def getmany(
@@ -527,10 +527,10 @@ class Consumer(Generic[K, V]):
         timeout_ms = to_ms(timeout_ms)
         if limit < 1 or timeout_ms < 0:
             raise UsageError("max_records must be at least 1 and timeout_ms at least 0")
-        self._begin_call()
-        found = PollBuffer()
-        await self._gather(found, limit, self._loop.time() + timeout_ms / 1000, only_first=True)
-        return self._hand_out(found.records)
+        self._on_poll()
+        collected = PollBuffer()
+        await self._collect(collected, limit, self._loop.time() + timeout_ms / 1000, only_first=True)
+        return self._deliver(collected.records)
 
     @checked
     async def batches(
@@ -554,15 +554,15 @@ class Consumer(Generic[K, V]):
         if limit < 1 or (timeout_ms is not None and timeout_ms < 0):
             raise UsageError("max_records must be at least 1 and timeout_ms at least 0")
         while not self._closed:
-            self._begin_call()
-            found = PollBuffer()
+            self._on_poll()
+            collected = PollBuffer()
             try:
-                await self._gather(found, limit, None, only_first=True)
+                await self._collect(collected, limit, None, only_first=True)
                 if timeout_ms:
-                    await self._gather(found, limit, self._loop.time() + timeout_ms / 1000, only_first=False)
+                    await self._collect(collected, limit, self._loop.time() + timeout_ms / 1000, only_first=False)
             except ClientClosed:
                 return
-            if records := self._hand_out(found.records):
+            if records := self._deliver(collected.records):
                 yield self._batch(records)
 
     @checked
@@ -660,48 +660,48 @@ class Consumer(Generic[K, V]):
         """
         raise _group_required("run")
 
-    def _begin_call(self) -> None:
+    def _on_poll(self) -> None:
         """Subclass hook: the application is polling, so the previous records count as processed."""
 
-    def _hand_out(self, found: _Records) -> _Records:
-        """Subclass hook: return the subset of `found` that may be delivered to the application."""
-        return found
+    def _deliver(self, collected: _Records) -> _Records:
+        """Subclass hook: return the subset of `collected` that may be delivered to the application."""
+        return collected
 
-    def _batch(self, found: _Records) -> ConsumerBatch[K, V]:
-        return ConsumerBatch([record for records in found.values() for record in records])
+    def _batch(self, collected: _Records) -> ConsumerBatch[K, V]:
+        return ConsumerBatch([record for records in collected.values() for record in records])
 
     # -- collecting and decoding records ------------------------------------------------------------------
 
-    async def _gather(self, found: PollBuffer, limit: int, deadline: float | None, *, only_first: bool) -> None:
-        """Add records to `found` until it holds `limit` or the deadline passes.
+    async def _collect(self, collected: PollBuffer, limit: int, deadline: float | None, *, only_first: bool) -> None:
+        """Add records to `collected` until it holds `limit` or the deadline passes.
 
         With `only_first`, wait only for the first record. Cancellation restores the positions. An error is raised only
-        if `found` is empty, so that the records before it are returned first.
+        if `collected` is empty, so that the records before it are returned first.
         """
         limit = int(min(limit, sys.maxsize))  # the setting may be a float
         if self._fetcher is not None:  # limit the turns, so that every partition gets a share of the result
             self._turn_records = max(1, min(limit // (len(self._fetcher.state.partitions) or 1), _MAX_TURN_RECORDS))
-        before, self._found = self._found, found
+        previous, self._found = self._found, collected
         try:
-            while found.count < limit:
-                chunk = await self._next_chunk(0.0 if found.count and only_first else deadline)
+            while collected.count < limit:
+                chunk = await self._next_chunk(0.0 if collected.count and only_first else deadline)
                 if chunk is None:
                     return
-                found.add(chunk, limit - found.count)
+                collected.add(chunk, limit - collected.count)
         except asyncio.CancelledError:
-            self._take_back(found)
+            self._restore_positions(collected)
             raise
         except FlyqError:
-            if not found.count:
+            if not collected.count:
                 raise
             self._withhold_undecodable()
         finally:
-            self._found = before
+            self._found = previous
 
-    def _take_back(self, found: PollBuffer) -> None:
+    def _restore_positions(self, collected: PollBuffer) -> None:
         if self._fetcher is None:
             return
-        for state, position in found.starts():
+        for state, position in collected.starts():
             self._fetcher.state.move(state, position)
         self._fetcher.changed()
 
@@ -727,13 +727,13 @@ class Consumer(Generic[K, V]):
                 return chunk
             chunk.state.position = chunk.next_offset
         self._chunk = chunk = None
-        if self._asking:
+        if self._reading:
             raise UsageError("another task is already reading from this consumer; only one may read at a time")
-        self._asking = True
+        self._reading = True
         try:
             return await self._decode_next(deadline)
         finally:
-            self._asking = False
+            self._reading = False
 
     async def _decode_next(self, deadline: float | None) -> Chunk | None:
         fetcher = self._open_fetcher()
@@ -748,9 +748,9 @@ class Consumer(Generic[K, V]):
                 raise failed.error.with_traceback(None)
             state = fetcher.state.next_ready()
             if state is None:
-                if fetcher.resolver.unplaced():
-                    continue  # raise the error that `unplaced` has set
-                fetcher.pump()
+                if fetcher.resolver.flag_missing_positions():
+                    continue  # raise the error that `flag_missing_positions` has set
+                fetcher.send_fetches()
                 if deadline is not None and deadline <= self._loop.time():
                     return None
                 if not await fetcher.wait(deadline):
@@ -779,14 +779,14 @@ class Consumer(Generic[K, V]):
                 records, size, next_offset = read_run(*arguments)
         except (CorruptBatch, UnsupportedCodec) as error:
             if state.generation == generation:
-                named = type(error)(
+                error_with_partition = type(error)(
                     f"{state.tp}: {error.message}; call skip_corrupt() to skip the batch", error.details
                 )
-                fetcher.state.damaged(state, named, header)
+                fetcher.state.damaged(state, error_with_partition, header)
                 self._cluster.events.emit(
-                    "corrupt_batch", named.message, topic=state.tp.topic, partition=state.tp.partition
+                    "corrupt_batch", error_with_partition.message, topic=state.tp.topic, partition=state.tp.partition
                 )
-                fetcher.pump()
+                fetcher.send_fetches()
             return None
         if state.generation != generation or state.paused:
             return None
@@ -798,7 +798,7 @@ class Consumer(Generic[K, V]):
                 while (header := parse_header(data, size)).next_offset <= next_offset:
                     size += header.size
         if fetcher.state.take(state, size):
-            fetcher.pump()
+            fetcher.send_fetches()
         if not records:
             first = state.empty.start if state.empty.stop == state.position else state.position
             state.empty = range(first, next_offset)
@@ -844,16 +844,16 @@ class Consumer(Generic[K, V]):
             return list(self._open_fetcher().state.partitions.values())
         return [self._state(partition) for partition in partitions]
 
-    async def _look_up(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
+    async def _seek_by_lookup(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
         fetcher = self._open_fetcher()
         states = self._states(partitions)
         for state in states:
             fetcher.state.look_up(state, reset)
             self._found.drop(state.tp)
         fetcher.changed()
-        await self._resolved([state.tp for state in states])
+        await self._wait_for_positions([state.tp for state in states])
 
-    async def _resolved(self, partitions: Iterable[TopicPartition]) -> None:
+    async def _wait_for_positions(self, partitions: Iterable[TopicPartition]) -> None:
         """Wait for the pending offset lookups of these partitions. Raises a lookup's error, or `RequestTimedOut`."""
         fetcher = self._open_fetcher()
         deadline = self._loop.time() + self._cluster.settings.request_timeout_ms / 1000
@@ -866,10 +866,10 @@ class Consumer(Generic[K, V]):
             if not waiting:
                 return
             if not await fetcher.wait(deadline):
-                why = waiting[0].trouble
+                last_error = waiting[0].trouble
                 raise RequestTimedOut(
                     f"timed out looking up the position of {waiting[0].tp}"
-                    + (f": {why.message}" if why is not None else "")
+                    + (f": {last_error.message}" if last_error is not None else "")
                 )
             self._open_fetcher()
 
@@ -885,8 +885,8 @@ class Consumer(Generic[K, V]):
         states = self._open_fetcher().state.partitions.values()
         return await lag_of(self._cluster, {state.tp: state.position for state in states if state.position >= 0})
 
-    async def _offsets(self, at: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
-        found = await list_offsets(self._cluster, at)
+    async def _offsets(self, timestamps: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
+        found = await list_offsets(self._cluster, timestamps)
         first_error(found)
         return {tp: result.offset for tp, result in found.items() if not isinstance(result, FlyqError)}
 

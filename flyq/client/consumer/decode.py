@@ -36,17 +36,17 @@ def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompress
         check_batch(batch, 0, len(batch))  # raises the specific error
     if header.codec == NONE or header.record_count == 0:
         return
-    where = {"offset": header.base_offset, "last_offset": header.last_offset}
+    details = {"offset": header.base_offset, "last_offset": header.last_offset}
     try:
         size = plain_size(header.codec, memoryview(batch)[HEADER_SIZE : header.size])
     except CorruptBatch as error:
         message = f"offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error.message}"
-        raise CorruptBatch(message, where) from None
+        raise CorruptBatch(message, details) from None
     if size > max_decompressed:
         raise CorruptBatch(
             f"offsets {header.base_offset} to {header.last_offset} would decompress to {size} bytes, more than "
             f"max_decompressed_bytes={max_decompressed}; skip them or raise the limit",
-            where,
+            details,
         )
 
 
@@ -78,23 +78,23 @@ def python_read_run(
     a later invalid batch ends the result, so that the records before it are delivered.
     """
     records: list[ConsumerRecord] = []
-    at, next_offset, budget = 0, from_offset, _decompression_budget(data, settings)
-    while at < len(data) and len(records) < max_records:
-        header = parse_header(data, at)
-        batch = data[at : at + header.size]
+    position, next_offset, budget = 0, from_offset, _decompression_budget(data, settings)
+    while position < len(data) and len(records) < max_records:
+        header = parse_header(data, position)
+        batch = data[position : position + header.size]
         budget -= max(_decompressed_size(batch, header), _MIN_COST)
-        if at and budget < 0:
+        if position and budget < 0:
             break
         try:
             check(batch, header, check_crc=settings.check_crcs, max_decompressed=settings.max_decompressed_bytes)
             records += to_records(tp.topic, tp.partition, batch, header, from_offset)
         except (CorruptBatch, UnsupportedCodec):
-            if at:
+            if position:
                 break
             raise
-        at += len(batch)
+        position += len(batch)
         next_offset = header.next_offset
-    return records, at, next_offset
+    return records, position, next_offset
 
 
 def compiled_read_run(

@@ -33,7 +33,7 @@ class TopicDiscovery:
         self.excluded: set[str] = set()
         self._cluster = cluster
         self._names = [check_topic_name(name) for name in names]
-        self._found: dict[str, TopicView] = {}
+        self._topics: dict[str, TopicView] = {}
         self._denied_until: dict[str, float] = {}
         self._max_age = cluster.settings.metadata_max_age_ms / 1000
         self._interval = 1.0
@@ -43,14 +43,14 @@ class TopicDiscovery:
         """Return the topics that can be read now. Raises if a named topic has an error other than being unknown."""
         await self._cluster.retrying(self._refresh)
         for name in self._names:
-            if name not in self._found:
+            if name not in self._topics:
                 error = self._cluster.cache.errors.get(name)
                 if error is not None and not error.retriable and not isinstance(error, UnknownTopic):
                     raise error
                 log.warning("waiting for topic %s to be created", name)
-        if self.pattern is not None and not self._found:
+        if self.pattern is not None and not self._topics:
             log.warning("waiting for a topic whose whole name matches %s", self.pattern.pattern)
-        return tuple(self._found)
+        return tuple(self._topics)
 
     def start(self, on_change: Callable[[dict[str, TopicView]], None]) -> None:
         """Report the topics whenever they change."""
@@ -63,24 +63,24 @@ class TopicDiscovery:
     async def _poll(self, on_change: Callable[[dict[str, TopicView]], None]) -> None:
         while True:
             await asyncio.sleep(min(self._interval, self._max_age))
-            before = self._found
+            previous = self._topics
             try:
                 await self._refresh()
             except FlyqError as error:
                 self._cluster.events.emit("metadata_failed", error.message, quiet=error.retriable)
-            if self._found != before:
-                on_change(self._found)
+            if self._topics != previous:
+                on_change(self._topics)
 
     async def _refresh(self) -> None:
         # The topic listing may come from a stale broker, so only the cache, which rejects older data, removes topics.
-        names = {*self._names, *self._found, *await self._matches()} - self.excluded
+        names = {*self._names, *self._topics, *await self._matches()} - self.excluded
         await self._cluster.refresh(names)
         cached = self._cluster.cache.topics
         views = {name: cached[name] for name in sorted(names) if name in cached}
-        self._found = {
+        self._topics = {
             name: view
             for name, view in views.items()
-            if self.pattern is None or name in self._found or await self._is_readable(view)
+            if self.pattern is None or name in self._topics or await self._is_readable(view)
         }
 
     async def _matches(self) -> list[str]:

@@ -33,7 +33,7 @@ become fetchable while that one waits for data."""
 _NEVER = float("inf")
 _RUN_BYTES = MIB
 """Consecutive batches are buffered together, and freed together, up to this size."""
-_FEW_PARTITIONS = 32
+_MAX_UNTRIMMED_PARTITIONS = 32
 """Requests for up to this many partitions are never trimmed (see `FetchState._trim`)."""
 _CAUGHT_UP_INTERVAL = 0.1
 """Seconds between fetches of caught-up partitions while the backlog of others fills every response."""
@@ -47,7 +47,7 @@ class Reset(NamedTuple):
     at: int
 
 
-POLICY = {"earliest": Reset(AT_EARLIEST), "latest": Reset(AT_LATEST), "none": None}
+RESET_POLICIES = {"earliest": Reset(AT_EARLIEST), "latest": Reset(AT_LATEST), "none": None}
 
 
 class PartitionState:
@@ -170,7 +170,7 @@ class PartitionState:
         self.move(-1)
         self.reset = reset
 
-    def where(self) -> dict[str, Any]:
+    def event_fields(self) -> dict[str, Any]:
         return {"topic": self.tp.topic, "partition": self.tp.partition}
 
 
@@ -204,45 +204,45 @@ class FetchState:
         """Brokers with a trimmed request in flight."""
         self._caught_up_due: dict[int, float] = {}
         self._bytes_per_offset = 0.0
-        self._turns: deque[PartitionState] = deque()
+        self._round_robin: deque[PartitionState] = deque()
 
-    def assign(self, wanted: Iterable[tuple[TopicPartition, int]], reset: Reset | None) -> None:
+    def assign(self, partitions: Iterable[tuple[TopicPartition, int]], reset: Reset | None) -> None:
         """Replace the assignment with these (partition, topic id) pairs.
 
         Partitions already assigned keep their state. New ones start at `reset`; with None they need a seek.
         """
-        chosen = dict(wanted)
+        chosen = dict(partitions)
         for tp in [tp for tp in self.partitions if tp not in chosen]:
             state = self.partitions.pop(tp)
-            self._clear(state)
+            self._release_buffer(state)
             state.move(-1)
         for tp, topic_id in chosen.items():
             if tp not in self.partitions:
                 state = self.partitions[tp] = PartitionState(tp, topic_id)
                 state.reset = reset
-        self._turns = deque(self.partitions.values())
+        self._round_robin = deque(self.partitions.values())
 
     def add(self, tp: TopicPartition, topic_id: int, reset: Reset | None) -> PartitionState:
         """Assign one more partition, replacing any state with the same name, such as that of a deleted topic."""
         if (old := self.partitions.pop(tp, None)) is not None:
             self.move(old, -1)
-            self._turns.remove(old)
+            self._round_robin.remove(old)
         state = self.partitions[tp] = PartitionState(tp, topic_id)
         state.reset = reset
-        self._turns.append(state)
+        self._round_robin.append(state)
         return state
 
     def move(self, state: PartitionState, offset: int) -> None:
-        self._clear(state)
+        self._release_buffer(state)
         state.move(offset)
 
     def read_again(self, state: PartitionState) -> None:
         """Discard the prefetched data, so that it is fetched again. The partition must have a position."""
-        self._clear(state)
+        self._release_buffer(state)
         state.read_again()
 
     def look_up(self, state: PartitionState, reset: Reset) -> None:
-        self._clear(state)
+        self._release_buffer(state)
         state.look_up(reset)
 
     # -- fetching -----------------------------------------------------------------------------------------
@@ -252,12 +252,12 @@ class FetchState:
     ) -> dict[int, FetchPlan]:
         """Plan at most one request per broker. Fetchable partitions without a leader are appended to `leaderless`."""
         excess = self.buffered - self._settings.prefetch_bytes
-        if excess >= 0 and not self._can_give_way(excess):
+        if excess >= 0 and not self._can_evict_paused(excess):
             return {}
-        most = self._settings.max_partition_fetch_bytes
+        partition_limit = self._settings.max_partition_fetch_bytes
         by_broker: dict[int, list[_Routed]] = defaultdict(list)
         for state in self.partitions.values():
-            if state.in_flight or state.paused or state.buffered >= most:
+            if state.in_flight or state.paused or state.buffered >= partition_limit:
                 continue
             if state.fetch_from < 0 or state.error is not None or state.retry_at > now:
                 continue
@@ -269,13 +269,13 @@ class FetchState:
         plans = {
             broker: self._plan(broker, states, now)
             for broker, states in by_broker.items()
-            if broker not in self._trimmed and self._has_place(broker, states, leader)
+            if broker not in self._trimmed and self._has_request_slot(broker, states, leader)
         }
         if plans and excess >= 0:
-            self._give_way()
+            self._evict_paused()
         return plans
 
-    def _has_place(self, broker: int, states: Sequence[_Routed], leader: Leaders) -> bool:
+    def _has_request_slot(self, broker: int, states: Sequence[_Routed], leader: Leaders) -> bool:
         """Whether a request for these partitions may be sent to the broker now.
 
         A request for only caught-up partitions would occupy a request slot while it waits for records. It may not take
@@ -285,15 +285,19 @@ class FetchState:
         free = FETCHES_PER_BROKER - self._fetches.get(broker, 0)
         if free != 1 or any(state.fetch_from < state.high_watermark for state, _ in states):
             return free > 0
-        most = self._settings.max_partition_fetch_bytes
-        full = (leader(state.tp) for state in self.partitions.values() if state.buffered >= most and not state.paused)
+        partition_limit = self._settings.max_partition_fetch_bytes
+        full = (
+            leader(state.tp)
+            for state in self.partitions.values()
+            if state.buffered >= partition_limit and not state.paused
+        )
         return not any(view is not None and view.leader == broker for view in full)
 
-    def _can_give_way(self, excess: int) -> bool:
+    def _can_evict_paused(self, excess: int) -> bool:
         """Whether discarding the data of paused partitions would make room in the prefetch buffer."""
         return sum(state.buffered for state in self.partitions.values() if state.paused) > excess
 
-    def _give_way(self) -> None:
+    def _evict_paused(self) -> None:
         """Discard the data of paused partitions until there is room, largest first so that few are refetched."""
         paused = [state for state in self.partitions.values() if state.paused and state.buffered]
         for state in sorted(paused, key=lambda state: state.buffered, reverse=True):
@@ -303,13 +307,13 @@ class FetchState:
 
     def _trim(self, broker: int, states: Sequence[_Routed], room: int, now: float) -> Sequence[_Routed]:
         """Leave out partitions that would get no data because the known backlog of others fills the response."""
-        most, expected = self._settings.max_partition_fetch_bytes, 0.0
+        partition_limit, expected = self._settings.max_partition_fetch_bytes, 0.0
         enough = min(2 * room, UNSENT_BYTE_BUDGET)  # more than a broker sends, since the estimate may be too high
         chosen: list[_Routed] = []
         for state, view in states:
             if (backlog := state.reported_end - state.fetch_from) > 0:
                 chosen.append((state, view))
-                expected += min(backlog * self._bytes_per_offset, most)
+                expected += min(backlog * self._bytes_per_offset, partition_limit)
                 if expected >= enough:
                     break
         else:
@@ -325,7 +329,9 @@ class FetchState:
         room = settings.fetch_max_bytes // (4 if self._fetches.get(broker) else 1)
         # A response is in memory twice while it is split by partition.
         room = min(room, max((settings.prefetch_bytes - self.buffered) // 2, settings.fetch_max_bytes // 16))
-        states = candidates if len(candidates) <= _FEW_PARTITIONS else self._trim(broker, candidates, room, now)
+        states = (
+            candidates if len(candidates) <= _MAX_UNTRIMMED_PARTITIONS else self._trim(broker, candidates, room, now)
+        )
         trimmed = len(states) < len(candidates)
         states = states[:MAX_PARTITIONS_PER_REQUEST]
         partitions = [
@@ -335,7 +341,7 @@ class FetchState:
             )
             for state, view in states
         ]  # fmt: skip
-        # The broker fills the response in request order, which `_to_end` rotates.
+        # The broker fills the response in request order, which `_move_to_end` rotates.
         request = FetchRequest(partitions, settings.fetch_max_wait_ms, settings.fetch_min_bytes, room)
         return FetchPlan(request, [FetchEntry(state, state.generation) for state, _ in states], trimmed)
 
@@ -343,8 +349,8 @@ class FetchState:
         self._fetches[broker] = self._fetches.get(broker, 0) + 1
         if plan.trimmed:
             self._trimmed.add(broker)
-        for ticket in plan.tickets:
-            ticket.state.in_flight += 1
+        for entry in plan.tickets:
+            entry.state.in_flight += 1
 
     def finished(self, broker: int, plan: FetchPlan) -> None:
         """Record that a request has completed or failed. Call this before `received` or `failed`."""
@@ -355,13 +361,13 @@ class FetchState:
             if state.generation == generation:
                 state.in_flight -= 1
 
-    def received(self, ticket: FetchEntry, result: FetchResult, data: memoryview, frame_size: int) -> bool:
+    def received(self, entry: FetchEntry, result: FetchResult, data: memoryview, frame_size: int) -> bool:
         """Buffer one partition's batches from a successful response of `frame_size` bytes.
 
         A malformed batch sets `error`, which is raised after the batches before it. Returns False for a stale response.
         """
-        state = ticket.state
-        if ticket.generation != state.generation:
+        state = entry.state
+        if entry.generation != state.generation:
             return False
         if result.high_watermark > state.high_watermark:  # I7: a new leader may report a lower one at first
             state.high_watermark = result.high_watermark
@@ -369,54 +375,54 @@ class FetchState:
         state.log_start = result.log_start_offset
         state.attempts = 0
         state.trouble = None
-        at = 0
+        start = 0
         try:
-            while at < len(data):
-                at += self._take_run(state, data, at, frame_size)
+            while start < len(data):
+                start += self._buffer_run(state, data, start, frame_size)
         except CorruptBatch as error:
             state.error = error
-        if at:
-            self._to_end(state)
+        if start:
+            self._move_to_end(state)
         return True
 
-    def _take_run(self, state: PartitionState, data: memoryview, at: int, frame_size: int) -> int:
-        """Buffer the batch at `at` with the batches that continue it, and return their size."""
+    def _buffer_run(self, state: PartitionState, data: memoryview, start: int, frame_size: int) -> int:
+        """Buffer the batch at `start` with the batches that continue it, and return their size."""
         expected = state.fetch_from
-        left = len(data) - at
-        if left < HEADER_SIZE:
+        remaining = len(data) - start
+        if remaining < HEADER_SIZE:
             state.skip_to = expected + 1
             raise CorruptBatch(
-                f"{state.tp}: {left} trailing bytes at offset {expected} are not a valid batch",
+                f"{state.tp}: {remaining} trailing bytes at offset {expected} are not a valid batch",
                 {"offset": expected, "last_offset": expected},
             )
-        header = parse_header(data, at)
-        where = {"offset": expected, "last_offset": expected}
+        header = parse_header(data, start)
+        details = {"offset": expected, "last_offset": expected}
         state.skip_to = expected + 1
         try:
             check_bounds(header)
         except CorruptBatch as error:
-            raise CorruptBatch(f"{state.tp} at offset {expected}: {error.message}", where) from None
-        if header.size > left:
+            raise CorruptBatch(f"{state.tp} at offset {expected}: {error.message}", details) from None
+        if header.size > remaining:
             raise CorruptBatch(
-                f"{state.tp} at offset {expected}: a batch of {header.size} bytes is truncated to {left}", where
+                f"{state.tp} at offset {expected}: a batch of {header.size} bytes is truncated to {remaining}", details
             )
         if not header.base_offset <= expected <= header.last_offset:
             if header.base_offset > expected:
                 state.skip_to = header.base_offset
-                where["last_offset"] = header.base_offset - 1
+                details["last_offset"] = header.base_offset - 1
             raise CorruptBatch(
                 f"{state.tp}: requested offset {expected}, but received a batch with offsets {header.base_offset} to "
                 f"{header.last_offset}",
-                where,
+                details,
             )
         size, next_offset = header.size, header.next_offset
-        if size < left and next_offset < MAX_OFFSET:
-            rest = data[at + size : at + _RUN_BYTES]
+        if size < remaining and next_offset < MAX_OFFSET:
+            rest = data[start + size : start + _RUN_BYTES]
             more, next_offset = scan_run(rest, next_offset, MAX_OFFSET, header.leader_epoch, False)
             size += more
-        piece = data[at : at + size]
+        run = data[start : start + size]
         # Copy a small piece, because a slice would keep the whole response in memory.
-        state.ready.append(piece if size * 8 >= frame_size * 7 else memoryview(bytes(piece)))
+        state.ready.append(run if size * 8 >= frame_size * 7 else memoryview(bytes(run)))
         state.buffered += size
         self.buffered += size
         self._bytes_per_offset = size / (next_offset - header.base_offset)
@@ -425,18 +431,18 @@ class FetchState:
         state.skip_to = -1
         return size
 
-    def failed(self, ticket: FetchEntry, error: FlyqError, now: float) -> bool:
+    def failed(self, entry: FetchEntry, error: FlyqError, now: float) -> bool:
         """Schedule a retry, or keep a non-retriable error for the application. Return False for a stale response."""
-        state = ticket.state
-        if ticket.generation != state.generation:
+        state = entry.state
+        if entry.generation != state.generation:
             return False
         if error.retriable:
             self.postpone(state, error, now)
         else:
             state.error = error
             if isinstance(error, CorruptLog):
-                behind = error.details.get("next")
-                state.skip_to = max(behind if type(behind) is int else 0, state.fetch_from + 1)
+                next_readable = error.details.get("next")
+                state.skip_to = max(next_readable if type(next_readable) is int else 0, state.fetch_from + 1)
         return True
 
     def postpone(self, state: PartitionState, error: FlyqError, now: float) -> None:
@@ -452,9 +458,9 @@ class FetchState:
 
     def next_ready(self) -> PartitionState | None:
         """Return the next unpaused partition, in round-robin order, that has a batch or an error to deliver."""
-        for skipped, state in enumerate(self._turns, 1):
+        for skipped, state in enumerate(self._round_robin, 1):
             if (state.ready or state.error is not None) and not state.paused:
-                self._turns.rotate(-skipped)
+                self._round_robin.rotate(-skipped)
                 return state
         return None
 
@@ -474,7 +480,7 @@ class FetchState:
 
     def damaged(self, state: PartitionState, error: FlyqError, header: BatchHeader) -> None:
         """Record that a batch cannot be decoded. The error stays until the application seeks or skips."""
-        self._clear(state)
+        self._release_buffer(state)
         state.ready.clear()
         state.buffered = state.decoded = 0
         state.generation += 1
@@ -490,10 +496,10 @@ class FetchState:
         self.move(state, target)
         return target
 
-    def _clear(self, state: PartitionState) -> None:
+    def _release_buffer(self, state: PartitionState) -> None:
         self.buffered -= state.buffered
 
-    def _to_end(self, state: PartitionState) -> None:
+    def _move_to_end(self, state: PartitionState) -> None:
         """Move a partition that got data to the end of the request order, so that full responses starve no others."""
         if self.partitions.get(state.tp) is state:
             self.partitions[state.tp] = self.partitions.pop(state.tp)

@@ -1,6 +1,6 @@
 """Sends the fetch requests that `FetchState` plans and applies their responses.
 
-`pump` starts fetches and callbacks complete them, so the next is in flight while the application processes records.
+Responses are handled in callbacks, so the next fetch is in flight while the application processes records.
 Failed leaders are reported to `LeaderWatch`. Once a new leader is known, overdue fetches to the old one are abandoned.
 """
 
@@ -15,7 +15,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leader_watch import NewLeaderBackoff, is_leadership
 from flyq.client.cluster.metadata import PartitionView
-from flyq.client.consumer.fetch_state import POLICY, FetchEntry, FetchPlan, FetchState, PartitionState
+from flyq.client.consumer.fetch_state import RESET_POLICIES, FetchEntry, FetchPlan, FetchState, PartitionState
 from flyq.client.consumer.position_resolver import PositionResolver
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import (
@@ -35,7 +35,7 @@ from flyq.protocol import apis
 
 _NEVER = float("inf")
 _NO_DATA = memoryview(b"")
-_TELL_SECONDS = 1.0
+_FAILURE_LOG_INTERVAL = 1.0
 _SMALL_RESPONSE = 16 * 1024
 """After a response of up to this many bytes, a waiting application runs before the next fetch, for lower latency."""
 
@@ -48,36 +48,36 @@ class _Fetch:
     sent_at: float
     suspect_at: float
     deadline: float
-    given_up: bool = False
+    abandoned: bool = False
 
     def epochs(self) -> Iterator[tuple[PartitionState, int]]:
         """Yield each partition whose generation is unchanged, with the leader epoch in the request."""
-        for ticket, asked in zip(self.plan.tickets, self.plan.request.partitions, strict=True):
-            if ticket.generation == ticket.state.generation:
-                yield ticket.state, asked.leader_epoch
+        for entry, requested in zip(self.plan.tickets, self.plan.request.partitions, strict=True):
+            if entry.generation == entry.state.generation:
+                yield entry.state, requested.leader_epoch
 
 
 class Fetcher:
     def __init__(self, cluster: Cluster, settings: ConsumerSettings) -> None:
         self.state = FetchState(settings, cluster.backoff)
         self._cluster = cluster
-        self._policy = POLICY[settings.auto_offset_reset]
+        self._policy = RESET_POLICIES[settings.auto_offset_reset]
         self._watch = cluster.watch
         self._wait_seconds = settings.fetch_max_wait_ms / 1000
-        self._patience = (settings.fetch_max_wait_ms + cluster.settings.request_timeout_ms) / 1000
+        self._fetch_timeout = (settings.fetch_max_wait_ms + cluster.settings.request_timeout_ms) / 1000
         self._loop = asyncio.get_running_loop()
         self._fetches: dict[_Fetch, None] = {}
         self._timer: asyncio.Handle | None = None
         self._timer_at = _NEVER  # uvloop's timer handles do not expose their deadline
         self._waiters: list[asyncio.Future[None]] = []
-        self._seeking: dict[PartitionState, int] = {}
+        self._awaiting_leader: dict[PartitionState, int] = {}
         """Partitions that wait for a new leader, with the leader epoch that failed."""
-        self._opening: dict[PartitionState, int] = {}
+        self._awaiting_connection: dict[PartitionState, int] = {}
         """Partitions that wait for a connection, with the broker's id."""
-        self._behind = NewLeaderBackoff()
-        self._told_at = -_TELL_SECONDS
+        self._new_leader_backoff = NewLeaderBackoff()
+        self._failure_logged_at = -_FAILURE_LOG_INTERVAL
         self._closed = False
-        self._pump_due = False
+        self._send_due = False
         self.resolver = PositionResolver(cluster, self.state, self._policy, self._changed_by_resolver)
         self._replacement_reported = False
         cluster.on_replaced.add(self._cluster_replaced)
@@ -92,7 +92,7 @@ class Fetcher:
         self.resolver.topics = topics
 
     def _changed_by_resolver(self) -> None:
-        self.pump()
+        self.send_fetches()
         self._wake()
 
     def _cluster_replaced(self, error: FlyqError) -> None:
@@ -101,7 +101,7 @@ class Fetcher:
         if state is not None and not self._replacement_reported:
             self._replacement_reported = True
             self._cluster.events.emit(
-                "fetch_failed", error.message, quiet=True, error=type(error).__name__, **state.where()
+                "fetch_failed", error.message, quiet=True, error=type(error).__name__, **state.event_fields()
             )
 
     def stop(self) -> None:
@@ -140,86 +140,86 @@ class Fetcher:
     def changed(self) -> None:
         """Start the lookups and fetches needed after a seek, pause, resume or assignment, and wake the waiters."""
         if any(state.reset is not None for state in self.state.partitions.values()):
-            self.resolver.soon()
-        self.pump()
+            self.resolver.wake()
+        self.send_fetches()
         self._wake()
 
     # -- fetching -----------------------------------------------------------------------------------------
 
-    def _pump_if_due(self) -> None:
-        if self._pump_due:
-            self.pump()
+    def _send_if_due(self) -> None:
+        if self._send_due:
+            self.send_fetches()
 
-    def pump(self) -> None:
-        self._pump_due = False
+    def send_fetches(self) -> None:
+        self._send_due = False
         if self._closed:
             return
         now = self._loop.time()
         for fetch in [f for f in self._fetches if f.deadline <= now]:
             del self._fetches[fetch]
             fetch.connection.abort()  # its calls end with ConnectionLost
-        self._suspect(now)
+        self._check_overdue(now)
         leaderless: list[PartitionState] = []
         for broker, plan in self.state.wanted(now, self._leader, leaderless).items():
             connection = self._cluster.ready_connection(broker)
             if connection is None:
-                self._open(broker, plan.tickets)
+                self._connect(broker, plan.tickets)
             elif connection.throttled_until > now:
-                for ticket in plan.tickets:
-                    ticket.state.retry_at = connection.throttled_until
+                for entry in plan.tickets:
+                    entry.state.retry_at = connection.throttled_until
             else:
                 self._start(broker, connection, plan, now)
         for state in leaderless:
-            self._put_off_leaderless(state, now)
+            self._postpone_leaderless(state, now)
         self._set_timer(now)
 
-    def _put_off_leaderless(self, state: PartitionState, now: float) -> None:
+    def _postpone_leaderless(self, state: PartitionState, now: float) -> None:
         topic = self._cluster.cache.topics.get(state.tp.topic)
         view = self._leader(state.tp)
-        why = topic.no_leader(state.tp.partition) if topic is not None else f"{state.tp} has no leader"
-        self._put_off(state, NotLeader(why), now, None, view.leader_epoch if view is not None else -1)
+        reason = topic.no_leader(state.tp.partition) if topic is not None else f"{state.tp} has no leader"
+        self._postpone(state, NotLeader(reason), now, None, view.leader_epoch if view is not None else -1)
 
     # -- leader failures ----------------------------------------------------------------------------------
 
-    def _suspect(self, now: float) -> None:
+    def _check_overdue(self, now: float) -> None:
         """Report the leaders of overdue fetches to `LeaderWatch`, which asks other brokers about them."""
         for fetch in [f for f in self._fetches if f.suspect_at <= now]:
             fetch.suspect_at = _NEVER
             for state, epoch in fetch.epochs():
                 self._watch.lost(state.tp, fetch.broker, epoch, self._leader_found)
-            self._give_up_moved(fetch)
+            self._abandon_if_leader_changed(fetch)
 
-    def _seek(self, state: PartitionState, broker: int | None, epoch: int, error: FlyqError) -> None:
+    def _retry_on_new_leader(self, state: PartitionState, broker: int | None, epoch: int, error: FlyqError) -> None:
         """After a leadership error, retry the partition as soon as a newer leader is known."""
         if not is_leadership(error) or self._closed:
             return
         if self._watch.has_newer(state.tp, epoch):
             state.retry_at = 0.0
         else:
-            self._seeking[state] = epoch
+            self._awaiting_leader[state] = epoch
             self._watch.lost(state.tp, broker, epoch, self._leader_found)
 
     def _leader_found(self) -> None:
         """Resume the partitions for which the metadata now names a newer leader."""
         if self._closed:
             return
-        for state, epoch in list(self._seeking.items()):
+        for state, epoch in list(self._awaiting_leader.items()):
             if self._watch.has_newer(state.tp, epoch):
-                del self._seeking[state]
-                self._opening.pop(state, None)
+                del self._awaiting_leader[state]
+                self._awaiting_connection.pop(state, None)
                 state.retry_at = 0.0
         now = self._loop.time()
         for fetch in [f for f in self._fetches if now - f.sent_at >= self._wait_seconds + self._watch.suspect_seconds]:
-            self._give_up_moved(fetch)
-        self.resolver.soon()
-        self.pump()
+            self._abandon_if_leader_changed(fetch)
+        self.resolver.wake()
+        self.send_fetches()
 
-    def _give_up_moved(self, fetch: _Fetch) -> None:
+    def _abandon_if_leader_changed(self, fetch: _Fetch) -> None:
         """Abandon the fetch if any of its partitions has a newer leader. A late response is ignored."""
         if not any(self._watch.has_newer(state.tp, epoch) for state, epoch in fetch.epochs()):
             return
         del self._fetches[fetch]
-        fetch.given_up = True
+        fetch.abandoned = True
         self.state.finished(fetch.broker, fetch.plan)
         if fetch.connection.last_received < fetch.sent_at:
             fetch.connection.abort()  # a silent connection would only stall other requests
@@ -230,119 +230,119 @@ class Fetcher:
     def _set_timer(self, now: float) -> None:
         """Set the timer for the next retry or deadline.
 
-        An earlier timer is kept: it costs one extra `pump`, whereas cancelled timers pile up in the event loop.
+        An earlier timer is kept: it costs one extra `send_fetches`, whereas cancelled timers pile up in the event loop.
         """
         deadline = min((min(fetch.deadline, fetch.suspect_at) for fetch in self._fetches), default=_NEVER)
-        at = min(self.state.next_retry(now), deadline)
+        when = min(self.state.next_retry(now), deadline)
         if self._timer is not None:
-            if now < self._timer_at <= at and not self._timer.cancelled():
+            if now < self._timer_at <= when and not self._timer.cancelled():
                 return
             self._timer.cancel()
             self._timer = None
-        if at < _NEVER:
-            self._timer, self._timer_at = self._loop.call_at(at, self._fired), at
+        if when < _NEVER:
+            self._timer, self._timer_at = self._loop.call_at(when, self._on_timer), when
 
-    def _fired(self) -> None:
+    def _on_timer(self) -> None:
         """Clear the timer before pumping, since the event loop may round its deadline and fire it slightly early."""
         self._timer = None
-        self.pump()
+        self.send_fetches()
 
     def _start(self, broker: int, connection: Connection, plan: FetchPlan, now: float) -> None:
         self.state.started(broker, plan)
         suspect_at = now + self._wait_seconds + self._watch.suspect_seconds
-        fetch = _Fetch(broker, connection, plan, now, suspect_at, now + self._patience)
+        fetch = _Fetch(broker, connection, plan, now, suspect_at, now + self._fetch_timeout)
         self._fetches[fetch] = None
-        answer = connection.start_call(apis.FETCH, plan.request)
-        answer.add_done_callback(functools.partial(self._answered, fetch))
+        future = connection.start_call(apis.FETCH, plan.request)
+        future.add_done_callback(functools.partial(self._on_response, fetch))
 
-    def _open(self, broker: int, tickets: list[FetchEntry]) -> None:
+    def _connect(self, broker: int, entries: list[FetchEntry]) -> None:
         """Connect to the broker, and hold back these partitions until the attempt ends."""
-        for ticket in tickets:
-            state = ticket.state
+        for entry in entries:
+            state = entry.state
             state.retry_at = _NEVER
-            self._opening[state] = broker
+            self._awaiting_connection[state] = broker
             view = self._leader(state.tp)
-            self._seeking[state] = epoch = view.leader_epoch if view is not None else -1
+            self._awaiting_leader[state] = epoch = view.leader_epoch if view is not None else -1
             self._watch.lost(state.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
-        self._cluster.open_soon(broker).add_done_callback(functools.partial(self._opened, broker, tickets))
+        self._cluster.open_soon(broker).add_done_callback(functools.partial(self._on_connect_finished, broker, entries))
 
-    def _opened(self, broker: int, tickets: list[FetchEntry], task: asyncio.Task[Connection]) -> None:
+    def _on_connect_finished(self, broker: int, entries: list[FetchEntry], task: asyncio.Task[Connection]) -> None:
         if self._closed:
             return
         error = None if task.cancelled() else task.exception()
         now = self._loop.time()
-        for state, generation in tickets:
-            if self._opening.get(state) != broker:
+        for state, generation in entries:
+            if self._awaiting_connection.get(state) != broker:
                 continue  # the partition has a new leader
-            del self._opening[state]
-            epoch = self._seeking.pop(state, -1)
+            del self._awaiting_connection[state]
+            epoch = self._awaiting_leader.pop(state, -1)
             if state.generation != generation:
                 continue
             state.retry_at = 0.0
             if isinstance(error, FlyqError):
-                self._put_off(state, error, now, broker, epoch)
+                self._postpone(state, error, now, broker, epoch)
             else:
                 self._watch.found(state.tp, self._leader_found)
-        self.pump()
+        self.send_fetches()
 
-    def _answered(self, fetch: _Fetch, answer: asyncio.Future[tuple[Message, memoryview]]) -> None:
-        if fetch.given_up:
-            answer.cancelled() or answer.exception()
+    def _on_response(self, fetch: _Fetch, future: asyncio.Future[tuple[Message, memoryview]]) -> None:
+        if fetch.abandoned:
+            future.cancelled() or future.exception()
             return
         self._fetches.pop(fetch, None)
         self.state.finished(fetch.broker, fetch.plan)
         if self._closed:
-            answer.cancelled() or answer.exception()
+            future.cancelled() or future.exception()
             return
-        error = ConnectionLost("the request was cancelled") if answer.cancelled() else answer.exception()
+        error = ConnectionLost("the request was cancelled") if future.cancelled() else future.exception()
         if error is None:
-            response, payload = answer.result()
-            if isinstance(response, FetchResponse) and self._fits(fetch.plan, response, payload):
-                self._take(fetch, response, payload)
+            response, payload = future.result()
+            if isinstance(response, FetchResponse) and self._matches_request(fetch.plan, response, payload):
+                self._apply_response(fetch, response, payload)
                 if self._waiters and 0 < len(payload) <= _SMALL_RESPONSE:
                     self._wake()
-                    self._pump_due = True
-                    self._loop.call_soon(self._pump_if_due)
+                    self._send_due = True
+                    self._loop.call_soon(self._send_if_due)
                     return
             else:
                 error = ConnectionLost("the fetch response does not match the request")
         if error is not None:
             self._fail(fetch, error if isinstance(error, FlyqError) else ConnectionLost(repr(error)))
-        self.pump()
+        self.send_fetches()
         self._wake()
 
     @staticmethod
-    def _fits(plan: FetchPlan, response: FetchResponse, payload: memoryview) -> bool:
+    def _matches_request(plan: FetchPlan, response: FetchResponse, payload: memoryview) -> bool:
         sizes = [result.size for result in response.partitions if result.size > 0]
         return len(response.partitions) == len(plan.tickets) and sum(sizes) == len(payload)
 
-    def _take(self, fetch: _Fetch, response: FetchResponse, payload: memoryview) -> None:
-        at, now, plan = 0, self._loop.time(), fetch.plan
-        for ticket, result, asked in zip(plan.tickets, response.partitions, plan.request.partitions, strict=True):
-            data = payload[at : at + result.size] if result.size > 0 else _NO_DATA
-            at += len(data)
+    def _apply_response(self, fetch: _Fetch, response: FetchResponse, payload: memoryview) -> None:
+        position, now, plan = 0, self._loop.time(), fetch.plan
+        for entry, result, requested in zip(plan.tickets, response.partitions, plan.request.partitions, strict=True):
+            data = payload[position : position + result.size] if result.size > 0 else _NO_DATA
+            position += len(data)
             if result.error:
-                self._refused(ticket, result, now, fetch.broker, asked.leader_epoch)
+                self._on_partition_error(entry, result, now, fetch.broker, requested.leader_epoch)
                 continue
-            trouble = ticket.state.trouble
-            if ticket.state.position_epoch < 0 and ticket.generation == ticket.state.generation:
-                ticket.state.position_epoch = asked.leader_epoch
-            if self.state.received(ticket, result, data, len(payload)) and trouble is not None:
+            trouble = entry.state.trouble
+            if entry.state.position_epoch < 0 and entry.generation == entry.state.generation:
+                entry.state.position_epoch = requested.leader_epoch
+            if self.state.received(entry, result, data, len(payload)) and trouble is not None:
                 self._replacement_reported = False
                 self._cluster.events.emit(
-                    "fetch_recovered", f"resumed fetching {ticket.state.tp}", **ticket.state.where()
+                    "fetch_recovered", f"resumed fetching {entry.state.tp}", **entry.state.event_fields()
                 )
             if not result.lease:  # L9: without a lease, the broker may no longer be the leader
-                self._seek(ticket.state, fetch.broker, asked.leader_epoch, LeaseExpired())
-            elif self._seeking or self._watch.lost_leaders or self._behind.times:
-                self._behind.times.pop(ticket.state, None)
-                self._seeking.pop(ticket.state, None)
-                self._watch.found(ticket.state.tp, self._leader_found)
+                self._retry_on_new_leader(entry.state, fetch.broker, requested.leader_epoch, LeaseExpired())
+            elif self._awaiting_leader or self._watch.lost_leaders or self._new_leader_backoff.times:
+                self._new_leader_backoff.times.pop(entry.state, None)
+                self._awaiting_leader.pop(entry.state, None)
+                self._watch.found(entry.state.tp, self._leader_found)
 
-    def _refused(self, ticket: FetchEntry, result: FetchResult, now: float, broker: int, epoch: int) -> None:
+    def _on_partition_error(self, entry: FetchEntry, result: FetchResult, now: float, broker: int, epoch: int) -> None:
         error = error_from_code(result.error, result.message, result.details)
-        state = ticket.state
-        if ticket.generation != state.generation:
+        state = entry.state
+        if entry.generation != state.generation:
             return
         if isinstance(error, OffsetOutOfRange | LogTruncated):
             state.high_watermark = -1
@@ -353,36 +353,38 @@ class Fetcher:
         elif error.retriable:
             if isinstance(error, MetadataError):
                 self._cluster.take_hint(state.tp, state.topic_id, error)
-            self._put_off(state, error, now, broker, epoch)
+            self._postpone(state, error, now, broker, epoch)
         else:
-            self.state.failed(ticket, type(error)(f"{state.tp}: {error.message}", error.details), now)
+            self.state.failed(entry, type(error)(f"{state.tp}: {error.message}", error.details), now)
 
     def _fail(self, fetch: _Fetch, error: FlyqError) -> None:
         now = self._loop.time()
-        for ticket, asked in zip(fetch.plan.tickets, fetch.plan.request.partitions, strict=True):
-            if ticket.generation != ticket.state.generation:
+        for entry, requested in zip(fetch.plan.tickets, fetch.plan.request.partitions, strict=True):
+            if entry.generation != entry.state.generation:
                 continue
             if error.retriable:
-                self._put_off(ticket.state, error, now, fetch.broker, asked.leader_epoch)
+                self._postpone(entry.state, error, now, fetch.broker, requested.leader_epoch)
             else:
-                self.state.failed(ticket, error, now)
+                self.state.failed(entry, error, now)
 
-    def _put_off(
+    def _postpone(
         self, state: PartitionState, error: FlyqError, now: float, broker: int | None = None, epoch: int = -1
     ) -> None:
         """Retry after a backoff, or as soon as a leader newer than `epoch` is known. Report only the first failure."""
         if state.trouble is None:
-            quiet = now - self._told_at < _TELL_SECONDS  # log a lost broker once, not for each partition
-            self._told_at = self._told_at if quiet else now
+            quiet = (
+                now - self._failure_logged_at < _FAILURE_LOG_INTERVAL
+            )  # log a lost broker once, not for each partition
+            self._failure_logged_at = self._failure_logged_at if quiet else now
             self._cluster.events.emit(
                 "fetch_failed", f"fetching {state.tp} failed and will be retried: {error.message}", quiet=quiet,
-                error=type(error).__name__, **state.where(),
+                error=type(error).__name__, **state.event_fields(),
             )  # fmt: skip
         self.state.postpone(state, error, now)
-        soon = self._behind.delay(state, error, epoch)
-        if soon is not None:
-            state.retry_at = min(state.retry_at, now + soon)
+        delay = self._new_leader_backoff.delay(state, error, epoch)
+        if delay is not None:
+            state.retry_at = min(state.retry_at, now + delay)
         elif isinstance(error, UnknownTopicId) or self._leader(state.tp) is None or not is_leadership(error):
             self.resolver.refresh(state.tp.topic)
         else:
-            self._seek(state, broker, epoch, error)
+            self._retry_on_new_leader(state, broker, epoch, error)

@@ -24,11 +24,11 @@ from flyq.records.header import iter_headers
 
 LAG_TIMEOUT = 30.0
 
-_ANSWER_BYTES = 4 * MIB
-_ALL_BYTES = 64 * MIB
+_MAX_RESPONSE_BYTES = 4 * MIB
+_MAX_TOTAL_BYTES = 64 * MIB
 """A call stops after fetching this many bytes. Timestamps require whole batches, so any others stay unknown."""
-_LARGEST_INFLATED = 32 * MIB
-_ROUNDS = 100
+_MAX_DECOMPRESSED_BYTES = 32 * MIB
+_MAX_ROUNDS = 100
 
 
 class Lag(msgspec.Struct, frozen=True):
@@ -52,17 +52,19 @@ async def lag_of(cluster: Cluster, positions: Mapping[TopicPartition, int]) -> d
 
     A position below the log start offset counts as the log start offset.
     """
-    found = await measure_lag(cluster, positions, timeout=LAG_TIMEOUT)
-    first_error(found)
+    results = await measure_lag(cluster, positions, timeout=LAG_TIMEOUT)
+    first_error(results)
     now = SystemClock().wall_ms()
-    return {tp: _lag(standing, positions[tp], now) for tp, standing in found.items() if isinstance(standing, OffsetLag)}
+    return {
+        tp: _lag(measured, positions[tp], now) for tp, measured in results.items() if isinstance(measured, OffsetLag)
+    }
 
 
-def _lag(standing: OffsetLag, position: int, now_ms: int) -> Lag:
-    seconds = 0.0 if not standing.lag else None
-    if standing.lag and standing.waiting_ms is not None:
-        seconds = max(0, now_ms - standing.waiting_ms) / 1000
-    return Lag(standing.lag, seconds, position, standing.end)
+def _lag(measured: OffsetLag, position: int, now_ms: int) -> Lag:
+    seconds = 0.0 if not measured.lag else None
+    if measured.lag and measured.waiting_ms is not None:
+        seconds = max(0, now_ms - measured.waiting_ms) / 1000
+    return Lag(measured.lag, seconds, position, measured.end)
 
 
 class OffsetLag(msgspec.Struct, frozen=True):
@@ -86,106 +88,109 @@ async def measure_lag(
     An offset below the log start offset counts as the log start offset. `timeout` is in seconds. With `times=False`,
     `waiting_ms` is not looked up.
     """
-    look = _LagQuery(cluster, offsets, times)
+    query = _LagQuery(cluster, offsets, times)
     deadline = asyncio.get_running_loop().time() + timeout
-    left = list(offsets)
-    for _ in range(_ROUNDS):
-        room = deadline - asyncio.get_running_loop().time()
-        if not left or room <= 0:
+    remaining = list(offsets)
+    for _ in range(_MAX_ROUNDS):
+        time_left = deadline - asyncio.get_running_loop().time()
+        if not remaining or time_left <= 0:
             break
-        look.progress = False
-        for tp, result in (await ask_leaders(cluster, left, look.ask, timeout=room)).items():
+        query.progress = False
+        for tp, result in (await ask_leaders(cluster, remaining, query.send_request, timeout=time_left)).items():
             if isinstance(result, FlyqError):
-                look.failed(tp, result)
-        left = [tp for tp in left if look.goes_on(tp)]
-        if not look.progress or look.taken >= _ALL_BYTES:
+                query.failed(tp, result)
+        remaining = [tp for tp in remaining if query.is_unresolved(tp)]
+        if not query.progress or query.fetched_bytes >= _MAX_TOTAL_BYTES:
             break
-    return look.found
+    return query.results
 
 
 class _LagQuery:
     """The state of one `measure_lag` call. Each round fetches one batch from every unresolved partition."""
 
     def __init__(self, cluster: Cluster, offsets: Mapping[TopicPartition, int], times: bool) -> None:
-        self.found: dict[TopicPartition, OffsetLag | FlyqError] = {}
-        self.taken = 0
+        self.results: dict[TopicPartition, OffsetLag | FlyqError] = {}
+        self.fetched_bytes = 0
         self.progress = False
         self._cluster = cluster
         self._times = times
-        self._at = dict(offsets)
-        self._open = set(offsets)
+        self._offsets = dict(offsets)
+        self._unresolved = set(offsets)
 
-    def goes_on(self, tp: TopicPartition) -> bool:
+    def is_unresolved(self, tp: TopicPartition) -> bool:
         """Whether the partition needs another round."""
-        return tp in self._open
+        return tp in self._unresolved
 
-    async def ask(self, connection: Connection, led: list[LeaderRef]) -> list[FetchResult]:
+    async def send_request(self, connection: Connection, leaders: list[LeaderRef]) -> list[FetchResult]:
         """Fetch from one broker for the partitions that it leads."""
-        parts = [FetchPartition(x.topic_id, x.tp.partition, self._at[x.tp], 1, x.leader_epoch) for x in led]
-        request = FetchRequest(parts, 0, 1, _ANSWER_BYTES if self._times else 1)
-        answer, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)
-        self.taken += len(payload)
-        at = 0
-        for x, result in zip(led, answer.partitions, strict=True):
+        parts = [
+            FetchPartition(leader.topic_id, leader.tp.partition, self._offsets[leader.tp], 1, leader.leader_epoch)
+            for leader in leaders
+        ]
+        request = FetchRequest(parts, 0, 1, _MAX_RESPONSE_BYTES if self._times else 1)
+        response, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)
+        self.fetched_bytes += len(payload)
+        position = 0
+        for leader, result in zip(leaders, response.partitions, strict=True):
             if not result.error:
-                self._take(x.tp, result, payload[at : at + result.size])
-            at += result.size
-        return answer.partitions
+                self._apply_result(leader.tp, result, payload[position : position + result.size])
+            position += result.size
+        return response.partitions
 
-    def _take(self, tp: TopicPartition, result: FetchResult, data: memoryview) -> None:
-        offset, known = self._at[tp], self.found.get(tp)
+    def _apply_result(self, tp: TopicPartition, result: FetchResult, data: memoryview) -> None:
+        offset, known = self._offsets[tp], self.results.get(tp)
         if not isinstance(known, OffsetLag):
             lag = max(0, result.high_watermark - offset)
             known = OffsetLag(max(0, result.log_start_offset), result.high_watermark, lag)
             self.progress = True
         if offset >= result.high_watermark or not self._times:
-            self._done(tp, known)
+            self._resolve(tp, known)
             return
-        self.found[tp] = known
+        self.results[tp] = known
         if not data:
             return  # the response was full; a later round fetches this partition
         self.progress = True
-        waiting, behind = _first(tp, data, offset)
-        if waiting is None and behind >= result.high_watermark:  # compaction has removed all the rest
-            self._done(tp, msgspec.structs.replace(known, lag=0))
-        elif waiting is not None or behind <= offset:
-            self._done(tp, msgspec.structs.replace(known, waiting_ms=waiting))
-        self._at[tp] = behind
+        timestamp, next_offset = _first_timestamp(tp, data, offset)
+        if timestamp is None and next_offset >= result.high_watermark:  # compaction has removed all the rest
+            self._resolve(tp, msgspec.structs.replace(known, lag=0))
+        elif timestamp is not None or next_offset <= offset:
+            self._resolve(tp, msgspec.structs.replace(known, waiting_ms=timestamp))
+        self._offsets[tp] = next_offset
 
     def failed(self, tp: TopicPartition, error: FlyqError) -> None:
         """Record a partition's error. An out-of-range offset still yields a lag, from the range in the error."""
         details = error.details or {}
         if not isinstance(error, OffsetOutOfRange) or not {"start", "end"} <= set(details):
-            self._done(tp, error)
+            self._resolve(tp, error)
             return
         start, end = int(details["start"]), int(details["end"])
-        if self._at[tp] < start:
-            self.found[tp] = OffsetLag(start, end, max(0, end - start))
-            self._at[tp] = start
+        if self._offsets[tp] < start:
+            self.results[tp] = OffsetLag(start, end, max(0, end - start))
+            self._offsets[tp] = start
             self.progress = True
         else:
-            self._done(tp, OffsetLag(start, end, 0))
+            self._resolve(tp, OffsetLag(start, end, 0))
 
-    def _done(self, tp: TopicPartition, found: OffsetLag | FlyqError) -> None:
-        if not isinstance(found, FlyqError) or tp not in self.found:
-            self.found[tp] = found
-        self._open.discard(tp)
+    def _resolve(self, tp: TopicPartition, outcome: OffsetLag | FlyqError) -> None:
+        if not isinstance(outcome, FlyqError) or tp not in self.results:
+            self.results[tp] = outcome
+        self._unresolved.discard(tp)
 
 
-def _first(tp: TopicPartition, data: memoryview, offset: int) -> tuple[int | None, int]:
+def _first_timestamp(tp: TopicPartition, data: memoryview, offset: int) -> tuple[int | None, int]:
     """Return the timestamp of the first record at or after `offset`, and the offset from which to keep searching.
 
     The timestamp is None if these batches have no such record. The offset is unchanged if they cannot be decoded.
     """
-    behind = offset
+    next_offset = offset
     try:
         for position, header in iter_headers(data):
             batch = data[position : position + header.size]
-            check(batch, header, check_crc=True, max_decompressed=_LARGEST_INFLATED)
+            check(batch, header, check_crc=True, max_decompressed=_MAX_DECOMPRESSED_BYTES)
             for record in to_records(tp.topic, tp.partition, batch, header, offset):
                 # Kafka producers may omit the timestamp.
-                return (record.timestamp if record.timestamp >= 0 else header.max_timestamp), behind
-            behind = max(behind, header.next_offset)
+                return (record.timestamp if record.timestamp >= 0 else header.max_timestamp), next_offset
+            next_offset = max(next_offset, header.next_offset)
     except (CorruptBatch, UnsupportedCodec):
         return None, offset
-    return None, behind
+    return None, next_offset

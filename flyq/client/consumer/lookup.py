@@ -31,7 +31,7 @@ from flyq.model.messages.lookup import (
 from flyq.protocol import apis
 from flyq.records.header import iter_headers
 
-_AT_ONCE = 8
+_MAX_CONCURRENT_PARTITIONS = 8
 """The number of partitions queried concurrently. Each may hold a page in memory."""
 _BATCH_BYTES = 1 << 20
 
@@ -62,20 +62,20 @@ def wanted(
         raise UsageError(f"the lookup value is {len(data)} bytes; the limit is {MAX_LOOKUP_VALUE}")
     if limit is not None and (type(limit) is not int or limit < 0):
         raise UsageError(f"limit must be a non-negative integer or None, not {limit!r}")
-    places = dict(start or {})
-    for partition, offset in places.items():
+    start_offsets = dict(start or {})
+    for partition, offset in start_offsets.items():
         if type(offset) is not int or not 0 <= offset < 2**63:
             raise UsageError(f"start must map partition numbers to offsets; got {offset!r} for {partition!r}")
-    return LookupQuery(field, data, prefix, newest_first, limit, places)
+    return LookupQuery(field, data, prefix, newest_first, limit, start_offsets)
 
 
-class _Stream:
-    def __init__(self, cluster: Cluster, tp: TopicPartition, what: LookupQuery) -> None:
+class _PartitionMatches:
+    def __init__(self, cluster: Cluster, tp: TopicPartition, query: LookupQuery) -> None:
         self.records: deque[ConsumerRecord] = deque()
         self._cluster = cluster
         self._tp = tp
-        self._what = what
-        self._start = what.start.get(tp.partition, FROM_EDGE)
+        self._query = query
+        self._start = query.start.get(tp.partition, FROM_EDGE)
         self._end = -1
         self._done = False
 
@@ -87,35 +87,37 @@ class _Stream:
                 self._end = result.high_watermark
             self.records.extend(self._decoded(result, payload))
             self._start = result.next
-            self._done = result.next == ALL_FOUND or (not self._what.newest_first and result.next >= self._end)
+            self._done = result.next == ALL_FOUND or (not self._query.newest_first and result.next >= self._end)
         return bool(self.records)
 
     def _decoded(self, result: LookupResult, payload: memoryview) -> list[ConsumerRecord]:
         settings = ConsumerSettings()
-        held: dict[int, ConsumerRecord] = {}
+        by_offset: dict[int, ConsumerRecord] = {}
         hits = set(result.offsets)
-        for at, header in iter_headers(payload):
-            batch = payload[at : at + header.size]
+        for position, header in iter_headers(payload):
+            batch = payload[position : position + header.size]
             check(batch, header, check_crc=True, max_decompressed=settings.max_decompressed_bytes)
             records = to_records(self._tp.topic, self._tp.partition, batch, header, 0)
-            held.update((record.offset, record) for record in records if record.offset in hits)
+            by_offset.update((record.offset, record) for record in records if record.offset in hits)
         try:
-            return [held[offset] for offset in result.offsets if offset < self._end]
+            return [by_offset[offset] for offset in result.offsets if offset < self._end]
         except KeyError as error:
             raise CorruptBatch(f"{self._tp}: the lookup response is missing the record at offset {error}") from None
 
     async def _page(self) -> tuple[LookupResult, memoryview]:
-        what, payloads = self._what, [memoryview(b"")]
-        limit = MAX_LOOKUP_HITS if what.limit is None else max(1, min(what.limit, MAX_LOOKUP_HITS))
+        query, payloads = self._query, [memoryview(b"")]
+        limit = MAX_LOOKUP_HITS if query.limit is None else max(1, min(query.limit, MAX_LOOKUP_HITS))
 
-        async def ask(connection: Connection, led: list[LeaderRef]) -> list[LookupResult]:
-            part = LookupPartition(led[0].topic_id, self._tp.partition, self._start, led[0].leader_epoch)
-            request = LookupRequest([part], what.field, what.value, what.prefix, what.newest_first, limit, _BATCH_BYTES)
+        async def send_request(connection: Connection, leaders: list[LeaderRef]) -> list[LookupResult]:
+            part = LookupPartition(leaders[0].topic_id, self._tp.partition, self._start, leaders[0].leader_epoch)
+            request = LookupRequest(
+                [part], query.field, query.value, query.prefix, query.newest_first, limit, _BATCH_BYTES
+            )
             response, payload = await self._cluster.request(connection, apis.LOOKUP, request, LookupResponse)
             payloads[0] = payload
             return response.partitions
 
-        outcome = await ask_leaders(self._cluster, [self._tp], ask)
+        outcome = await ask_leaders(self._cluster, [self._tp], send_request)
         first_error(outcome)
         result = outcome[self._tp]
         assert isinstance(result, LookupResult)
@@ -123,7 +125,7 @@ class _Stream:
 
 
 async def look_up(
-    cluster: Cluster, topic: str, what: LookupQuery, partitions: Iterable[int] | None = None
+    cluster: Cluster, topic: str, query: LookupQuery, partitions: Iterable[int] | None = None
 ) -> AsyncIterator[ConsumerRecord]:
     """Yield the matching records, merged by timestamp across partitions.
 
@@ -131,39 +133,39 @@ async def look_up(
     """
     count = len((await cluster.topic(topic)).partitions)
     numbers = range(count) if partitions is None else sorted(set(partitions))
-    for number in (*numbers, *what.start):
+    for number in (*numbers, *query.start):
         if not 0 <= number < count:
             raise UnknownPartition(f"topic {topic} has partitions 0 to {count - 1}, not {number}")
-    streams = [_Stream(cluster, TopicPartition(topic, number), what) for number in numbers]
-    left = what.limit
-    empty: Sequence[_Stream] = streams
-    while left is None or left > 0:
+    streams = [_PartitionMatches(cluster, TopicPartition(topic, number), query) for number in numbers]
+    remaining = query.limit
+    empty: Sequence[_PartitionMatches] = streams
+    while remaining is None or remaining > 0:
         if empty:
             await _fill(empty)
         streams = [stream for stream in streams if stream.records]
         if not streams:
             return
-        if what.newest_first:
+        if query.newest_first:
             chosen = max(streams, key=lambda stream: stream.records[0].timestamp)
         else:
             chosen = min(streams, key=lambda stream: stream.records[0].timestamp)
         yield chosen.records.popleft()
         empty = () if chosen.records else (chosen,)
-        if left is not None:
-            left -= 1
+        if remaining is not None:
+            remaining -= 1
 
 
-async def _fill(streams: Sequence[_Stream]) -> None:
+async def _fill(streams: Sequence[_PartitionMatches]) -> None:
     """Fill the streams concurrently. The first error cancels the others and is raised."""
-    gate = asyncio.Semaphore(_AT_ONCE)
+    semaphore = asyncio.Semaphore(_MAX_CONCURRENT_PARTITIONS)
 
-    async def one(stream: _Stream) -> None:
-        async with gate:
+    async def fill_stream(stream: _PartitionMatches) -> None:
+        async with semaphore:
             await stream.fill()
 
     try:
         async with asyncio.TaskGroup() as group:
             for stream in streams:
-                group.create_task(one(stream))
+                group.create_task(fill_stream(stream))
     except BaseExceptionGroup as errors:
         raise errors.exceptions[0] from None

@@ -35,7 +35,7 @@ class Chunk:
         return records
 
 
-class _Start:
+class _StartPosition:
     """A partition's position before a poll took records from it."""
 
     __slots__ = ("moves", "position", "state", "topic_id")
@@ -55,7 +55,7 @@ class PollBuffer:
     def __init__(self) -> None:
         self.records: dict[TopicPartition, list[ConsumerRecord]] = {}
         self.count = 0
-        self._starts: dict[TopicPartition, _Start] = {}
+        self._starts: dict[TopicPartition, _StartPosition] = {}
 
     def add(self, chunk: Chunk, limit: int) -> None:
         state = chunk.state
@@ -64,7 +64,7 @@ class PollBuffer:
         if start is not None and start.state is not state:
             self.drop(tp)  # read under an earlier assignment
         if start is None or start.state is not state or start.moves != state.moves:
-            self._starts[tp] = _Start(state)
+            self._starts[tp] = _StartPosition(state)
         records = chunk.take(limit)
         self.count += len(records)
         if tp in self.records:

@@ -32,7 +32,7 @@ class PositionResolver:
         self, cluster: Cluster, state: FetchState, policy: Reset | None, on_change: Callable[[], None]
     ) -> None:
         self.topics: tuple[str, ...] = ()
-        self.pinned = False
+        self.managed_by_group = False
         """Whether to ignore the deletion and recreation of topics. Set for group members, because the group revokes
         the partitions of a deleted topic and treats a recreated topic as a new one."""
         self.drops_deleted = False
@@ -44,37 +44,37 @@ class PositionResolver:
         self._cluster = cluster
         self._policy = policy
         self._on_change = on_change
-        self._work = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._stale: set[str] = set()
-        self._task = cluster.spawn(self._maintain(), "flyq-consumer")
+        self._task = cluster.spawn(self._run(), "flyq-consumer")
 
     def stop(self) -> None:
         self._task.cancel()
 
-    def soon(self) -> None:
+    def wake(self) -> None:
         """Wake the background task to look up pending positions."""
-        self._work.set()
+        self._wakeup.set()
 
     def refresh(self, topic: str) -> None:
         self._stale.add(topic)
-        self._work.set()
+        self._wakeup.set()
 
-    def reset(self, state: PartitionState, reset: Reset, why: str) -> None:
+    def reset(self, state: PartitionState, reset: Reset, reason: str) -> None:
         """Report an offset reset and schedule the lookup of the new position."""
-        to = "the earliest" if reset.at == AT_EARLIEST else "the latest"
+        target = "the earliest" if reset.at == AT_EARLIEST else "the latest"
         self._cluster.events.emit(
-            "offset_reset", f"{why}; resetting to {to} offset", old=state.fetch_from, **state.where()
+            "offset_reset", f"{reason}; resetting to {target} offset", old=state.fetch_from, **state.event_fields()
         )
         self.state.look_up(state, reset)
         state.was_reset = True
-        self._work.set()
+        self._wakeup.set()
 
     def out_of_range(self, state: PartitionState, error: OffsetOutOfRange) -> None:
         """Handle an out-of-range fetch offset. Prefetched records are still valid, and are returned first."""
-        why = f"offset {state.fetch_from} is out of range: {error.message}"
+        reason = f"offset {state.fetch_from} is out of range: {error.message}"
         if self._policy is None:
-            why += "; seek to a valid offset, or set auto_offset_reset"
-        state.error = OffsetOutOfRange(f"{state.tp}: {why}", error.details)
+            reason += "; seek to a valid offset, or set auto_offset_reset"
+        state.error = OffsetOutOfRange(f"{state.tp}: {reason}", error.details)
         if state.position == state.fetch_from:
             self.recover(state)
 
@@ -90,12 +90,15 @@ class PositionResolver:
         if self._policy is not None and state.error is not None and "divergence" in state.error.details:
             offset, epoch = state.error.details["divergence"], state.error.details["leader_epoch"]
             self._cluster.events.emit(
-                "log_truncated", f"{state.error.message}; resuming at offset {offset}", offset=offset, **state.where()
+                "log_truncated",
+                f"{state.error.message}; resuming at offset {offset}",
+                offset=offset,
+                **state.event_fields(),
             )
             self.state.move(state, offset)
             state.position_epoch = epoch
             state.was_reset = True
-            self._work.set()
+            self._wakeup.set()
             return True
         if self._policy is None or not isinstance(state.error, OffsetOutOfRange):
             return False
@@ -103,7 +106,7 @@ class PositionResolver:
         self.reset(state, Reset(AT_EARLIEST) if to_start else self._policy, state.error.message)
         return True
 
-    def unplaced(self) -> bool:
+    def flag_missing_positions(self) -> bool:
         """With `auto_offset_reset="none"`, set an error on unpaused partitions that have no position.
 
         Reading them would otherwise wait forever. Returns whether any error was set.
@@ -115,51 +118,53 @@ class PositionResolver:
                 found = True
         return found
 
-    async def _maintain(self) -> None:
+    async def _run(self) -> None:
         """Refresh metadata and look up positions when woken, and at least every `metadata_max_age_ms`."""
         attempt = 0
         period = self._cluster.settings.metadata_max_age_ms / 1000
         while True:
             try:
                 async with asyncio.timeout(period):
-                    await self._work.wait()
+                    await self._wakeup.wait()
             except TimeoutError:
                 pass  # the cluster refreshes its own cache; check it for new partitions
-            self._work.clear()
+            self._wakeup.clear()
             try:
                 stale, self._stale = self._stale, set()
                 if stale:
                     await self._cluster.refresh(stale)
-                self._follow()
-                self._grow()
-                gone = {tp.topic for tp in self.state.partitions if tp.topic not in self._cluster.cache.topics}
-                left = await self._look_up()
-                if gone:  # poll with backoff, since the topic may be recreated
-                    self._stale |= gone
-                    left = True
+                self._apply_topic_changes()
+                self._assign_new_partitions()
+                missing_topics = {
+                    tp.topic for tp in self.state.partitions if tp.topic not in self._cluster.cache.topics
+                }
+                needs_retry = await self._look_up()
+                if missing_topics:  # poll with backoff, since the topic may be recreated
+                    self._stale |= missing_topics
+                    needs_retry = True
             except FlyqError:
-                left = True  # the cluster has already emitted an event
+                needs_retry = True  # the cluster has already emitted an event
                 self._stale |= stale
-            attempt = attempt + 1 if left else 0
+            attempt = attempt + 1 if needs_retry else 0
             self._on_change()
-            if left:
-                self._work.set()
+            if needs_retry:
+                self._wakeup.set()
                 await asyncio.sleep(self._cluster.backoff.delay(attempt))
 
-    def _follow(self) -> None:
+    def _apply_topic_changes(self) -> None:
         """Handle the topics that the cached metadata shows as deleted or recreated."""
         cache = self._cluster.cache
         if self.drops_deleted:
             kept = [(tp, state.topic_id) for tp, state in self.state.partitions.items() if self._exists(state)]
             if len(kept) < len(self.state.partitions):
                 self.state.assign(kept, None)
-                self._work.set()  # `_grow` adds a recreated topic
+                self._wakeup.set()  # `_assign_new_partitions` adds a recreated topic
         for state in self.state.partitions.values():
             view = cache.topics.get(state.tp.topic)
             if view is None:
-                if state.tp.topic in cache.errors and state.error is None and not self.pinned:
+                if state.tp.topic in cache.errors and state.error is None and not self.managed_by_group:
                     state.error = cache.errors[state.tp.topic]
-            elif view.topic_id != state.topic_id and not self.pinned:
+            elif view.topic_id != state.topic_id and not self.managed_by_group:
                 state.topic_id = view.topic_id
                 state.high_watermark = -1
                 self.on_recreated(state)
@@ -179,54 +184,56 @@ class PositionResolver:
             return not isinstance(self._cluster.cache.errors.get(state.tp.topic), UnknownTopic)
         return view.topic_id == state.topic_id
 
-    def _grow(self) -> None:
+    def _assign_new_partitions(self) -> None:
         """Assign the new partitions of subscribed topics. They start at the beginning, so no record is missed."""
-        wanted: dict[TopicPartition, int] = {tp: state.topic_id for tp, state in self.state.partitions.items()}
+        topic_ids: dict[TopicPartition, int] = {tp: state.topic_id for tp, state in self.state.partitions.items()}
         new: list[TopicPartition] = []
         for topic in self.topics:
             view = self._cluster.cache.topics.get(topic)
             for partition in range(len(view.partitions) if view is not None else 0):
                 tp = TopicPartition(topic, partition)
-                if view is not None and tp not in wanted:
-                    wanted[tp] = view.topic_id
+                if view is not None and tp not in topic_ids:
+                    topic_ids[tp] = view.topic_id
                     new.append(tp)
         if new:
-            self.state.assign(wanted.items(), Reset(AT_EARLIEST))
+            self.state.assign(topic_ids.items(), Reset(AT_EARLIEST))
             names = ", ".join(map(str, new))
             self._cluster.events.emit("partitions_added", f"new partitions: {names}", partitions=list(map(str, new)))
 
     async def _look_up(self) -> bool:
         """Look up the offsets of pending resets. Return whether any need another attempt."""
-        asked = [
+        pending = [
             FetchEntry(state, state.generation) for state in self.state.partitions.values() if state.reset is not None
         ]
-        at = {state.tp: state.reset.at for state, _ in asked if state.reset is not None}
-        if not asked:
+        at = {state.tp: state.reset.at for state, _ in pending if state.reset is not None}
+        if not pending:
             return False
-        answers = await list_offsets(self._cluster, at, timeout=_LOOKUP_SECONDS)
-        ends = [tp for tp, a in answers.items() if isinstance(a, OffsetResult) and a.offset < 0]
+        results = await list_offsets(self._cluster, at, timeout=_LOOKUP_SECONDS)
+        ends = [tp for tp, result in results.items() if isinstance(result, OffsetResult) and result.offset < 0]
         if ends:  # no record at or after the timestamp: continue at the end
-            answers |= await list_offsets(self._cluster, dict.fromkeys(ends, AT_LATEST), timeout=_LOOKUP_SECONDS)
+            results |= await list_offsets(self._cluster, dict.fromkeys(ends, AT_LATEST), timeout=_LOOKUP_SECONDS)
             # Repeat the timestamp lookup, so that a record written between the two requests is not skipped.
-            again = await list_offsets(self._cluster, {tp: at[tp] for tp in ends}, timeout=_LOOKUP_SECONDS)
-            answers |= {tp: a for tp, a in again.items() if isinstance(a, FlyqError) or a.offset >= 0}
-        self._follow()  # invalidates the responses for topics that were recreated meanwhile
-        left = False
-        for state, generation in asked:
-            tp, answer = state.tp, answers[state.tp]
+            repeated = await list_offsets(self._cluster, {tp: at[tp] for tp in ends}, timeout=_LOOKUP_SECONDS)
+            results |= {
+                tp: result for tp, result in repeated.items() if isinstance(result, FlyqError) or result.offset >= 0
+            }
+        self._apply_topic_changes()  # invalidates the responses for topics that were recreated meanwhile
+        needs_retry = False
+        for state, generation in pending:
+            tp, result = state.tp, results[state.tp]
             if state.generation != generation:
-                left |= state.reset is not None  # a seek or reset has superseded this lookup
-            elif not isinstance(answer, FlyqError):
-                self.state.move(state, answer.offset)
-                state.position_epoch = answer.leader_epoch
-            elif answer.retriable or (self.pinned and isinstance(answer, UnknownTopic | UnknownPartition)):
-                left = True
+                needs_retry |= state.reset is not None  # a seek or reset has superseded this lookup
+            elif not isinstance(result, FlyqError):
+                self.state.move(state, result.offset)
+                state.position_epoch = result.leader_epoch
+            elif result.retriable or (self.managed_by_group and isinstance(result, UnknownTopic | UnknownPartition)):
+                needs_retry = True
                 if state.trouble is None:
                     self._cluster.events.emit(
-                        "fetch_failed", f"{tp}: offset lookup failed: {answer.message}",
-                        error=type(answer).__name__, **state.where(),
+                        "fetch_failed", f"{tp}: offset lookup failed: {result.message}",
+                        error=type(result).__name__, **state.event_fields(),
                     )  # fmt: skip
-                state.trouble = answer
+                state.trouble = result
             elif state.error is None:
-                state.error = answer
-        return left
+                state.error = result
+        return needs_retry

@@ -73,15 +73,15 @@ class AssignedPartition:
     """
 
     __slots__ = (
+        "_delivered",
         "_done",
-        "_handed",
         "at_work",
         "committed",
         "gone",
         "index",
         "key",
         "ready",
-        "resume",
+        "reset_offset",
         "revoked",
         "serial",
         "state",
@@ -96,14 +96,14 @@ class AssignedPartition:
         self.tp: TopicPartition | None = None
         self.state: PartitionState | None = None
         self.index = 0
-        self._handed: OffsetAndMetadata | None = None
+        self._delivered: OffsetAndMetadata | None = None
         self._done: OffsetAndMetadata | None = None
         self.committed: OffsetAndMetadata | None = None
         self.tracker: CommitTracker | None = None
         self.at_work = 0
         self.top = -1
         self.ready = False
-        self.resume: int | None = None
+        self.reset_offset: int | None = None
         self.revoked = False
         self.gone = False
 
@@ -116,12 +116,12 @@ class AssignedPartition:
     def handed(self) -> OffsetAndMetadata | None:
         """The offset after the records that the application is processing, if any."""
         self.settle()
-        return self._handed
+        return self._delivered
 
     @handed.setter
     def handed(self, offset: OffsetAndMetadata | None) -> None:
         self.settle()
-        self._handed = offset
+        self._delivered = offset
 
     @property
     def done(self) -> OffsetAndMetadata | None:
@@ -144,62 +144,62 @@ class AssignedPartition:
         self.committed = self.done = committed
         self.index = index
 
-    def begins_at(self, offset: int) -> None:
+    def set_default_start(self, offset: int) -> None:
         """Use the starting position as `done`, unless there is a committed or processed offset."""
         if self.done is None and offset >= 0:
             self.done = OffsetAndMetadata(offset)
 
-    def began(self) -> None:
+    def sync_with_position(self) -> None:
         """Update `done` from the starting position or an offset reset, and past offsets that compaction has emptied.
 
         Without this update, the next owner would resolve the start or the reset again, possibly to a different offset.
         It uses `moved_to`, since `position` also counts records that a poll has collected but not returned.
         """
         if self.state is not None:
-            self._sent_elsewhere(self.state)
-            self._resume()
-            self.begins_at(self.state.moved_to)
+            self._record_reset(self.state)
+            self._apply_reset_if_idle()
+            self.set_default_start(self.state.moved_to)
             if self.done is not None and self.done.offset in self.state.empty:
                 self.done = OffsetAndMetadata(self.state.empty.stop, self.done.metadata)
 
-    def _sent_elsewhere(self, state: PartitionState) -> None:
+    def _record_reset(self, state: PartitionState) -> None:
         if state.was_reset and state.moved_to >= 0:
             state.was_reset = False
-            self.resume = state.moved_to
+            self.reset_offset = state.moved_to
 
-    def _resume(self) -> None:
+    def _apply_reset_if_idle(self) -> None:
         unfinished = self.tracker is not None and self.tracker.oldest is not None
-        if self.resume is not None and self.handed is None and not self.at_work and not unfinished:
-            self.moved(self.resume)
+        if self.reset_offset is not None and self.handed is None and not self.at_work and not unfinished:
+            self.moved(self.reset_offset)
 
-    def goes_on(self) -> None:
+    def resolve_pending_reset(self) -> None:
         """Apply or discard a pending offset reset, because records from the new position are being delivered."""
         if self.state is not None:
-            self._sent_elsewhere(self.state)
-        self._resume()
-        self.resume = None
+            self._record_reset(self.state)
+        self._apply_reset_if_idle()
+        self.reset_offset = None
 
     def hand_out(self, first_offset: int, next_offset: int, leader_epoch: int) -> None:
         """Record that the application has received the records from `first_offset` to `next_offset` (exclusive)."""
-        self.goes_on()
-        self.begins_at(first_offset)
+        self.resolve_pending_reset()
+        self.set_default_start(first_offset)
         self.handed = OffsetAndMetadata(next_offset, "", leader_epoch)
 
     def finish(self) -> None:
         """Mark the delivered records as processed."""
         if self.handed is not None:
             self.done, self.handed = self.handed, None
-        self._resume()
+        self._apply_reset_if_idle()
 
     def moved(self, offset: int) -> None:
         """Make a seek's target the offset to commit. Records still being processed no longer affect it."""
-        self.handed = self.tracker = self.resume = None
+        self.handed = self.tracker = self.reset_offset = None
         if self.state is not None:
             self.state.was_reset = False
         self.top = -1
         self.done = OffsetAndMetadata(offset)
 
-    def tracked(self) -> None:
+    def sync_with_tracker(self) -> None:
         """Advance `done` to the progress of the handlers of `run`."""
         if self.tracker is not None and self.tracker.committable is not None:
             self.done = OffsetAndMetadata(self.tracker.committable, "", self.tracker.leader_epoch)
@@ -246,7 +246,7 @@ class AssignmentState:
     def matching(self, serials: Mapping[PartitionKey, int]) -> list[AssignedPartition]:
         """Return the partitions whose current assignment has the given serial number."""
         found = (self.by_key.get(key) for key in serials)
-        return [h for h in found if h is not None and h.serial == serials[h.key]]
+        return [owned for owned in found if owned is not None and owned.serial == serials[owned.key]]
 
     def remove(self, assignments: Iterable[AssignedPartition], *, lost: bool) -> None:
         for owned in assignments:
@@ -283,8 +283,8 @@ class AssignmentState:
         """
         due: dict[AssignedPartition, OffsetAndMetadata] = {}
         for owned in self.by_key.values():
-            owned.tracked()
-            owned.began()
+            owned.sync_with_tracker()
+            owned.sync_with_position()
             if owned.done is not None and owned.done != owned.committed:
                 due[owned] = owned.done
         return due

@@ -25,11 +25,11 @@ from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.group.offsets import (
     as_offset,
-    beyond_what_was_read,
+    check_not_past_end,
     checked_offset,
     fetch_committed,
-    refuse_lost,
-    refuse_past_end,
+    offsets_to_verify,
+    raise_if_lost,
 )
 from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.group.session import GroupSession
@@ -42,7 +42,7 @@ from flyq.model.errors import FlyqError, UndecodableRecord, UnknownTopic, UsageE
 from flyq.model.ids import TopicPartition
 from flyq.records.type_variables import K, V
 
-_LOOK_AGAIN = 0.05
+_RECHECK_SECONDS = 0.05
 """The longest wait, in seconds, before a partition that may not deliver records is checked again."""
 
 _Records = dict[TopicPartition, list[AnyRecord]]
@@ -188,10 +188,10 @@ class GroupConsumer(Consumer[K, V]):
     async def _assign(self, partitions: Iterable[TopicPartition]) -> None:
         partitions = list(partitions)
         await self._session.refresh(topic for topic, _ in partitions)
-        wanted = await self._topic_ids(partitions)
+        topic_ids = await self._topic_ids(partitions)
         self._session.finish()
-        await self._session.assign(wanted)
-        await self._resolved(wanted)
+        await self._session.assign(topic_ids)
+        await self._wait_for_positions(topic_ids)
 
     def seek(self, partition: TopicPartition, offset: int) -> None:
         """Set the position of a partition. The next commit stores it for the group.
@@ -204,9 +204,9 @@ class GroupConsumer(Consumer[K, V]):
             UsageError: The partition is not assigned, or the offset is not a non-negative integer.
         """
         super().seek(partition, offset)
-        self._moved(partition)
+        self._record_seek(partition)
 
-    async def _look_up(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
+    async def _seek_by_lookup(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
         """Seek to a looked-up offset. Without `partitions`, this includes first-assignment partitions yet to arrive."""
         self._open_fetcher()
         rebalance = self._session.rebalance
@@ -214,11 +214,11 @@ class GroupConsumer(Consumer[K, V]):
             offsets = await self._offsets(dict.fromkeys(expected, reset.at))
             offsets |= await self.end_offsets([tp for tp, offset in offsets.items() if offset < 0])
             rebalance.seek_on_arrival(offsets)
-        if sought := tuple(partitions or self.assignment):
-            await super()._look_up(reset, sought)
-            self._moved(*sought)
+        if targets := tuple(partitions or self.assignment):
+            await super()._seek_by_lookup(reset, targets)
+            self._record_seek(*targets)
 
-    def _moved(self, *partitions: TopicPartition) -> None:
+    def _record_seek(self, *partitions: TopicPartition) -> None:
         assignments = self._session.assignments
         for tp in partitions:
             owned = assignments.by_tp.get(tp)
@@ -235,11 +235,11 @@ class GroupConsumer(Consumer[K, V]):
     async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
         self._cluster.check_loop()
         session = self._session
-        wanted: dict[AssignedPartition, OffsetAndMetadata] = {}
+        to_commit: dict[AssignedPartition, OffsetAndMetadata] = {}
         lost: list[TopicPartition] = []
         if offsets is None:
             session.finish()
-            wanted = session.assignments.due()
+            to_commit = session.assignments.due()
             lost = list(session.assignments.lost_in_hand)
             session.assignments.lost_in_hand.clear()
         else:
@@ -248,17 +248,19 @@ class GroupConsumer(Consumer[K, V]):
                 if owned is None:
                     lost.append(TopicPartition(*tp))
                 else:
-                    wanted[owned] = checked_offset(offset)
-        before = {owned: owned.done for owned in wanted}
-        if offsets is not None and (beyond := beyond_what_was_read(wanted)):
-            refuse_past_end(beyond, await self.end_offsets(beyond))
-        outcome = await session.committer.commit(wanted) if wanted else {}
+                    to_commit[owned] = checked_offset(offset)
+        done_before = {owned: owned.done for owned in to_commit}
+        if offsets is not None and (unverified := offsets_to_verify(to_commit)):
+            check_not_past_end(unverified, await self.end_offsets(unverified))
+        outcome = await session.committer.commit(to_commit) if to_commit else {}
         for owned, error in outcome.items():
-            if error is None and owned.done is before[owned]:  # unless the application advanced or seeked meanwhile
-                owned.done = wanted[owned]
+            if (
+                error is None and owned.done is done_before[owned]
+            ):  # unless the application advanced or seeked meanwhile
+                owned.done = to_commit[owned]
         for error in filter(None, outcome.values()):
             raise error
-        refuse_lost(await self._without_deleted(lost))
+        raise_if_lost(await self._without_deleted(lost))
 
     async def _without_deleted(self, partitions: list[TopicPartition]) -> list[TopicPartition]:
         """Drop partitions of topics that this member read and that were deleted: their records cannot come again."""
@@ -272,8 +274,8 @@ class GroupConsumer(Consumer[K, V]):
 
     @checked
     async def committed(self, *partitions: TopicPartition) -> dict[TopicPartition, OffsetAndMetadata | None]:
-        wanted = await self._topic_ids(partitions or self.assignment)
-        keys = {tp: (topic_id, tp.partition) for tp, topic_id in wanted.items()}
+        topic_ids = await self._topic_ids(partitions or self.assignment)
+        keys = {tp: (topic_id, tp.partition) for tp, topic_id in topic_ids.items()}
         found = await fetch_committed(self._cluster, self.group.group_id, keys.values())
         for tp, key in keys.items():
             owned = self._session.assignments.by_tp.get(tp)
@@ -319,7 +321,7 @@ class GroupConsumer(Consumer[K, V]):
         finally:
             self._runner = None
             self._keep_bytes(False)
-            self._read_again()
+            self._rewind_to_unfinished()
 
     def _keep_bytes(self, keep: bool) -> None:
         """Turn deserialization in polls off or on, and refetch any records that were decoded the other way.
@@ -330,7 +332,7 @@ class GroupConsumer(Consumer[K, V]):
         if self._deserializer and self._fetcher and self._chunk and self._is_partly_consumed(self._chunk.state):
             self._fetcher.state.read_again(self._chunk.state)
 
-    def _read_again(self) -> None:
+    def _rewind_to_unfinished(self) -> None:
         """Rewind to the first records that the handlers did not finish, so that the next read does not skip them."""
         if self._closed or self._fetcher is None:
             return
@@ -342,16 +344,16 @@ class GroupConsumer(Consumer[K, V]):
 
     async def _poll(self, limit: int) -> dict[AssignedPartition, list[AnyRecord]]:
         """Collect records for `run`, without marking them as delivered."""
-        found = PollBuffer()
-        await self._gather(found, limit, None, only_first=True)
+        collected = PollBuffer()
+        await self._collect(collected, limit, None, only_first=True)
         if self._discovery is not None:
             # The dead-letter topic stays assigned until the coordinator has applied the new subscription.
-            for state, position in list(found.starts()):
+            for state, position in list(collected.starts()):
                 if state.tp.topic in self._discovery.excluded:
                     self._open_fetcher().state.move(state, position)
                     state.paused = True
-                    found.drop(state.tp)
-        polled = self._still_assigned(found.records)
+                    collected.drop(state.tp)
+        polled = self._still_assigned(collected.records)
         for owned, records in list(polled.items()):
             # After a truncation (C3), these records replace queued ones. Earlier unfinished records must be read again.
             tracker = owned.tracker
@@ -376,39 +378,39 @@ class GroupConsumer(Consumer[K, V]):
         session.assignments.in_hand[owned] = None
         return Cursor(chunk.records, chunk.at + 1, membership, view, 0.0 if view is None else view.until)
 
-    def _returned(self, chunk: Chunk, end: int, last: ConsumerRecord) -> None:
+    def _mark_returned(self, chunk: Chunk, end: int, last: ConsumerRecord) -> None:
         owned = self._session.assignments.by_tp[chunk.state.tp]
         if end - chunk.at > 1:
             previous = chunk.records[end - 2]
             owned.hand_out(previous.offset, previous.offset + 1, previous.leader_epoch)
         owned.finish()
         owned.hand_out(last.offset, last.offset + 1, last.leader_epoch)
-        super()._returned(chunk, end, last)
+        super()._mark_returned(chunk, end, last)
 
-    def _in_hand(self, owned: AssignedPartition, first_offset: int, last: ConsumerRecord) -> None:
+    def _mark_delivered(self, owned: AssignedPartition, first_offset: int, last: ConsumerRecord) -> None:
         session = self._session
         owned.hand_out(first_offset, last.offset + 1, last.leader_epoch)
         session.assignments.in_hand[owned] = None
         if session.membership is not None:
             session.membership.is_busy()
 
-    def _begin_call(self) -> None:
+    def _on_poll(self) -> None:
         if self._runner is not None:
             raise UsageError("cannot read records while run() is active")
         self._session.finish()
         if self._session.conflict is not None:
             self._session.check()
 
-    async def _gather(self, found: PollBuffer, limit: int, deadline: float | None, *, only_first: bool) -> None:
-        await super()._gather(found, limit, deadline, only_first=only_first)
+    async def _collect(self, collected: PollBuffer, limit: int, deadline: float | None, *, only_first: bool) -> None:
+        await super()._collect(collected, limit, deadline, only_first=only_first)
         if self._fetcher is not None:  # a deleted topic's offsets must not be committed for the recreated topic
-            found.drop_stale(self._fetcher.state.partitions)
+            collected.drop_stale(self._fetcher.state.partitions)
 
-    def _hand_out(self, found: _Records) -> _Records:
+    def _deliver(self, collected: _Records) -> _Records:
         kept: _Records = {}
-        for owned, records in self._still_assigned(found).items():
+        for owned, records in self._still_assigned(collected).items():
             assert owned.tp is not None
-            self._in_hand(owned, records[0].offset, records[-1])
+            self._mark_delivered(owned, records[0].offset, records[-1])
             kept[owned.tp] = records
         return kept
 
@@ -417,17 +419,17 @@ class GroupConsumer(Consumer[K, V]):
         owned = session.assignments.by_tp.get(tp)
         if owned is not None and owned.revoked and session.rebalance is not None:
             owned.handed = None  # the release waits for these records, and must not commit them
-            session.rebalance.settle()
+            session.rebalance.notify_changed()
         else:
             super()._give_back(tp, offset)
 
-    def _still_assigned(self, found: _Records) -> dict[AssignedPartition, list[AnyRecord]]:
+    def _still_assigned(self, collected: _Records) -> dict[AssignedPartition, list[AnyRecord]]:
         """Return the records that may still be delivered (O3), since the poll may have waited after collecting them.
 
         The other records are fetched again if their partitions stay assigned.
         """
         kept: dict[AssignedPartition, list[AnyRecord]] = {}
-        for tp, records in found.items():
+        for tp, records in collected.items():
             owned = self._session.assignments.by_tp.get(tp)
             if owned is None or owned.state is None:
                 continue
@@ -438,16 +440,17 @@ class GroupConsumer(Consumer[K, V]):
                 self._fetcher.changed()
         return kept
 
-    def _batch(self, found: _Records) -> ConsumerBatch[K, V]:
+    def _batch(self, collected: _Records) -> ConsumerBatch[K, V]:
         offsets: Offsets = {
-            tp: OffsetAndMetadata(records[-1].offset + 1, "", records[-1].leader_epoch) for tp, records in found.items()
+            tp: OffsetAndMetadata(records[-1].offset + 1, "", records[-1].leader_epoch)
+            for tp, records in collected.items()
         }
-        return ConsumerBatch([r for records in found.values() for r in records], offsets, self.commit)
+        return ConsumerBatch([r for records in collected.values() for r in records], offsets, self.commit)
 
     async def _next_chunk(self, deadline: float | None) -> Chunk | None:
         session = self._session
         if session.rebalance is not None:
-            session.rebalance.listening.set()
+            session.rebalance.listener_enabled.set()
         membership = session.membership if self._runner is None else None
         if membership is not None:
             membership.is_waiting()
@@ -468,7 +471,7 @@ class GroupConsumer(Consumer[K, V]):
                         return chunk
                 if deadline is not None and deadline <= self._loop.time():
                     return None
-                await session.changed(_LOOK_AGAIN)
+                await session.changed(_RECHECK_SECONDS)
         finally:
             if membership is not None:
                 membership.is_busy()

@@ -12,7 +12,7 @@ from flyq.client.settings import ProducerSettings
 from flyq.model.errors import FlyqError, RecordTooLarge, UnknownTopic
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
 
-_MOST_TEXT = 1_000
+_MAX_ERROR_LENGTH = 1_000
 
 
 class DeadLetters:
@@ -52,7 +52,7 @@ class DeadLetters:
             ("flyq-offset", b"%d" % record.offset),
             ("flyq-timestamp", b"%d" % record.timestamp),
             ("flyq-attempts", b"%d" % attempts),
-            ("flyq-error", f"{type(error).__name__}: {error}"[:_MOST_TEXT].encode("utf-8", "replace")),
+            ("flyq-error", f"{type(error).__name__}: {error}"[:_MAX_ERROR_LENGTH].encode("utf-8", "replace")),
         ]
         sent, count = await self._write(self._topic, record, added)
         omitted = ", ".join(name for name, _ in added[count:])

@@ -27,11 +27,11 @@ from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatRespo
 from flyq.model.messages.offset import FindCoordinatorRequest, FindCoordinatorResponse
 from flyq.protocol import apis
 
-SILENCE_SECONDS = 1.5
+OVERDUE_SECONDS = 1.5
 """After this long without a response, the coordinator is looked up again. A late response is still accepted."""
-ANSWER_SECONDS = 10.0
-FIND_AGAIN_SECONDS = 0.3
-LOOK_SECONDS = 1.0
+REQUEST_TIMEOUT_SECONDS = 10.0
+LOOKUP_INTERVAL_SECONDS = 0.3
+MAX_SLEEP_SECONDS = 1.0
 """The longest sleep. Deadlines use the boot clock, which, unlike the loop's clock, advances during a system suspend."""
 CLOSE_SECONDS = 2.0
 
@@ -127,8 +127,8 @@ class _Driver:
         self._loop = asyncio.get_running_loop()
         self._woken = asyncio.Event()
         self._coordinator: int | None = None
-        self._finding: asyncio.Task[None] | None = None
-        self._found_at = float("-inf")
+        self._lookup_task: asyncio.Task[None] | None = None
+        self._last_lookup_at = float("-inf")
         self._tasks: set[asyncio.Task[None]] = set()
 
     def begin(self, ended: Callable[[], None]) -> None:
@@ -145,10 +145,10 @@ class _Driver:
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._loop.create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
         return task
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             self._loop.call_exception_handler(
@@ -159,96 +159,98 @@ class _Driver:
         while not self.membership.has_left:
             self._woken.clear()
             requests, due = self.membership.step()
-            self._carry_out(requests)
+            self._execute(requests)
             try:
-                async with asyncio.timeout(min(max(due - self._clock(), 0.0), LOOK_SECONDS)):
+                async with asyncio.timeout(min(max(due - self._clock(), 0.0), MAX_SLEEP_SECONDS)):
                     await self._woken.wait()
             except TimeoutError:
                 continue
         self.end()
 
-    def _carry_out(self, requests: list[Send | Find]) -> None:
+    def _execute(self, requests: list[Send | Find]) -> None:
         for request in requests:
             if isinstance(request, Send):
                 self._spawn(self._send(request.request))
             else:
-                self._find_soon()
+                self._start_lookup()
 
     # -- heartbeats ------------------------------------------------------------------------------------------
 
     async def _send(self, request: GroupHeartbeatRequest) -> None:
         """Send one heartbeat. If the response is overdue, look up the coordinator again while still waiting for it."""
-        asked = self._loop.create_task(self._ask(request))
+        request_task = self._loop.create_task(self._request_heartbeat(request))
         try:
-            done, _ = await asyncio.wait([asked], timeout=SILENCE_SECONDS)
+            done, _ = await asyncio.wait([request_task], timeout=OVERDUE_SECONDS)
             if not done:
-                late = RequestTimedOut(f"the group coordinator has not responded for {SILENCE_SECONDS:g} s")
-                self._carry_out(self.membership.failed(request, late))
+                timeout_error = RequestTimedOut(f"the group coordinator has not responded for {OVERDUE_SECONDS:g} s")
+                self._execute(self.membership.failed(request, timeout_error))
                 self.wake()
-            await self._settle(request, asked)
+            await self._handle_response(request, request_task)
         finally:
-            asked.cancel()
+            request_task.cancel()
         self.wake()
 
-    async def _settle(self, request: GroupHeartbeatRequest, asked: asyncio.Task[GroupHeartbeatResponse]) -> None:
+    async def _handle_response(
+        self, request: GroupHeartbeatRequest, request_task: asyncio.Task[GroupHeartbeatResponse]
+    ) -> None:
         try:
-            response = await asked
+            response = await request_task
         except FlyqError as error:
             if isinstance(error, RequestTimedOut):
                 return  # `_send` has already reported the silence
             if error.retriable:
                 self._coordinator = None
-                self._carry_out(self.membership.failed(request, error))
+                self._execute(self.membership.failed(request, error))
                 return
             response = GroupHeartbeatResponse(
                 seq=request.seq, leader_epoch=self.membership.leader_epoch, **error_fields(error)
             )
         if response.error == NotCoordinator.code:
             self._coordinator = None
-        self._carry_out(self.membership.answered(request, response))
+        self._execute(self.membership.answered(request, response))
 
-    async def _ask(self, request: GroupHeartbeatRequest) -> GroupHeartbeatResponse:
+    async def _request_heartbeat(self, request: GroupHeartbeatRequest) -> GroupHeartbeatResponse:
         if self._coordinator is None:
-            self._find_soon()
-            assert self._finding is not None
-            await asyncio.shield(self._finding)
+            self._start_lookup()
+            assert self._lookup_task is not None
+            await asyncio.shield(self._lookup_task)
         broker = self._coordinator
         if broker is None:
             raise NotAvailable("the group coordinator is unknown")
         connection = await self._cluster.connection(broker)
-        answer, _ = await self._cluster.request(
-            connection, apis.GROUP_HEARTBEAT, request, GroupHeartbeatResponse, timeout=ANSWER_SECONDS
+        response, _ = await self._cluster.request(
+            connection, apis.GROUP_HEARTBEAT, request, GroupHeartbeatResponse, timeout=REQUEST_TIMEOUT_SECONDS
         )
-        return answer
+        return response
 
     # -- the coordinator -------------------------------------------------------------------------------------
 
-    def _find_soon(self) -> None:
-        if self._finding is None or self._finding.done():
-            self._finding = self._spawn(self._find())
+    def _start_lookup(self) -> None:
+        if self._lookup_task is None or self._lookup_task.done():
+            self._lookup_task = self._spawn(self._find_coordinator())
 
-    async def _find(self) -> None:
-        """Look up the coordinator until it is found, at most once every `FIND_AGAIN_SECONDS`."""
+    async def _find_coordinator(self) -> None:
+        """Look up the coordinator until it is found, at most once every `LOOKUP_INTERVAL_SECONDS`."""
         while not self.membership.has_left:
-            wait = self._found_at + FIND_AGAIN_SECONDS - self._loop.time()
+            wait = self._last_lookup_at + LOOKUP_INTERVAL_SECONDS - self._loop.time()
             if wait > 0:
                 await asyncio.sleep(wait)
-            self._found_at = self._loop.time()
+            self._last_lookup_at = self._loop.time()
             try:
-                found = await self._cluster.ask_any(
+                response = await self._cluster.ask_any(
                     apis.FIND_COORDINATOR, FindCoordinatorRequest(self.membership.group), FindCoordinatorResponse
                 )
-                if found.error:
-                    raise error_from_code(found.error, found.message, found.details)
-                if found.coordinator not in self._cluster.cache.brokers:
+                if response.error:
+                    raise error_from_code(response.error, response.message, response.details)
+                if response.coordinator not in self._cluster.cache.brokers:
                     await self._cluster.refresh(())
-                if found.coordinator not in self._cluster.cache.brokers:
-                    raise BrokerUnreachable(f"the metadata has no address for broker {found.coordinator}")
+                if response.coordinator not in self._cluster.cache.brokers:
+                    raise BrokerUnreachable(f"the metadata has no address for broker {response.coordinator}")
             except FlyqError as error:
                 self.membership.troubled(error)
                 continue
-            if found.leader_epoch >= self.membership.leader_epoch:  # an older epoch comes from a lagging broker
-                self._coordinator = found.coordinator
-                self.membership.coordinator_is(found.leader_epoch)
+            if response.leader_epoch >= self.membership.leader_epoch:  # an older epoch comes from a lagging broker
+                self._coordinator = response.coordinator
+                self.membership.coordinator_is(response.leader_epoch)
                 self.wake()
                 return

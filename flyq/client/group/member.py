@@ -41,7 +41,7 @@ RETRY_SECONDS = 1.0
 """The delay before an unanswered heartbeat is repeated."""
 BACKOFF_SECONDS = 0.3
 """The delay after a retriable error."""
-MOST_OPEN = 16
+MAX_PENDING_HEARTBEATS = 16
 """The maximum number of unanswered heartbeats whose send times are kept."""
 _PENDING_HEARTBEAT_MS = 300
 
@@ -95,7 +95,7 @@ class Refused(NamedTuple):
 
 Output: TypeAlias = Send | Find | Adopted | Revoked | Lost | Refused
 
-_FOR_GOOD = (GroupFull, InvalidConfig, InvalidName, InvalidRequest, NotAuthorized)
+_FATAL_ERRORS = (GroupFull, InvalidConfig, InvalidName, InvalidRequest, NotAuthorized)
 
 
 class GroupMember:
@@ -137,7 +137,7 @@ class GroupMember:
         self._session_until = float("-inf")
         self._lease_seconds = float("inf") if instance is None else STATIC_LEASE_SECONDS
         self._lease_until = float("-inf")
-        self._next = now
+        self._next_heartbeat_at = now
         self._interval = RETRY_SECONDS
         self._polled_at = now
         self._leave_epoch = LEAVE
@@ -151,8 +151,8 @@ class GroupMember:
 
     def may_hand_out(self, partition: PartitionKey, now: float) -> bool:
         """Whether a record of the partition may be delivered now. Check this before each record (O3)."""
-        free = partition in self.owned and partition not in self.releasing
-        return free and self.state is State.MEMBER and self.holds_lease(now)
+        active = partition in self.owned and partition not in self.releasing
+        return active and self.state is State.MEMBER and self.holds_lease(now)
 
     def holds_session(self, now: float) -> bool:
         """Whether the session is still valid, so that the member still owns its partitions."""
@@ -181,16 +181,16 @@ class GroupMember:
 
     def released(self, partitions: Iterable[PartitionKey], now: float) -> None:
         """Give up these partitions. Their work must have ended, and their last commit succeeded or been abandoned."""
-        gone = self.owned & set(partitions)
-        if gone:
-            self.owned -= gone
-            self.releasing -= gone
-            self._beat_soon(now)
+        released = self.owned & set(partitions)
+        if released:
+            self.owned -= released
+            self.releasing -= released
+            self._heartbeat_now(now)
 
     def subscribe(self, topics: Collection[str], now: float) -> None:
         self.topics = sorted(set(topics))
         self.progress = None
-        self._beat_soon(now)
+        self._heartbeat_now(now)
 
     def leave(self, now: float, *, static: bool = False) -> None:
         """Start leaving the group, and deliver no more records. Work on the owned partitions must have ended.
@@ -204,14 +204,14 @@ class GroupMember:
             return
         self._leave_epoch = LEAVE_STATIC if static and self._instance is not None else LEAVE
         self.state = State.LEAVING
-        self._beat_soon(now)
+        self._heartbeat_now(now)
 
     # -- time -----------------------------------------------------------------------------------------------
 
     def tick(self, now: float) -> None:
         """Apply timeouts and send a due heartbeat. Call this at `next_due` and after every other input."""
         if self.state is State.MEMBER and now >= self._session_until:
-            self._lose("the session timed out without a heartbeat response", now)
+            self._drop_and_rejoin("the session timed out without a heartbeat response", now)
         if (
             self.state is State.MEMBER and now - self._polled_at >= self._rebalance_timeout_ms / 1000
         ):  # max_poll_interval_ms: let other members take over the stalled partitions
@@ -219,8 +219,8 @@ class GroupMember:
             self._leave_epoch = LEAVE
             self._send(LEAVE, now)
             self.state = State.IDLE
-        if self.state not in (State.IDLE, State.LEFT) and now >= self._next:
-            self._send(self._asked_epoch(), now)
+        if self.state not in (State.IDLE, State.LEFT) and now >= self._next_heartbeat_at:
+            self._send(self._request_epoch(), now)
 
     @property
     def next_due(self) -> float:
@@ -228,21 +228,23 @@ class GroupMember:
         if self.state in (State.IDLE, State.LEFT):
             return float("inf")
         if self.state is State.MEMBER:
-            return min(self._next, self._session_until, self._polled_at + self._rebalance_timeout_ms / 1000)
-        return self._next
+            return min(
+                self._next_heartbeat_at, self._session_until, self._polled_at + self._rebalance_timeout_ms / 1000
+            )
+        return self._next_heartbeat_at
 
-    def _asked_epoch(self) -> int:
+    def _request_epoch(self) -> int:
         return self._leave_epoch if self.state is State.LEAVING else self.epoch
 
-    def _beat_soon(self, now: float) -> None:
-        self._next = min(self._next, now)
+    def _heartbeat_now(self, now: float) -> None:
+        self._next_heartbeat_at = min(self._next_heartbeat_at, now)
 
     def _send(self, epoch: int, now: float) -> None:
         self._seq += 1
         self._sent[self._seq] = now
-        if len(self._sent) > MOST_OPEN:
+        if len(self._sent) > MAX_PENDING_HEARTBEATS:
             del self._sent[next(iter(self._sent))]
-        self._next = now + min(self._interval, RETRY_SECONDS)
+        self._next_heartbeat_at = now + min(self._interval, RETRY_SECONDS)
         self._out.append(
             Send(
                 GroupHeartbeatRequest(
@@ -274,7 +276,7 @@ class GroupMember:
             self._failed(request, error_from_code(response.error, response.message, response.details), now)
             return
         if request.epoch < 0:
-            self._left()
+            self._finish_leaving()
             return
         if response.epoch < self.epoch:
             return
@@ -286,12 +288,12 @@ class GroupMember:
     def no_answer(self, request: GroupHeartbeatRequest, now: float) -> None:
         """Handle a heartbeat that failed or is overdue: the coordinator may have moved."""
         if request.member == self.member_id and self.state not in (State.LEFT, State.IDLE):
-            self._next = min(self._next, now + BACKOFF_SECONDS)
+            self._next_heartbeat_at = min(self._next_heartbeat_at, now + BACKOFF_SECONDS)
             self._out.append(Find())
 
     def coordinator_is(self, leader_epoch: int, now: float) -> None:
         self.leader_epoch = max(self.leader_epoch, leader_epoch)
-        self._beat_soon(now)
+        self._heartbeat_now(now)
 
     def _well(self, response: GroupHeartbeatResponse, sent: float, now: float) -> None:
         """Apply a successful response: extend the session from the heartbeat's send time, and take the assignment."""
@@ -301,52 +303,54 @@ class GroupMember:
         if self.state is State.LEAVING:
             return
         if now >= self._session_until:
-            self._lose("the heartbeat response arrived after the session timed out", now)
+            self._drop_and_rejoin("the heartbeat response arrived after the session timed out", now)
             return
         if now >= self._lease_until:  # the lease has expired: another process may now own this response's assignment
-            self._beat_soon(now)
+            self._heartbeat_now(now)
             return
         self.state = State.MEMBER
-        self._next = sent + self._interval
-        told = set(response.assigned)
-        news: set[PartitionKey] = set()
+        self._next_heartbeat_at = sent + self._interval
+        assigned = set(response.assigned)
+        added: set[PartitionKey] = set()
         if response.epoch > self.epoch:
             self.epoch = response.epoch
-            news = told - self.owned
-            self.owned |= news
-            self._beat_soon(now)  # the coordinator waits for a heartbeat that lists the owned partitions at this epoch
-            if news:
-                self._out.append(Adopted(tuple(sorted(news)), self.epoch))
-        unwanted = self.owned - told - self.releasing
-        if unwanted:
-            self.releasing |= unwanted
-            self._out.append(Revoked(tuple(sorted(unwanted))))
+            added = assigned - self.owned
+            self.owned |= added
+            self._heartbeat_now(
+                now
+            )  # the coordinator waits for a heartbeat that lists the owned partitions at this epoch
+            if added:
+                self._out.append(Adopted(tuple(sorted(added)), self.epoch))
+        revoked = self.owned - assigned - self.releasing
+        if revoked:
+            self.releasing |= revoked
+            self._out.append(Revoked(tuple(sorted(revoked))))
 
     def _failed(self, request: GroupHeartbeatRequest, error: FlyqError, now: float) -> None:
         if self.state is State.LEAVING and isinstance(error, UnknownMember | FencedMember | NotAuthorized):
-            self._left()
+            self._finish_leaving()
             return
         if isinstance(error, FencedMember) or (isinstance(error, NotAuthorized) and self.state is State.MEMBER):
             self._drop(error.message)
             self._send(LEAVE, now)  # so that the group need not wait for the session to expire
             self._join_as_new_member(now)
         elif isinstance(error, UnknownMember) and request.epoch != JOIN:
-            self._lose(error.message, now)
+            self._drop_and_rejoin(error.message, now)
         if isinstance(error, UnknownMember | FencedMember):
             return
         if isinstance(error, NotCoordinator):
             self._out.append(Find())
-        if isinstance(error, _FOR_GOOD):
+        if isinstance(error, _FATAL_ERRORS):
             self._out.append(Refused(error))
-            self._next = now + 10 * RETRY_SECONDS
+            self._next_heartbeat_at = now + 10 * RETRY_SECONDS
             return
-        self._next = now + BACKOFF_SECONDS
+        self._next_heartbeat_at = now + BACKOFF_SECONDS
 
-    def _left(self) -> None:
+    def _finish_leaving(self) -> None:
         self._drop("the member has left the group")
         self.state = State.LEFT
 
-    def _lose(self, reason: str, now: float) -> None:
+    def _drop_and_rejoin(self, reason: str, now: float) -> None:
         """Drop all partitions and rejoin with a new id."""
         self._drop(reason)
         self._join_as_new_member(now)
@@ -366,7 +370,7 @@ class GroupMember:
         self._sent.clear()
         self._commit_seq = 0
         self._interval = RETRY_SECONDS
-        self._next = now
+        self._next_heartbeat_at = now
 
 
 def _guess_progress(response: GroupHeartbeatResponse) -> int:

@@ -82,29 +82,31 @@ class View(NamedTuple):
     state: State
 
 
-_NOTHING = View(MappingProxyType({}), float("-inf"), State.JOINING)
+_EMPTY_VIEW = View(MappingProxyType({}), float("-inf"), State.JOINING)
 
 
 class Membership:
     """A thread-safe wrapper of `GroupMember`.
 
-    `tell` receives the events in order, and must not block. `kick` wakes the task that calls `step`.
+    `on_events` receives the events in order, and must not block. `kick` wakes the task that calls `step`.
     """
 
-    def __init__(self, member: GroupMember, clock: Callable[[], float], tell: Callable[[list[Event]], None]) -> None:
+    def __init__(
+        self, member: GroupMember, clock: Callable[[], float], on_events: Callable[[list[Event]], None]
+    ) -> None:
         self.group = member.group
-        self.view = _NOTHING
+        self.view = _EMPTY_VIEW
         self.kick: Callable[[], None] = lambda: None
         self._member = member
         self._clock = clock
-        self._tell = tell
+        self._on_events = on_events
         self._lock = threading.Lock()
         self._serial = 0
         self._serials: dict[PartitionKey, int] = {}
         self._joined: bytes | None = None
         self._left = False
         self._progress: tuple[frozenset[str], int] | None = None
-        self._trouble: type[FlyqError] | None = None
+        self._reported_error_type: type[FlyqError] | None = None
         self._busy_since: float | None = clock()
         self._idle_at = float("-inf")
 
@@ -133,10 +135,10 @@ class Membership:
 
     # -- for the application's loop --------------------------------------------------------------------------
 
-    def stamp(self, wanted: Serials) -> CommitIdentity:
+    def stamp(self, partitions: Serials) -> CommitIdentity:
         """Return the identity for a new commit of these partitions. Retries must reuse it."""
         with self._lock:
-            held = frozenset(key for key, serial in wanted.items() if self._serials.get(key) == serial)
+            held = frozenset(key for key, serial in partitions.items() if self._serials.get(key) == serial)
             if not held:
                 return CommitIdentity(self._member.member_id, 0, 0, held)
             return CommitIdentity(*self._member.commit_stamp(), held)
@@ -144,10 +146,10 @@ class Membership:
     def released(self, partitions: Serials) -> None:
         """Give up these partitions. All work on them must have ended."""
         with self._lock:
-            gone = [key for key, serial in partitions.items() if self._serials.get(key) == serial]
-            for key in gone:
+            released = [key for key, serial in partitions.items() if self._serials.get(key) == serial]
+            for key in released:
                 del self._serials[key]
-            self._member.released(gone, self._clock())
+            self._member.released(released, self._clock())
             self._publish()
         self.kick()
 
@@ -181,7 +183,7 @@ class Membership:
             due = self._member.next_due
             if self._member.state is State.IDLE:
                 due = float("inf")
-            return self._act(), due
+            return self._process_outputs(), due
 
     def _poll(self, now: float) -> None:
         """Pass the application's last poll time to the member. An idle member rejoins only after a new poll."""
@@ -195,26 +197,26 @@ class Membership:
         with self._lock:
             self._member.answered(request, response, self._clock())
             if not response.error:
-                self._trouble = None
-            return self._act()
+                self._reported_error_type = None
+            return self._process_outputs()
 
     def failed(self, request: GroupHeartbeatRequest, error: FlyqError) -> list[Send | Find]:
         """Handle a heartbeat that failed or is overdue."""
         with self._lock:
             self._member.no_answer(request, self._clock())
-            return self._act(self._troubles(error))
+            return self._process_outputs(self._failure_events(error))
 
     def troubled(self, error: FlyqError) -> None:
         """Report a failed coordinator lookup. `NotAuthorized` is fatal."""
         with self._lock:
             fatal = isinstance(error, NotAuthorized)
-            self._act([HeartbeatFailed(error, fatal=True)] if fatal else self._troubles(error))
+            self._process_outputs([HeartbeatFailed(error, fatal=True)] if fatal else self._failure_events(error))
 
-    def _troubles(self, error: FlyqError) -> list[Event]:
+    def _failure_events(self, error: FlyqError) -> list[Event]:
         """Return an event for the error, or none if the last reported error since a success had the same type."""
-        if self._trouble is type(error):
+        if self._reported_error_type is type(error):
             return []
-        self._trouble = type(error)
+        self._reported_error_type = type(error)
         return [HeartbeatFailed(error)]
 
     def coordinator_is(self, leader_epoch: int) -> None:
@@ -233,40 +235,40 @@ class Membership:
 
     # -- with the lock ---------------------------------------------------------------------------------------
 
-    def _act(self, events: list[Event] | None = None) -> list[Send | Find]:
+    def _process_outputs(self, events: list[Event] | None = None) -> list[Send | Find]:
         """Drain the member's outputs: publish the view, send events to the application's loop, and return requests."""
-        news: list[Event] = [] if events is None else events
+        new_events: list[Event] = [] if events is None else events
         requests: list[Send | Find] = []
         for out in self._member.take():
             if isinstance(out, Adopted):
-                given = {key: self._adopt(key) for key in out.partitions}
-                news.append(PartitionsAssigned(given))
+                assigned = {key: self._assign_serial(key) for key in out.partitions}
+                new_events.append(PartitionsAssigned(assigned))
             elif isinstance(out, Revoked):
-                news.append(
+                new_events.append(
                     PartitionsRevoked({key: self._serials[key] for key in out.partitions if key in self._serials})
                 )
             elif isinstance(out, Lost):
-                taken = {key: self._serials.pop(key) for key in out.partitions if key in self._serials}
-                news.append(PartitionsLost(taken, out.reason))
+                lost = {key: self._serials.pop(key) for key in out.partitions if key in self._serials}
+                new_events.append(PartitionsLost(lost, out.reason))
             elif isinstance(out, Refused):
-                news.append(HeartbeatFailed(out.error, fatal=True))
+                new_events.append(HeartbeatFailed(out.error, fatal=True))
             else:
                 requests.append(out)
         if self._member.state is State.MEMBER and self._joined != self._member.member_id:
             self._joined = self._member.member_id
-            news.insert(0, Joined(self._joined))
+            new_events.insert(0, Joined(self._joined))
         if self._member.progress is not None and self._member.progress != self._progress:
             self._progress = self._member.progress
-            news.append(Progress(*self._progress))
+            new_events.append(Progress(*self._progress))
         if self._member.state is State.LEFT and not self._left:
             self._left = True
-            news.append(Left())
+            new_events.append(Left())
         self._publish()
-        if news:
-            self._tell(news)
+        if new_events:
+            self._on_events(new_events)
         return requests
 
-    def _adopt(self, key: PartitionKey) -> int:
+    def _assign_serial(self, key: PartitionKey) -> int:
         self._serial += 1
         self._serials[key] = self._serial
         return self._serial

@@ -16,7 +16,7 @@ from contextlib import suppress
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import list_offsets
-from flyq.client.consumer.fetch_state import POLICY, FetchState, Reset
+from flyq.client.consumer.fetch_state import RESET_POLICIES, FetchState, Reset
 from flyq.client.events import Notifier
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.member import PartitionKey
@@ -50,7 +50,7 @@ from flyq.protocol import apis
 RETRY_SECONDS = 1.0
 """The initial timeout after which a commit is resent with the same epoch and seq (O1). It doubles up to three times."""
 
-_OFFSETS = 2**62
+_OFFSET_LIMIT = 2**62
 """The exclusive upper bound of committed offsets. No log comes near it, so a higher offset is a caller's mistake."""
 
 
@@ -66,7 +66,7 @@ async def fetch_committed(
     if refs == []:
         return found
     step = MAX_COMMIT_ENTRIES
-    parts = [None] if refs is None else [refs[at : at + step] for at in range(0, len(refs), step)]
+    parts = [None] if refs is None else [refs[start : start + step] for start in range(0, len(refs), step)]
     seconds = cluster.settings.request_timeout_ms / 1000 if timeout is None else timeout
     for part in parts:
         request = OffsetFetchRequest(group, part, max(1, round(seconds * 1000)))
@@ -74,8 +74,8 @@ async def fetch_committed(
         async def attempt(request: OffsetFetchRequest = request) -> OffsetFetchResponse:
             return await cluster.ask_any(apis.OFFSET_FETCH, request, OffsetFetchResponse)
 
-        answer: OffsetFetchResponse = await cluster.retrying(attempt, timeout=seconds)
-        for entry in answer.partitions:
+        response: OffsetFetchResponse = await cluster.retrying(attempt, timeout=seconds)
+        for entry in response.partitions:
             if entry.error:
                 raise error_from_code(entry.error, entry.message, entry.details)
             found[entry.topic_id, entry.partition] = entry
@@ -105,33 +105,35 @@ async def send_commit(
     """
     loop = asyncio.get_running_loop()
     outcome: dict[PartitionKey, OffsetCommitResult | FlyqError] = {}
-    left, tries = {(p.topic_id, p.partition): p for p in request.partitions}, 0
-    last: FlyqError = RequestTimedOut("the offset commit timed out; it may have been applied")
-    while left:
-        tries += 1
-        again = OffsetCommitRequest(request.group, request.member, request.epoch, request.seq, list(left.values()))
+    remaining, attempts = {(p.topic_id, p.partition): p for p in request.partitions}, 0
+    last_error: FlyqError = RequestTimedOut("the offset commit timed out; it may have been applied")
+    while remaining:
+        attempts += 1
+        pending_request = OffsetCommitRequest(
+            request.group, request.member, request.epoch, request.seq, list(remaining.values())
+        )
         try:
-            async with asyncio.timeout_at(min(deadline, loop.time() + RETRY_SECONDS * 2 ** min(tries - 1, 3))):
-                answer = await cluster.ask_any(apis.OFFSET_COMMIT, again, OffsetCommitResponse)
+            async with asyncio.timeout_at(min(deadline, loop.time() + RETRY_SECONDS * 2 ** min(attempts - 1, 3))):
+                response = await cluster.ask_any(apis.OFFSET_COMMIT, pending_request, OffsetCommitResponse)
         except TimeoutError:
-            answer = OffsetCommitResponse()
+            response = OffsetCommitResponse()
         except FlyqError as error:
-            last = error
+            last_error = error
             if not error.retriable and not isinstance(error, OutcomeUnknown):
-                return outcome | dict.fromkeys(left, error)
-            answer = OffsetCommitResponse()
-        for result in answer.partitions:
+                return outcome | dict.fromkeys(remaining, error)
+            response = OffsetCommitResponse()
+        for result in response.partitions:
             key = (result.topic_id, result.partition)
-            refusal = error_from_code(result.error, result.message, result.details) if result.error else None
-            if refusal is None or not refusal.retriable or isinstance(refusal, UnknownTopicId):
-                outcome[key] = result if refusal is None else refusal
-                left.pop(key, None)
+            partition_error = error_from_code(result.error, result.message, result.details) if result.error else None
+            if partition_error is None or not partition_error.retriable or isinstance(partition_error, UnknownTopicId):
+                outcome[key] = result if partition_error is None else partition_error
+                remaining.pop(key, None)
             else:
-                last = refusal
-        pause = min(RETRY_SECONDS, cluster.backoff.delay(tries))
-        if left and loop.time() + pause >= deadline:
-            return outcome | dict.fromkeys(left, last)
-        if left:
+                last_error = partition_error
+        pause = min(RETRY_SECONDS, cluster.backoff.delay(attempts))
+        if remaining and loop.time() + pause >= deadline:
+            return outcome | dict.fromkeys(remaining, last_error)
+        if remaining:
             await asyncio.sleep(pause)
     return outcome
 
@@ -140,22 +142,22 @@ def checked_offset(offset: object) -> OffsetAndMetadata:
     found = OffsetAndMetadata(offset) if type(offset) is int else offset
     if not isinstance(found, OffsetAndMetadata):
         raise UsageError(f"offset must be an integer or an OffsetAndMetadata, not {offset!r}")
-    if type(found.offset) is not int or not 0 <= found.offset < _OFFSETS:
+    if type(found.offset) is not int or not 0 <= found.offset < _OFFSET_LIMIT:
         raise UsageError(f"offset must be a non-negative integer below 2^62, not {found.offset!r}")
     return found
 
 
-def beyond_what_was_read(wanted: Mapping[AssignedPartition, OffsetAndMetadata]) -> dict[TopicPartition, int]:
+def offsets_to_verify(offsets: Mapping[AssignedPartition, OffsetAndMetadata]) -> dict[TopicPartition, int]:
     """Return the offsets beyond both the position and the known high watermark, which the leader must verify."""
     return {
-        owned.tp: at.offset
-        for owned, at in wanted.items()
+        owned.tp: offset.offset
+        for owned, offset in offsets.items()
         if owned.tp is not None
-        and (owned.state is None or at.offset > max(owned.state.position, owned.state.high_watermark))
+        and (owned.state is None or offset.offset > max(owned.state.position, owned.state.high_watermark))
     }
 
 
-def refuse_past_end(offsets: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]) -> None:
+def check_not_past_end(offsets: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]) -> None:
     """Raise `OffsetOutOfRange`, with details `offset` and `end`, if an offset is past the end of its partition."""
     for tp, offset in offsets.items():
         if offset > ends[tp]:
@@ -165,7 +167,7 @@ def refuse_past_end(offsets: Mapping[TopicPartition, int], ends: Mapping[TopicPa
             )
 
 
-def refuse_lost(partitions: Collection[TopicPartition]) -> None:
+def raise_if_lost(partitions: Collection[TopicPartition]) -> None:
     """Raise `CommitFailed` for these partitions, if any, which are no longer assigned to the consumer."""
     if partitions:
         raise CommitFailed(
@@ -203,8 +205,8 @@ async def store_start_offsets(
     deadline = asyncio.get_running_loop().time() + timeout
     parts = [OffsetCommitPartition(*key, offset, previous=0) for key, offset in offsets.items()]
     stored = True
-    for at in range(0, len(parts), MAX_COMMIT_ENTRIES):
-        request = OffsetCommitRequest(group, START_MEMBER, 0, 1, parts[at : at + MAX_COMMIT_ENTRIES])
+    for start in range(0, len(parts), MAX_COMMIT_ENTRIES):
+        request = OffsetCommitRequest(group, START_MEMBER, 0, 1, parts[start : start + MAX_COMMIT_ENTRIES])
         results = (await send_commit(cluster, request, deadline)).values()
         stored &= all(isinstance(result, OffsetConflict) for result in results if isinstance(result, FlyqError))
     return stored
@@ -217,13 +219,13 @@ def set_position(
     state = owned.state
     assert state is not None
     owned.begin_at(None if entry.initial else as_offset(entry), entry.index)
-    if entry.initial and (entry.offset == 0 or state.reset == POLICY["earliest"]):
+    if entry.initial and (entry.offset == 0 or state.reset == RESET_POLICIES["earliest"]):
         fetch.look_up(state, Reset(AT_EARLIEST))  # retention may have removed offset 0
     elif entry.offset >= 0:
         fetch.move(state, entry.offset)
         state.position_epoch = entry.position_epoch
         if entry.rewound:
             message = f"{state.tp}: the log was truncated below the committed offset; resuming at offset {entry.offset}"
-            events.emit("log_truncated", message, offset=entry.offset, **state.where())
+            events.emit("log_truncated", message, offset=entry.offset, **state.event_fields())
     elif fallback is not None:
         fetch.look_up(state, fallback)

@@ -14,7 +14,7 @@ from typing import Any
 from flyq.client import listener as listeners
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.metadata import TopicView
-from flyq.client.consumer.fetch_state import POLICY, Reset
+from flyq.client.consumer.fetch_state import RESET_POLICIES, Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.events import EventKind, log
 from flyq.client.group.assignment import AssignedPartition, AssignmentState
@@ -43,7 +43,7 @@ _FETCH_SECONDS = 10.0
 
 
 class Rebalance:
-    """Handles membership events. Each step that other tasks may wait for calls `settle`, which wakes `changed`."""
+    """Handles membership events. Other tasks wait in `changed` until a step calls `notify_changed`."""
 
     def __init__(
         self,
@@ -61,26 +61,26 @@ class Rebalance:
         self.stores_start = False
         self.start_times: Mapping[PartitionKey, Reset] = {}
         """The subscription time, as a fallback start for partitions whose end offset was unavailable at that time."""
-        self.listening = asyncio.Event()
+        self.listener_enabled = asyncio.Event()
         """Set once the listener may be called."""
-        self.commits_itself = group.enable_auto_commit
-        self.refused: FlyqError | None = None
+        self.auto_commits = group.enable_auto_commit
+        self.fatal_error: FlyqError | None = None
         self.joined = False
         self.left = asyncio.Event()
         self._progress = ASSIGNING
-        self._troubled = False
+        self._heartbeat_failed = False
         self._seeks: dict[PartitionKey, int] = {}
-        self._unstored: set[AssignedPartition] = set()
+        self._awaiting_start_offset: set[AssignedPartition] = set()
         self._cluster = cluster
         self._fetcher = fetcher
-        self._policy = POLICY[settings.auto_offset_reset]
+        self._policy = RESET_POLICIES[settings.auto_offset_reset]
         self._group = group
         self._assignments = assignments
         self._membership = membership
         self._committer = committer
         self._listener = listener
-        self._one_at_a_time = asyncio.Lock()
-        self._pulse = asyncio.Event()
+        self._listener_lock = asyncio.Lock()
+        self._change_event = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
 
     # -- first assignment ------------------------------------------------------------------------------------
@@ -93,72 +93,74 @@ class Rebalance:
     @property
     def is_started(self) -> bool:
         """Whether `start` can return: the partitions that no other member holds are set up, or a heartbeat failed."""
-        return self._troubled or (self._progress != ASSIGNING and not self._unplaced() and not self._unstored)
+        return self._heartbeat_failed or (
+            self._progress != ASSIGNING and not self._not_yet_fetching() and not self._awaiting_start_offset
+        )
 
     def expected(self) -> dict[TopicPartition, PartitionKey]:
         """Return the partitions that may still arrive as part of the first assignment."""
-        unplaced = self._unplaced()
-        if self._progress == ASSIGNED and not unplaced:
+        not_yet_fetching = self._not_yet_fetching()
+        if self._progress == ASSIGNED and not not_yet_fetching:
             return {}
         return {
             tp: (view.topic_id, number)
             for name, view in self.topics.items()
             for number in range(len(view.partitions))
             if (tp := TopicPartition(name, number)) not in self._assignments.by_tp
-            and (self._progress != ASSIGNED or (view.topic_id, number) in unplaced)
+            and (self._progress != ASSIGNED or (view.topic_id, number) in not_yet_fetching)
         }
 
     def seek_on_arrival(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Start the `expected` partitions at these offsets."""
         self._seeks = {key: offsets[tp] for tp, key in self.expected().items() if tp in offsets}
 
-    def _unplaced(self) -> set[PartitionKey]:
+    def _not_yet_fetching(self) -> set[PartitionKey]:
         return {key for key, owned in self._assignments.by_key.items() if owned.tp is None}
 
-    def _progressed(self, event: Progress) -> None:
+    def _on_progress(self, event: Progress) -> None:
         if self._progress == ASSIGNED or event.topics != self.topics.keys():
             return
         self._progress = event.progress
         if event.progress == ASSIGNED:
-            self._seeks = {key: self._seeks[key] for key in self._unplaced() & self._seeks.keys()}
+            self._seeks = {key: self._seeks[key] for key in self._not_yet_fetching() & self._seeks.keys()}
 
     # -- events ----------------------------------------------------------------------------------------------
 
-    def heard(self, events: list[Event]) -> None:
+    def handle_events(self, events: list[Event]) -> None:
         """Handle the membership's events in order."""
         for event in events:
             if isinstance(event, PartitionsAssigned):
-                self._given(event)
+                self._on_assigned(event)
             elif isinstance(event, PartitionsRevoked):
-                self._asked(self._assignments.matching(event.partitions))
+                self._on_revoked(self._assignments.matching(event.partitions))
             elif isinstance(event, PartitionsLost):
-                self._taken(self._assignments.matching(event.partitions), event.reason)
+                self._on_lost(self._assignments.matching(event.partitions), event.reason)
             elif isinstance(event, Progress):
-                self._progressed(event)
+                self._on_progress(event)
             elif isinstance(event, Joined):
-                self.joined, self.refused = True, None
+                self.joined, self.fatal_error = True, None
                 self._emit("group_joined", f"joined as {event.member.hex()}", member=event.member.hex())
             elif isinstance(event, HeartbeatFailed):
-                self._troubled = True
+                self._heartbeat_failed = True
                 if event.fatal:
-                    self.refused = event.error
+                    self.fatal_error = event.error
                 self._emit("group_trouble", event.error.message, error=type(event.error).__name__)
             elif isinstance(event, Left):
                 self.left.set()
                 self._emit("group_left", "left the group")
-        self.settle()
+        self.notify_changed()
 
-    def settle(self) -> None:
+    def notify_changed(self) -> None:
         """Wake the tasks that wait for a change, so that they check their conditions again."""
-        self._pulse.set()
-        self._pulse = asyncio.Event()
+        self._change_event.set()
+        self._change_event = asyncio.Event()
         self._fetcher.changed()
 
     async def changed(self, seconds: float | None) -> None:
-        """Wait for the next `settle`, for at most `seconds`."""
+        """Wait for the next `notify_changed`, for at most `seconds`."""
         try:
             async with asyncio.timeout(seconds):
-                await self._pulse.wait()
+                await self._change_event.wait()
         except TimeoutError:
             return
 
@@ -170,10 +172,10 @@ class Rebalance:
         """Start a task that is cancelled when the consumer closes."""
         task = self._cluster.spawn(work, "flyq-rebalance")
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
         return task
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("a rebalance failed", exc_info=error)
@@ -184,33 +186,35 @@ class Rebalance:
 
     # -- assigned partitions ---------------------------------------------------------------------------------
 
-    def _given(self, event: PartitionsAssigned) -> None:
+    def _on_assigned(self, event: PartitionsAssigned) -> None:
         new = [AssignedPartition(key, serial) for key, serial in sorted(event.partitions.items())]
         for owned in new:
             self._assignments.add(owned)
-        self.spawn(self._begin(new))
+        self.spawn(self._initialize_partitions(new))
 
-    async def _begin(self, new: list[AssignedPartition]) -> None:
+    async def _initialize_partitions(self, new: list[AssignedPartition]) -> None:
         """Fetch the committed offsets and start reading. Retry for as long as the partitions stay assigned."""
-        tries, told = 0, False
-        while wanted := [h for h in new if not h.gone and not h.revoked and h.tp is None]:
-            tries += 1
+        attempts, reported = 0, False
+        while pending := [owned for owned in new if not owned.gone and not owned.revoked and owned.tp is None]:
+            attempts += 1
             try:
-                names = await self._names([h.key for h in wanted])
-                known = [h for h in wanted if h.key in names]
+                names = await self._names([owned.key for owned in pending])
+                known = [owned for owned in pending if owned.key in names]
                 found = await fetch_committed(
-                    self._cluster, self._group.group_id, [h.key for h in known], timeout=_FETCH_SECONDS
+                    self._cluster, self._group.group_id, [owned.key for owned in known], timeout=_FETCH_SECONDS
                 )
             except FlyqError as error:
-                if not told:
+                if not reported:
                     self._emit("group_trouble", f"cannot fetch committed offsets: {error.message}",
                                error=type(error).__name__)  # fmt: skip
-                told = True
+                reported = True
             else:
-                await self._place([h for h in known if not h.gone and not h.revoked], names, found)
-                if len(known) == len(wanted):
+                await self._start_partitions(
+                    [owned for owned in known if not owned.gone and not owned.revoked], names, found
+                )
+                if len(known) == len(pending):
                     return
-            await asyncio.sleep(self._cluster.backoff.delay(tries))
+            await asyncio.sleep(self._cluster.backoff.delay(attempts))
 
     async def _names(self, keys: Collection[PartitionKey]) -> dict[PartitionKey, str]:
         """Return each partition's topic name, leaving out those that are still missing from refreshed metadata."""
@@ -228,7 +232,7 @@ class Rebalance:
                 break
         return names
 
-    async def _place(
+    async def _start_partitions(
         self,
         new: list[AssignedPartition],
         names: dict[PartitionKey, str],
@@ -236,121 +240,127 @@ class Rebalance:
     ) -> None:
         for owned in new:
             tp = TopicPartition(names[owned.key], owned.key[1])
-            self._read(owned, tp, found[owned.key])
-        if self.stores_start and (unstored := [h for h in new if found[h.key].offset < 0]):
-            self._unstored.update(unstored)
-            self.spawn(self._store_start(unstored))
-        self.settle()
+            self._start_fetching(owned, tp, found[owned.key])
+        if self.stores_start and (without_offset := [owned for owned in new if found[owned.key].offset < 0]):
+            self._awaiting_start_offset.update(without_offset)
+            self.spawn(self._store_start(without_offset))
+        self.notify_changed()
         if not new:
             return
-        names_of = [h.tp for h in new if h.tp is not None]
-        shown = ", ".join(map(str, names_of))
-        self._emit("partitions_assigned", f"assigned {shown}", partitions=list(map(str, names_of)))
-        await self._tell("on_partitions_assigned", new)
+        partitions = [owned.tp for owned in new if owned.tp is not None]
+        listing = ", ".join(map(str, partitions))
+        self._emit("partitions_assigned", f"assigned {listing}", partitions=list(map(str, partitions)))
+        await self._call_listener("on_partitions_assigned", new)
         for owned in new:
             owned.ready = True
-        self.settle()
+        self.notify_changed()
 
     async def _store_start(self, waiting: list[AssignedPartition]) -> None:
         """Store the start offsets that could not be stored when the consumer subscribed."""
         while waiting:
-            offsets = {h: h.state.moved_to for h in waiting if h.state is not None and h.state.reset is None}
+            offsets = {
+                owned: owned.state.moved_to
+                for owned in waiting
+                if owned.state is not None and owned.state.reset is None
+            }
             if not offsets:
                 await self._fetcher.wait(None)
                 continue
-            known = {h.key: offset for h, offset in offsets.items() if offset >= 0}
+            known = {owned.key: offset for owned, offset in offsets.items() if offset >= 0}
             if not await store_start_offsets(self._cluster, self._group.group_id, known, _FETCH_SECONDS):
                 await self.commit_due(offsets)  # older brokers refuse start offsets once a group has members
             waiting = [owned for owned in waiting if owned not in offsets]
-            self._unstored -= offsets.keys()
-            self.settle()
+            self._awaiting_start_offset -= offsets.keys()
+            self.notify_changed()
 
-    def _read(self, owned: AssignedPartition, tp: TopicPartition, entry: CommittedPartition) -> None:
+    def _start_fetching(self, owned: AssignedPartition, tp: TopicPartition, entry: CommittedPartition) -> None:
         """Begin fetching. Without a stored offset, a partition created after the subscription starts at its beginning.
 
         This is decided here because older brokers store no start offset for such a partition.
         """
         state = self._fetcher.state
-        first = self.topics.get(tp.topic)
-        is_new = first is not None and (first.topic_id != owned.key[0] or tp.partition >= len(first.partitions))
-        reading = state.add(tp, owned.key[0], Reset(AT_EARLIEST) if is_new else self._policy)
-        self._assignments.place(owned, tp, reading)
+        subscribed_view = self.topics.get(tp.topic)
+        is_new = subscribed_view is not None and (
+            subscribed_view.topic_id != owned.key[0] or tp.partition >= len(subscribed_view.partitions)
+        )
+        partition_state = state.add(tp, owned.key[0], Reset(AT_EARLIEST) if is_new else self._policy)
+        self._assignments.place(owned, tp, partition_state)
         set_position(state, owned, entry, self.start_times.get(owned.key), self._cluster.events)
         if (offset := self._seeks.pop(owned.key, None)) is not None:
-            state.move(reading, offset)
+            state.move(partition_state, offset)
             owned.moved(offset)
 
     # -- revoked and lost partitions -------------------------------------------------------------------------
 
-    def _unread(self, gone: list[AssignedPartition]) -> None:
+    def _stop_fetching(self, partitions: list[AssignedPartition]) -> None:
         """Stop fetching these partitions and discard their prefetched records."""
-        for owned in gone:
+        for owned in partitions:
             self._seeks.pop(owned.key, None)
-        states = {h.state for h in gone if h.state is not None}
-        left = {tp: s.topic_id for tp, s in self._fetcher.state.partitions.items() if s not in states}
-        self._fetcher.state.assign(left.items(), None)
+        states = {owned.state for owned in partitions if owned.state is not None}
+        remaining = {tp: s.topic_id for tp, s in self._fetcher.state.partitions.items() if s not in states}
+        self._fetcher.state.assign(remaining.items(), None)
 
-    def _asked(self, back: list[AssignedPartition]) -> None:
-        back = [owned for owned in back if not owned.revoked]
-        for owned in back:
-            owned.tracked()
-            owned.began()
+    def _on_revoked(self, to_release: list[AssignedPartition]) -> None:
+        to_release = [owned for owned in to_release if not owned.revoked]
+        for owned in to_release:
+            owned.sync_with_tracker()
+            owned.sync_with_position()
             owned.revoke()
-        self._unread(back)
-        if back:
-            self.spawn(self._release(back))
+        self._stop_fetching(to_release)
+        if to_release:
+            self.spawn(self._release(to_release))
 
-    async def _release(self, back: list[AssignedPartition]) -> None:
+    async def _release(self, to_release: list[AssignedPartition]) -> None:
         """Wait for processing to end, call the listener, and commit. The partitions are released even on failure."""
-        placed = [owned for owned in back if owned.tp is not None]
+        fetching = [owned for owned in to_release if owned.tp is not None]
         try:
-            while any(not h.gone and not h.is_settled for h in placed):
+            while any(not owned.gone and not owned.is_settled for owned in fetching):
                 await self.changed(None)
-            left = [owned for owned in placed if not owned.gone]
-            if left:
-                await self._tell("on_partitions_revoked", left)
-            await self.commit_due(left)
+            still_owned = [owned for owned in fetching if not owned.gone]
+            if still_owned:
+                await self._call_listener("on_partitions_revoked", still_owned)
+            await self.commit_due(still_owned)
         finally:
-            still = [owned for owned in back if not owned.gone]
-            self._assignments.remove(still, lost=False)
-            self._membership.released({h.key: h.serial for h in still})
-        if placed:
-            shown = ", ".join(str(h.tp) for h in placed)
-            self._emit("partitions_revoked", f"revoked {shown}", partitions=[str(h.tp) for h in placed])
-        self.settle()
+            not_lost = [owned for owned in to_release if not owned.gone]
+            self._assignments.remove(not_lost, lost=False)
+            self._membership.released({owned.key: owned.serial for owned in not_lost})
+        if fetching:
+            listing = ", ".join(str(owned.tp) for owned in fetching)
+            self._emit("partitions_revoked", f"revoked {listing}", partitions=[str(owned.tp) for owned in fetching])
+        self.notify_changed()
 
-    async def commit_due(self, some: Iterable[AssignedPartition] | None = None) -> None:
-        """Auto-commit the processed offsets of `some` (default: all) partitions. Rejections are reported as events."""
-        if not self.commits_itself:
+    async def commit_due(self, partitions: Iterable[AssignedPartition] | None = None) -> None:
+        """Auto-commit the processed offsets of `partitions` (default: all). Rejections are reported as events."""
+        if not self.auto_commits:
             return
-        chosen = None if some is None else set(some)
-        due = {h: o for h, o in self._assignments.due().items() if chosen is None or h in chosen}
+        chosen = None if partitions is None else set(partitions)
+        due = {owned: offset for owned, offset in self._assignments.due().items() if chosen is None or owned in chosen}
         if due:
             self.report(await self._committer.commit(due))
 
     def report(self, outcome: dict[AssignedPartition, FlyqError | None]) -> None:
         for owned, error in outcome.items():
             if error is not None:
-                where = {} if owned.tp is None else {"topic": owned.tp.topic, "partition": owned.tp.partition}
-                self._emit("commit_failed", error.message, error=type(error).__name__, **where)
+                details = {} if owned.tp is None else {"topic": owned.tp.topic, "partition": owned.tp.partition}
+                self._emit("commit_failed", error.message, error=type(error).__name__, **details)
 
-    def _taken(self, lost: list[AssignedPartition], reason: str) -> None:
-        placed = [owned for owned in lost if owned.tp is not None]
-        self._unread(lost)
+    def _on_lost(self, lost: list[AssignedPartition], reason: str) -> None:
+        fetching = [owned for owned in lost if owned.tp is not None]
+        self._stop_fetching(lost)
         self._assignments.remove(lost, lost=True)
-        if placed:
-            shown = ", ".join(str(h.tp) for h in placed)
-            self._emit("partitions_lost", f"lost {shown}: {reason}", partitions=[str(h.tp) for h in placed])
-            self.spawn(self._tell("on_partitions_lost", placed))
+        if fetching:
+            listing = ", ".join(str(owned.tp) for owned in fetching)
+            self._emit("partitions_lost", f"lost {listing}: {reason}", partitions=[str(owned.tp) for owned in fetching])
+            self.spawn(self._call_listener("on_partitions_lost", fetching))
 
-    async def _tell(self, name: str, assignments: list[AssignedPartition]) -> None:
+    async def _call_listener(self, name: str, assignments: list[AssignedPartition]) -> None:
         """Call a listener method, one call at a time. Its exceptions are logged."""
         if self._listener is None:
             return
-        async with self._one_at_a_time:
-            await self.listening.wait()
+        async with self._listener_lock:
+            await self.listener_enabled.wait()
             try:
-                await listeners.call(self._listener, name, [h.tp for h in assignments if h.tp is not None])
+                await listeners.call(self._listener, name, [owned.tp for owned in assignments if owned.tp is not None])
             except Exception:
                 log.exception("the rebalance listener's %s failed", name)
 
@@ -359,13 +369,13 @@ class Rebalance:
     async def finish(self, deadline: float) -> None:
         """Revoke all partitions. The listener and the final commit are abandoned at `deadline` (event loop time)."""
         held = [owned for owned in self._assignments.by_key.values() if not owned.revoked]
-        placed = [owned for owned in held if owned.tp is not None]
+        fetching = [owned for owned in held if owned.tp is not None]
         for owned in held:
             owned.revoke()
         try:
             async with asyncio.timeout_at(deadline):
-                if placed and self.listening.is_set():
-                    await self._tell("on_partitions_revoked", placed)
+                if fetching and self.listener_enabled.is_set():
+                    await self._call_listener("on_partitions_revoked", fetching)
                 await self.commit_due()
         except TimeoutError:
             self._emit("commit_failed", "the consumer closed before its final commit was confirmed",

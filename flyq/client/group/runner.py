@@ -37,7 +37,7 @@ from flyq.client.serialization import RecordDeserializer
 from flyq.host.clock import boot_time
 from flyq.model.errors import ClientClosed, HandlerFailed, UndecodableRecord, UsageError
 
-_LOOK_AGAIN = 0.05
+_RECHECK_SECONDS = 0.05
 _COMMIT_SECONDS = 3.0
 _PASS_SECONDS = 0.002
 """A pass starts no more handlers after this many seconds, so that the event loop can run."""
@@ -84,7 +84,7 @@ class _Polled(NamedTuple):
 class _Pass:
     """The progress of a task that handles records from the backlog."""
 
-    since: float
+    started_at: float
     deadline: float
     finished_any: bool = False
     running: ConsumerRecord | None = None
@@ -122,7 +122,7 @@ class Runner:
         self._settings = settings
         self._dead_letters = DeadLetters(cluster, settings.dead_letter_topic)
         self._scheduler: KeyedScheduler[_Item] = KeyedScheduler(settings.concurrency)
-        self._most = max(1_000, 16 * settings.concurrency)
+        self._max_outstanding = max(1_000, 16 * settings.concurrency)
         """The limit on records that were polled but are not yet committable. It bounds redelivery after a crash."""
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -130,34 +130,34 @@ class Runner:
         self._pass: _Pass | None = None
         self._pass_scheduled = False
         self._context = copy_context()
-        self._since: dict[_Item, float] = {}
+        self._handler_start_times: dict[_Item, float] = {}
         self._room = asyncio.Event()
         self._stopping = asyncio.Event()
         self._ended = asyncio.Event()
         self._error: BaseException | None = None
-        self._ending = False
+        self._aborting = False
         self._abandoned: set[tuple[CommitTracker, Hashable]] = set()
         """Ordering keys that have a record which will not finish in this run. Their later records must not start."""
         self._warn_if_plain = settings.concurrency > 1
-        self._again: asyncio.TimerHandle | None = None
+        self._recheck_timer: asyncio.TimerHandle | None = None
 
     # -- lifecycle -------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Handle records until the run is stopped, is cancelled or fails."""
-        self._session.commits_itself = True
+        self._session.auto_commits = True
         if self._session.rebalance is not None:
-            self._session.rebalance.commits_itself = True
+            self._session.rebalance.auto_commits = True
         self._session.start_committing()
         undo = self._on_sigterm() if self._settings.handle_sigterm else None
-        feeder = self._loop.create_task(self._feed(), name="flyq-run")
+        poll_task = self._loop.create_task(self._poll_loop(), name="flyq-run")
         stopping = self._loop.create_task(self._stopping.wait())
         try:
-            await asyncio.wait([feeder, stopping], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([poll_task, stopping], return_when=asyncio.FIRST_COMPLETED)
         finally:
             stopping.cancel()
-            feeder.cancel()
-            end = self._loop.create_task(self._finish(feeder), name="flyq-run-end")
+            poll_task.cancel()
+            end = self._loop.create_task(self._finish(poll_task), name="flyq-run-end")
             try:
                 await asyncio.shield(end)
             except asyncio.CancelledError:
@@ -181,12 +181,12 @@ class Runner:
 
     def _abort(self) -> None:
         """Cancel the handlers in flight and start no others."""
-        if self._ending:
+        if self._aborting:
             return
-        self._ending = True
+        self._aborting = True
         self._stopping.set()
-        if self._again is not None:
-            self._again.cancel()
+        if self._recheck_timer is not None:
+            self._recheck_timer.cancel()
         for task in self._tasks:
             self._loop.call_soon(task.cancel)  # a task cancelled before its first step would skip its cleanup
 
@@ -199,17 +199,17 @@ class Runner:
         self._loop.add_signal_handler(signal.SIGTERM, self._stopping.set)
         return lambda: (self._loop.remove_signal_handler(signal.SIGTERM), None)[1]
 
-    async def _finish(self, feeder: asyncio.Task[None]) -> None:
+    async def _finish(self, poll_task: asyncio.Task[None]) -> None:
         """Let the handlers in flight finish within the shutdown timeout, then commit."""
-        await asyncio.wait([feeder])
-        error = None if feeder.cancelled() else feeder.exception()
+        await asyncio.wait([poll_task])
+        error = None if poll_task.cancelled() else poll_task.exception()
         if error is not None and not isinstance(error, ClientClosed):
             self._error = self._error or error
         self._stopping.set()
-        self._begin()
+        self._dispatch()
         deadline = self._loop.time() + self._settings.shutdown_seconds
-        while self._tasks and (left := deadline - self._loop.time()) > 0:
-            await asyncio.wait(self._tasks, timeout=left, return_when=asyncio.FIRST_COMPLETED)
+        while self._tasks and (remaining := deadline - self._loop.time()) > 0:
+            await asyncio.wait(self._tasks, timeout=remaining, return_when=asyncio.FIRST_COMPLETED)
         self._abort()
         if self._tasks:
             await asyncio.wait(self._tasks)
@@ -220,38 +220,38 @@ class Runner:
             pass  # closing the consumer retries the commit and reports a failure
         await self._dead_letters.aclose()
         for owned in self._session.assignments.by_key.values():
-            owned.tracked()
+            owned.sync_with_tracker()
             owned.tracker = None
         if self._session.rebalance is not None:
-            self._session.rebalance.settle()
-        self._tell_membership()
+            self._session.rebalance.notify_changed()
+        self._report_progress()
         self._ended.set()
 
     # -- records ---------------------------------------------------------------------------------------------
 
-    async def _feed(self) -> None:
+    async def _poll_loop(self) -> None:
         await self._dead_letters.check()
         while True:
-            left = self._most - self._outstanding()
-            if left <= 0:
+            capacity = self._max_outstanding - self._outstanding()
+            if capacity <= 0:
                 self._room.clear()
                 await self._room.wait()
                 continue
-            self._tell_membership()
-            for owned, records in (await self._poll(left)).items():
-                self._take(owned, records)
-            self._begin()
+            self._report_progress()
+            for owned, records in (await self._poll(capacity)).items():
+                self._add_to_backlog(owned, records)
+            self._dispatch()
 
     def _outstanding(self) -> int:
-        trackers = [h.tracker for h in self._session.assignments.by_key.values() if h.tracker is not None]
+        trackers = [owned.tracker for owned in self._session.assignments.by_key.values() if owned.tracker is not None]
         backlog = sum(len(polled.records) for polled in self._backlog)
         return max(backlog + self._scheduler.waiting + self._scheduler.at_work, sum(map(len, trackers)))
 
-    def _take(self, owned: AssignedPartition, records: list[ConsumerRecord]) -> None:
-        owned.goes_on()
+    def _add_to_backlog(self, owned: AssignedPartition, records: list[ConsumerRecord]) -> None:
+        owned.resolve_pending_reset()
         tracker = owned.tracker
         if tracker is None or tracker.last >= records[0].offset:  # the first records, or the position moved back
-            owned.begins_at(records[0].offset)
+            owned.set_default_start(records[0].offset)
             tracker = owned.tracker = CommitTracker()
             owned.top = -1
         tracker.added(*[record.offset for record in records])
@@ -268,8 +268,8 @@ class Runner:
         if not self._scheduler.has_room or self._stopping.is_set():
             return
         self._pass = current = _Pass(self._session.now(), boot_time() + _PASS_SECONDS)
-        if not self._since and self._session.membership is not None:
-            self._session.membership.is_busy(current.since)
+        if not self._handler_start_times and self._session.membership is not None:
+            self._session.membership.is_busy(current.started_at)
         failures: list[BaseException] = []
         try:
             while self._backlog and await self._call_handlers(current, *self._backlog[0]):
@@ -331,16 +331,16 @@ class Runner:
             owned, tracker, _ = self._backlog[0]
             current.registered = _Item(owned, tracker, current.running)
             self._scheduler.occupy(self._order_key(current.running))
-            self._since[current.registered] = current.since
+            self._handler_start_times[current.registered] = current.started_at
         # Leave the backlog to the scheduler if handlers suspend at once or set context variables: each needs a task.
         if not current.finished_any or not _is_current(self._context):
             self._queue_backlog()
 
     def _after_pass(self) -> None:
         self._pass_scheduled = False
-        self._tell_membership()
+        self._report_progress()
         self._room.set()
-        self._begin()
+        self._dispatch()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         # Not `create_task`: with an eager task factory, each handler would start the next one recursively.
@@ -353,14 +353,14 @@ class Runner:
         log.warning(_PLAIN_HANDLER, self._settings.concurrency)
 
     def _order_key(self, record: ConsumerRecord) -> Hashable:
-        place = (record.topic, record.partition)
+        partition = (record.topic, record.partition)
         if self._settings.ordering == "partition":
-            return place
-        return (*place, record.key) if record.key is not None else (*place, record.offset, "no key")
+            return partition
+        return (*partition, record.key) if record.key is not None else (*partition, record.offset, "no key")
 
-    def _begin(self) -> None:
+    def _dispatch(self) -> None:
         """Start the records that may run. Those of lost partitions are dropped before a handler sees them (O3)."""
-        if self._ending:
+        if self._aborting:
             return
         self._end_pass()
         if self._stopping.is_set():
@@ -369,9 +369,9 @@ class Runner:
         while (found := self._scheduler.take()) is not None:
             order_key, item = found
             owned = item.owned
-            ends = self._stopping.is_set() or owned.revoked
-            fills_gap = ends and item.record.offset < owned.top  # a later record has already started
-            if item.is_stale or (ends and (not fills_gap or (item.tracker, order_key) in self._abandoned)):
+            draining = self._stopping.is_set() or owned.revoked
+            fills_gap = draining and item.record.offset < owned.top  # a later record has already started
+            if item.is_stale or (draining and (not fills_gap or (item.tracker, order_key) in self._abandoned)):
                 self._scheduler.done(order_key)
                 self._room.set()
             elif not (self._session.may_finish(owned) if fills_gap else self._session.may_hand_out(owned)):
@@ -382,54 +382,54 @@ class Runner:
                 self._spawn(self._handle(order_key, item))
         for order_key, item in held:
             self._scheduler.back(order_key, item)
-        if held and self._again is None:
-            self._again = self._loop.call_later(_LOOK_AGAIN, self._begin_held)
+        if held and self._recheck_timer is None:
+            self._recheck_timer = self._loop.call_later(_RECHECK_SECONDS, self._dispatch_held)
         if held:
             self._queue_backlog()  # other partitions must not wait for the held records
         elif self._backlog and self._scheduler.has_room and not self._pass_scheduled:
             self._pass_scheduled = True
             self._spawn(self._run_pass())
 
-    def _begin_held(self) -> None:
-        self._again = None
-        self._begin()
+    def _dispatch_held(self) -> None:
+        self._recheck_timer = None
+        self._dispatch()
 
     async def _handle(self, order_key: Hashable, item: _Item, replay: Handler | None = None) -> None:
         """Handle a record, including retries. If a pass has made the first attempt, `replay` repeats its outcome."""
         done = False
         try:
-            await self._attempts(item, replay)
+            await self._call_with_retries(item, replay)
             done = True
         except Exception as error:
             self._fail(item, error)
         except BaseException as error:
-            if not self._ending:  # the unfinished record would otherwise go unreported
+            if not self._aborting:  # the unfinished record would otherwise go unreported
                 self._fail(item, error)
             raise
         finally:
-            self._since.pop(item, None)
+            self._handler_start_times.pop(item, None)
             item.owned.at_work -= 1
             if done:
                 item.tracker.finished(item.record.offset, item.record.leader_epoch)
             elif not item.is_stale:  # the run is stopping
                 self._abandoned.add((item.tracker, order_key))
             self._scheduler.done(order_key)
-            self._tell_membership()
+            self._report_progress()
             self._room.set()
             if item.owned.revoked and self._session.rebalance is not None:
-                self._session.rebalance.settle()
-            self._begin()
+                self._session.rebalance.notify_changed()
+            self._dispatch()
 
     async def _before_attempt(self, item: _Item) -> None:
         while not (item.is_stale or self._session.may_finish(item.owned)):
-            await self._pause(_LOOK_AGAIN)  # the session has expired, and the loss is not reported yet
-        if item.is_stale or self._ending:
+            await self._pause(_RECHECK_SECONDS)  # the session has expired, and the loss is not reported yet
+        if item.is_stale or self._aborting:
             raise _Stopped
-        self._end_pass()  # keeps `_since` ordered by start time
-        self._since[item] = self._session.now()
-        self._tell_membership()
+        self._end_pass()  # keeps `_handler_start_times` ordered by start time
+        self._handler_start_times[item] = self._session.now()
+        self._report_progress()
 
-    async def _attempts(self, item: _Item, replay: Handler | None) -> None:
+    async def _call_with_retries(self, item: _Item, replay: Handler | None) -> None:
         attempt = 0
         while True:
             if replay is None:
@@ -443,14 +443,14 @@ class Runner:
             except user_code.ExecutorFailed:
                 raise  # not the record's fault, so it must not go to the dead-letter topic
             except Exception as error:
-                if item.owned.gone or self._ending:
+                if item.owned.gone or self._aborting:
                     raise _Stopped from error  # the partition's next owner gets the record
                 undecodable = isinstance(error, UndecodableRecord) and error.record is item.record
                 if undecodable or not self._settings.retry.may_follow(attempt, error):
                     await self._dead_letters.send(item.record, attempt, error)
                     return
-                self._since.pop(item, None)
-                self._tell_membership()
+                self._handler_start_times.pop(item, None)
+                self._report_progress()
                 pause = self._settings.retry.pause(attempt, self._cluster.random)
                 self._cluster.events.emit(
                     "record_retried",
@@ -480,13 +480,13 @@ class Runner:
             self._error.__cause__ = error
         self._stopping.set()
 
-    def _tell_membership(self) -> None:
+    def _report_progress(self) -> None:
         """Report the start time of the oldest running handler, for `max_poll_interval_ms` (O3)."""
         self._end_pass()
         membership = self._session.membership
         if membership is None:
             return
-        oldest = next(iter(self._since.values()), None)
+        oldest = next(iter(self._handler_start_times.values()), None)
         if oldest is None:
             membership.is_waiting()
         else:

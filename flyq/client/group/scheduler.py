@@ -16,19 +16,19 @@ class KeyedScheduler(Generic[T]):
         self._concurrency = concurrency
         self._queues: dict[Hashable, deque[T]] = {}
         self._ready: deque[Hashable] = deque()
-        self._at_work: set[Hashable] = set()
+        self._running_keys: set[Hashable] = set()
         self.waiting = 0
         """The number of queued items that have not started."""
 
     @property
     def at_work(self) -> int:
         """The number of running items."""
-        return len(self._at_work)
+        return len(self._running_keys)
 
     @property
     def has_room(self) -> bool:
         """Whether another item could start without overtaking one that is ready."""
-        return len(self._at_work) < self._concurrency and not self._ready
+        return len(self._running_keys) < self._concurrency and not self._ready
 
     def __contains__(self, order_key: Hashable) -> bool:
         return order_key in self._queues
@@ -36,7 +36,7 @@ class KeyedScheduler(Generic[T]):
     def occupy(self, order_key: Hashable) -> None:
         """Count an item that started without being queued. Its key must have no other items."""
         self._queues[order_key] = deque()
-        self._at_work.add(order_key)
+        self._running_keys.add(order_key)
 
     def add(self, order_key: Hashable, item: T) -> None:
         queue = self._queues.get(order_key)
@@ -48,10 +48,10 @@ class KeyedScheduler(Generic[T]):
 
     def take(self) -> tuple[Hashable, T] | None:
         """Return the next item that may start, with its key, or None."""
-        if len(self._at_work) >= self._concurrency or not self._ready:
+        if len(self._running_keys) >= self._concurrency or not self._ready:
             return None
         order_key = self._ready.popleft()
-        self._at_work.add(order_key)
+        self._running_keys.add(order_key)
         self.waiting -= 1
         return order_key, self._queues[order_key].popleft()
 
@@ -63,7 +63,7 @@ class KeyedScheduler(Generic[T]):
 
     def done(self, order_key: Hashable) -> None:
         """Mark the key's running item as finished."""
-        self._at_work.remove(order_key)
+        self._running_keys.remove(order_key)
         if self._queues[order_key]:
             self._ready.append(order_key)
         else:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.metadata import TopicView
-from flyq.client.consumer.fetch_state import POLICY, Reset
+from flyq.client.consumer.fetch_state import RESET_POLICIES, Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.committer import Committer
@@ -53,7 +53,7 @@ class GroupSession:
         self.rebalance: Rebalance | None = None
         self.conflict: FlyqError | None = None
         """An `OffsetConflict` from an automatic commit, which the next poll raises."""
-        self.commits_itself = group.enable_auto_commit
+        self.auto_commits = group.enable_auto_commit
         fetcher.resolver.resumes_at_log_start = not group.explicit_reset
         # An explicit "latest" without automatic commits asks for the end of the log on every start.
         self.stores_start = settings.auto_offset_reset == "latest" and (
@@ -67,11 +67,11 @@ class GroupSession:
         self._heartbeats = heartbeats
         self._listener = listener
         self._loop = asyncio.get_running_loop()
-        self._alone = os.urandom(_ID_BYTES)
-        self._alone_seq = 0
+        self._standalone_id = os.urandom(_ID_BYTES)
+        self._standalone_seq = 0
         self._closing = False
         self._sends_heartbeats = False
-        self.committer = Committer(cluster, group.group_id, self._stamp_alone, is_member=False)
+        self.committer = Committer(cluster, group.group_id, self._standalone_identity, is_member=False)
         self._timer: asyncio.Task[None] | None = None
 
     # -- members ---------------------------------------------------------------------------------------------
@@ -95,7 +95,7 @@ class GroupSession:
             assignor=self._group.assignor,
             rebalance_timeout_ms=self._group.max_poll_interval_ms,
         )
-        self.membership = membership = Membership(member, clock, self._tell)
+        self.membership = membership = Membership(member, clock, self._forward_events)
         self.committer = Committer(self._cluster, self._group.group_id, membership.stamp, is_member=True)
         self.rebalance = Rebalance(
             self._cluster, self._fetcher, self._settings, self._group, self.assignments, membership, self.committer,
@@ -104,14 +104,14 @@ class GroupSession:
         self.rebalance.subscribed(views)
         self.rebalance.stores_start = self.stores_start
         self.rebalance.start_times = self._start_times
-        self._fetcher.resolver.pinned = True
+        self._fetcher.resolver.managed_by_group = True
         self._start_heartbeats()
         self.start_committing()
         while views and not self.rebalance.is_started and not self._closing and self._loop.time() < deadline:
             await self.rebalance.changed(deadline - self._loop.time())
-        if self.rebalance.refused is not None:
-            raise self.rebalance.refused
-        self._loop.call_later(_LISTENER_DELAY, self.rebalance.listening.set)
+        if self.rebalance.fatal_error is not None:
+            raise self.rebalance.fatal_error
+        self._loop.call_later(_LISTENER_DELAY, self.rebalance.listener_enabled.set)
 
     async def refresh(self, topics: Iterable[str]) -> None:
         """Refresh cached topics, which may have grown or been recreated. During an outage the cache is used."""
@@ -138,22 +138,22 @@ class GroupSession:
         if self.stores_start:
             self._start_times.update(await store_log_ends(self._cluster, self._group.group_id, topic_ids))
 
-    def _tell(self, events: list[Event]) -> None:
+    def _forward_events(self, events: list[Event]) -> None:
         """Forward events from the heartbeat thread to the application's event loop."""
         try:
-            self._loop.call_soon_threadsafe(self._heard, events)
+            self._loop.call_soon_threadsafe(self._handle_events, events)
         except RuntimeError:
             return  # the application's loop is closed
 
-    def _heard(self, events: list[Event]) -> None:
+    def _handle_events(self, events: list[Event]) -> None:
         if self.rebalance is not None:
-            self.rebalance.heard(events)
+            self.rebalance.handle_events(events)
 
     async def subscribe(self, topics: Collection[str]) -> None:
         if self.rebalance is None or self.membership is None:
             raise UsageError("subscribe() requires a consumer created with topics; use assign() instead")
-        before = self.rebalance.topics
-        views = before | await self._prepare([name for name in topics if name not in before])
+        previous = self.rebalance.topics
+        views = previous | await self._prepare([name for name in topics if name not in previous])
         self.rebalance.subscribed({name: views[name] for name in topics})
         self.membership.subscribe(self.rebalance.topics)
         self._start_heartbeats()
@@ -161,16 +161,16 @@ class GroupSession:
     def discovered(self, topics: Mapping[str, TopicView]) -> None:
         """Subscribe to these topics. Added topics are read from the beginning, unless the group has an offset."""
         assert self.rebalance is not None and self.membership is not None
-        before = self.rebalance.topics
-        names = sorted(topics, key=lambda name: name not in before)
+        previous = self.rebalance.topics
+        names = sorted(topics, key=lambda name: name not in previous)
         if ignored := names[MAX_SUBSCRIBED_TOPICS:]:
             message = f"{_TOO_MANY_TOPICS}; {len(ignored)} matching topics, such as {ignored[0]}, are not read"
             self._cluster.events.emit("group_trouble", message, error="UsageError")
         # An added topic is recorded without partitions, so that `Rebalance` treats all of its partitions as new.
         views = {
-            name: before.get(name) or replace(topics[name], partitions=()) for name in names[:MAX_SUBSCRIBED_TOPICS]
+            name: previous.get(name) or replace(topics[name], partitions=()) for name in names[:MAX_SUBSCRIBED_TOPICS]
         }
-        if views and views != before:
+        if views and views != previous:
             self.rebalance.subscribed(views)
             self.membership.subscribe(views)
             self._start_heartbeats()
@@ -184,21 +184,25 @@ class GroupSession:
 
     # -- without membership ----------------------------------------------------------------------------------
 
-    async def assign(self, wanted: Mapping[TopicPartition, int]) -> None:
-        """Replace the manual assignment. `wanted` gives the topic ids; new partitions start at the group's offsets."""
-        gone = [h for tp, h in self.assignments.by_tp.items() if wanted.get(tp) != h.key[0]]
-        if gone and self.commits_itself:
+    async def assign(self, topic_ids: Mapping[TopicPartition, int]) -> None:
+        """Replace the manual assignment. New partitions start at the group's offsets."""
+        removed = [owned for tp, owned in self.assignments.by_tp.items() if topic_ids.get(tp) != owned.key[0]]
+        if removed and self.auto_commits:
             due = self.assignments.due()
-            await self._commit({h: due[h] for h in gone if h in due})
-        new = {tp: AssignedPartition((topic_id, tp.partition), 0) for tp, topic_id in wanted.items()}
-        new = {tp: h for tp, h in new.items() if tp not in self.assignments.by_tp or self.assignments.by_tp[tp] in gone}
-        await self._store_start({tp: wanted[tp] for tp in new})
-        found = await fetch_committed(self._cluster, self._group.group_id, [h.key for h in new.values()])
-        self.assignments.remove(gone, lost=False)
+            await self._commit({owned: due[owned] for owned in removed if owned in due})
+        new = {tp: AssignedPartition((topic_id, tp.partition), 0) for tp, topic_id in topic_ids.items()}
+        new = {
+            tp: owned
+            for tp, owned in new.items()
+            if tp not in self.assignments.by_tp or self.assignments.by_tp[tp] in removed
+        }
+        await self._store_start({tp: topic_ids[tp] for tp in new})
+        found = await fetch_committed(self._cluster, self._group.group_id, [owned.key for owned in new.values()])
+        self.assignments.remove(removed, lost=False)
         state = self._fetcher.state
-        left = [(tp, s.topic_id) for tp, s in state.partitions.items() if tp in wanted and tp not in new]
-        state.assign(left, None)
-        state.assign(wanted.items(), POLICY[self._settings.auto_offset_reset])
+        remaining = [(tp, s.topic_id) for tp, s in state.partitions.items() if tp in topic_ids and tp not in new]
+        state.assign(remaining, None)
+        state.assign(topic_ids.items(), RESET_POLICIES[self._settings.auto_offset_reset])
         for tp, owned in new.items():
             owned.ready = True
             self.assignments.add(owned)
@@ -207,9 +211,9 @@ class GroupSession:
         self._fetcher.changed()
         self.start_committing()
 
-    def _stamp_alone(self, wanted: Mapping[PartitionKey, int]) -> CommitIdentity:
-        self._alone_seq += 1
-        return CommitIdentity(self._alone, 0, self._alone_seq, frozenset(wanted))
+    def _standalone_identity(self, partitions: Mapping[PartitionKey, int]) -> CommitIdentity:
+        self._standalone_seq += 1
+        return CommitIdentity(self._standalone_id, 0, self._standalone_seq, frozenset(partitions))
 
     def now(self) -> float:
         """Return the time in seconds on the membership's clock."""
@@ -235,18 +239,18 @@ class GroupSession:
     def finish(self) -> None:
         """Mark the delivered records as processed, and wake any revocation that waits for them."""
         if self.assignments.in_hand:
-            waits = any(owned.revoked for owned in self.assignments.in_hand)
+            revocation_waiting = any(owned.revoked for owned in self.assignments.in_hand)
             self.assignments.finish()
-            if waits and self.rebalance is not None:
-                self.rebalance.settle()
+            if revocation_waiting and self.rebalance is not None:
+                self.rebalance.notify_changed()
 
     def check(self) -> None:
         """Raise a pending `OffsetConflict`, or the group's rejection of a member that has no partitions."""
         if self.conflict is not None:
             error, self.conflict = self.conflict, None
             raise error
-        if self.rebalance is not None and self.rebalance.refused is not None and not self.assignments.by_key:
-            raise self.rebalance.refused
+        if self.rebalance is not None and self.rebalance.fatal_error is not None and not self.assignments.by_key:
+            raise self.rebalance.fatal_error
 
     async def changed(self, seconds: float) -> None:
         """Wait for a change in the group, for at most `seconds`."""
@@ -258,7 +262,7 @@ class GroupSession:
     # -- commits ---------------------------------------------------------------------------------------------
 
     def start_committing(self) -> None:
-        if self._timer is None and self.commits_itself:
+        if self._timer is None and self.auto_commits:
             self._timer = self._cluster.spawn(self._auto_commit_loop(), "flyq-auto-commit")
 
     async def _auto_commit_loop(self) -> None:
@@ -306,7 +310,7 @@ class GroupSession:
                 self.membership.leave(static=self._group.instance is not None)
                 async with asyncio.timeout_at(deadline):
                     await self.rebalance.left.wait()
-            elif self.commits_itself:
+            elif self.auto_commits:
                 async with asyncio.timeout_at(deadline):
                     await self.commit_due()
         except TimeoutError:

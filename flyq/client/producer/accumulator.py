@@ -19,7 +19,7 @@ from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import decode_headers, encode_headers, size_of
 from flyq.client.producer.linger import AdaptiveLinger
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
-from flyq.client.producer.sequences import MAX_NUMBERED, Sequencer, unknown_delivery
+from flyq.client.producer.sequences import MAX_NUMBERED, Sequencer, delivery_unknown_error
 from flyq.client.retry import Backoff
 from flyq.model.errors import (
     BufferFull,
@@ -48,9 +48,9 @@ PER_RECORD = RECORD_OVERHEAD + 8
 _NEVER = float("inf")
 _MAX_BATCH_SIZE = 11 * MAX_HEADER_PAIRS_PER_BATCH
 """A header counts at least 11 bytes, so a batch of this size is within the limits on headers and records."""
-_PICKY = (RecordTooLarge, InvalidBatch, CorruptBatch, RejectedByValidator, DuplicateSequence)
+_PER_BATCH_ERRORS = (RecordTooLarge, InvalidBatch, CorruptBatch, RejectedByValidator, DuplicateSequence)
 """Errors for which one bad batch fails all of its partition's batches in a request. These are then retried singly."""
-_BROKEN = (OutOfOrderSequence, UnknownProducer, FencedProducer)
+_SEQUENCE_ERRORS = (OutOfOrderSequence, UnknownProducer, FencedProducer)
 """Errors meaning that the broker rejects this producer's sequence numbers. Nothing was written."""
 
 
@@ -101,15 +101,15 @@ class Accumulator:
     # -- records in ---------------------------------------------------------------------------------------
 
     def topic(self, view: TopicView, partitioner: Partitioner) -> TopicQueues:
-        return TopicQueues(view, partitioner, self._batch_size, self._largest)
+        return TopicQueues(view, partitioner, self._batch_size, self._max_batch_bytes)
 
     def update(self, topic: TopicQueues, view: TopicView) -> None:
-        topic.update(view, self._batch_size, self._largest)
+        topic.update(view, self._batch_size, self._max_batch_bytes)
         if topic.retired:
             self.recreated[topic] = None
 
     @property
-    def _largest(self) -> int:
+    def _max_batch_bytes(self) -> int:
         return min(self._max_request, self.buffer_memory)
 
     def append(
@@ -145,7 +145,7 @@ class Accumulator:
         room = self.buffer_memory - self.buffered
         if size > room:
             self.check(topic, key, value, decode_headers(headers))
-            raise BufferFull(self._full(size))
+            raise BufferFull(self._buffer_full_message(size))
         limit = topic.batch_limit - size
         if partition is not None:
             queue = self.queue(topic, partition)
@@ -158,7 +158,7 @@ class Accumulator:
             if size + EMPTY_SIZE > topic.record_limit:
                 self.check(topic, key, value, decode_headers(headers))
             if size + EMPTY_SIZE > room:
-                raise BufferFull(self._full(size))
+                raise BufferFull(self._buffer_full_message(size))
             batch = self.open_batch(queue, now)
         batch.add(key, value, headers, timestamp, partition is not None)
         batch.size += size
@@ -211,11 +211,11 @@ class Accumulator:
     def check(self, topic: TopicQueues, key: bytes | None, value: bytes | None, headers: HeadersLike | None) -> int:
         """Return the buffer space that the record needs, in bytes. Raises `InvalidRecord` or `RecordTooLarge`."""
         size = size_of(key, value, headers)
-        if size + EMPTY_SIZE > self._largest:
+        if size + EMPTY_SIZE > self._max_batch_bytes:
             setting = "buffer_memory" if self.buffer_memory < self._max_request else "max_request_bytes"
             raise RecordTooLarge(
-                f"a record of {size} bytes exceeds the producer's {setting}={self._largest}",
-                {"size": size, "limit": self._largest - EMPTY_SIZE},
+                f"a record of {size} bytes exceeds the producer's {setting}={self._max_batch_bytes}",
+                {"size": size, "limit": self._max_batch_bytes - EMPTY_SIZE},
             )
         if size + EMPTY_SIZE > topic.record_limit:  # `size` is an upper bound; the broker checks the encoded size
             encoded = len(
@@ -232,7 +232,7 @@ class Accumulator:
     def has_room(self, size: int) -> bool:
         return self.buffered + size <= self.buffer_memory
 
-    def _full(self, size: int) -> str:
+    def _buffer_full_message(self, size: int) -> str:
         return (
             f"the buffer is full: {self.buffered} of buffer_memory={self.buffer_memory} bytes are in use and {size} "
             "more are needed; await room() or use send()"
@@ -290,15 +290,21 @@ class Accumulator:
 
         Returns an empty list if the first batch does not fit. The batches are in flight until `succeeded` or `failed`.
         """
-        taken: list[Batch] = []
-        plain_room = MAX_BATCH_BYTES  # the limit on uncompressed bytes, since a broker may store the batches that way
-        most = MAX_NUMBERED if self.sequencer is not None else len(queue.batches)
-        while queue.batches and len(taken) < most and not (taken and (taken[0].alone or queue.batches[0].alone)):
+        batches: list[Batch] = []
+        uncompressed_room = (
+            MAX_BATCH_BYTES  # the limit on uncompressed bytes, since a broker may store the batches that way
+        )
+        max_batches = MAX_NUMBERED if self.sequencer is not None else len(queue.batches)
+        while (
+            queue.batches
+            and len(batches) < max_batches
+            and not (batches and (batches[0].send_alone or queue.batches[0].send_alone))
+        ):
             batch = queue.batches[0]
-            if batch.ready_at > now or (taken and self.compress_later is not None and not batch.compressed):
+            if batch.ready_at > now or (batches and self.compress_later is not None and not batch.compressed):
                 break
-            plain_room -= batch.size
-            if taken and plain_room < 0:
+            uncompressed_room -= batch.size
+            if batches and uncompressed_room < 0:
                 break
             size = len(batch.seal(self.codec, checksum=self.sequencer is None))
             if batch is queue.open:
@@ -306,14 +312,14 @@ class Accumulator:
             if size > room:
                 break
             room -= size
-            taken.append(queue.batches.popleft())
-        queue.in_flight = taken
+            batches.append(queue.batches.popleft())
+        queue.in_flight = batches
         if self.sequencer is not None:
-            self.sequencer.number(queue, taken)
-        for batch in taken:
+            self.sequencer.number(queue, batches)
+        for batch in batches:
             batch.attempts += 1
-        self._settle(queue)
-        return taken
+        self._deactivate_if_empty(queue)
+        return batches
 
     def postpone(self, queue: PartitionQueue, error: FlyqError, now: float) -> None:
         """Back off a queue that cannot be sent now, for example because it has no leader or connection."""
@@ -335,16 +341,16 @@ class Accumulator:
         queue.attempts = 0
         queue.retry_at = 0.0
         queue.last_error = None
-        for at, batch in enumerate(batches):
+        for index, batch in enumerate(batches):
             if len(offsets) == len(batches):
-                base_offset = offsets[at]
+                base_offset = offsets[index]
             if not batch.done:  # otherwise it has already expired
-                if len(append_times) == len(batches) and append_times[at] >= 0:
-                    batch.replace_timestamps(append_times[at])
+                if len(append_times) == len(batches) and append_times[index] >= 0:
+                    batch.replace_timestamps(append_times[index])
                 self._finish(batch, base_offset, None)
             if base_offset >= 0:
                 base_offset += batch.count
-        self._settle(queue)
+        self._deactivate_if_empty(queue)
 
     def failed(
         self, queue: PartitionQueue, error: FlyqError, *, unknown: bool, now: float, retry: bool = True
@@ -362,10 +368,10 @@ class Accumulator:
         for batch in dropped:
             batch.unknown -= not unknown  # `expire` counted this attempt as unknown; undo that if the outcome is known
         queue.in_flight = []
-        lost: list[Batch] = []
-        broken = None
-        if self.sequencer is not None and isinstance(error, _BROKEN):
-            broken = error
+        failed: list[Batch] = []
+        sequence_error = None
+        if self.sequencer is not None and isinstance(error, _SEQUENCE_ERRORS):
+            sequence_error = error
             self.postpone(queue, error, now)
             queue.batches.extendleft(reversed(batches))
         elif retry and error.retriable:
@@ -373,9 +379,9 @@ class Accumulator:
             for batch in batches:
                 batch.unknown += unknown
             queue.batches.extendleft(reversed(batches))
-        elif len(batches) > 1 and isinstance(error, _PICKY):
+        elif len(batches) > 1 and isinstance(error, _PER_BATCH_ERRORS):
             for batch in batches:
-                batch.alone = True
+                batch.send_alone = True
             queue.batches.extendleft(reversed(batches))
         elif len(batches) == 1 and (limit := _split_limit(batches[0], error)):
             dropped += batches  # its sequence numbers are reused
@@ -383,12 +389,12 @@ class Accumulator:
         else:
             queue.attempts = 0
             for batch in batches:
-                batch.unknown += unknown  # if unknown, its sequence numbers are not reused; see `_mend`
-                self._finish(batch, -1, _after_unknown(error) if batch.unknown else error)
-            lost = batches
-        lost += self._mend(queue, [*dropped, *lost], broken)
-        self._settle(queue)
-        return lost
+                batch.unknown += unknown  # if unknown, its sequence numbers are not reused; see `_repair_sequences`
+                self._finish(batch, -1, _with_unknown_outcome(error) if batch.unknown else error)
+            failed = batches
+        failed += self._repair_sequences(queue, [*dropped, *failed], sequence_error)
+        self._deactivate_if_empty(queue)
+        return failed
 
     def _rebatch(self, batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[Batch]:
         parts = rebatch(batch, limit, topic)
@@ -410,7 +416,7 @@ class Accumulator:
         batches = sorted((batch for queue in topic.retired for batch in queue.batches), key=lambda b: b.deadline)
         for queue in topic.retired:
             queue.batches.clear()
-            self._settle(queue)
+            self._deactivate_if_empty(queue)
         topic.retired = []
         parts: list[Batch] = []
         for batch in batches:
@@ -430,70 +436,76 @@ class Accumulator:
             else:
                 yield part, UnknownPartition(f"topic {topic.name} was recreated without partition {part.partition}")
 
-    def _mend(self, queue: PartitionQueue, dropped: Sequence[Batch], broken: FlyqError | None = None) -> list[Batch]:
+    def _repair_sequences(
+        self, queue: PartitionQueue, dropped: Sequence[Batch], sequence_error: FlyqError | None = None
+    ) -> list[Batch]:
         """Repair the queue's sequence numbers, and return the batches that had to fail as a result.
 
-        Either batches were `dropped`, or the broker rejected the sequence with the error `broken`.
+        Either batches were `dropped`, or the broker rejected the sequence with the error `sequence_error`.
         """
         if self.sequencer is None:
             return []
-        lost = self.sequencer.start_over(queue, broken) if broken else self.sequencer.gave_up(queue, dropped)
-        for batch in lost:
-            self._finish(batch, -1, unknown_delivery(batch, broken))
-        return lost
+        failed = (
+            self.sequencer.start_over(queue, sequence_error)
+            if sequence_error
+            else self.sequencer.close_gap(queue, dropped)
+        )
+        for batch in failed:
+            self._finish(batch, -1, delivery_unknown_error(batch, sequence_error))
+        return failed
 
     def expire(self, now: float) -> list[Batch]:
         """Fail and return the batches whose delivery timeout has passed.
 
         A request in flight is not cancelled, and its partition sends nothing more until that request completes.
         """
-        late: list[Batch] = []
+        expired: list[Batch] = []
         if now < self._expire_at:
-            return late
+            return expired
         for queue in list(self._active):
             for batch in queue.in_flight:
                 if not batch.done and batch.deadline <= now:
                     batch.unknown += 1
-                    self._finish(batch, -1, self._too_late(queue, batch))
-                    late.append(batch)
+                    self._finish(batch, -1, self._timeout_error(queue, batch))
+                    expired.append(batch)
             dropped: list[Batch] = []
             while queue.batches and queue.batches[0].deadline <= now:
                 batch = queue.batches.popleft()
                 if batch is queue.open:
                     queue.open = None
-                self._finish(batch, -1, self._too_late(queue, batch))
+                self._finish(batch, -1, self._timeout_error(queue, batch))
                 dropped.append(batch)
-            late += [*dropped, *self._mend(queue, dropped)]
+            expired += [*dropped, *self._repair_sequences(queue, dropped)]
             if not queue.batches and not queue.in_flight and queue.retry_at < _NEVER:
                 queue.attempts = 0  # the next record must not inherit the backoff of the expired ones
                 queue.retry_at = 0.0
-            self._settle(queue)
+            self._deactivate_if_empty(queue)
         self._expire_at = min((batch.deadline for batch in self.unfinished()), default=_NEVER)
-        return late
+        return expired
 
     def abandon(self, error: FlyqError) -> list[Batch]:
         """Fail all incomplete batches, because the producer is closing."""
-        lost: list[Batch] = []
+        failed: list[Batch] = []
         for batch in list(self.unfinished()):
             self._finish(batch, -1, error)
-            lost.append(batch)
+            failed.append(batch)
         for queue in self._active:
             queue.batches.clear()
             queue.in_flight = []
             queue.open = None
         self._active.clear()
-        return lost
+        return failed
 
     def drop_queue(self, queue: PartitionQueue, error: FlyqError) -> list[Batch]:
         """Fail the queue's waiting batches, for example because the topic or partition no longer exists."""
-        lost = list(queue.batches)
+        failed = list(queue.batches)
         queue.batches.clear()
         queue.open = None
-        for batch in lost:
-            self._finish(batch, -1, _after_unknown(error) if batch.unknown else error)
-        self._mend(queue, lost)
-        self._settle(queue)
-        return lost
+        for batch in failed:
+            self._finish(batch, -1, _with_unknown_outcome(error) if batch.unknown else error)
+        self._repair_sequences(queue, failed)
+        self._deactivate_if_empty(queue)
+        return failed
 
     def drop_waiting(self, error: FlyqError) -> list[Batch]:
         """Fail the batches of every partition that has no request in flight."""
@@ -530,13 +542,13 @@ class Accumulator:
             yield from (batch for batch in queue.in_flight if not batch.done)
             yield from queue.batches
 
-    def _too_late(self, queue: PartitionQueue, batch: Batch) -> DeliveryTimeout:
+    def _timeout_error(self, queue: PartitionQueue, batch: Batch) -> DeliveryTimeout:
         last = f"; last error: {queue.last_error.message}" if queue.last_error is not None else ""
-        fate = "the outcome is unknown: they may have been written" if batch.unknown else "they were not written"
+        outcome = "the outcome is unknown: they may have been written" if batch.unknown else "they were not written"
         count = batch.count or len(batch.values)
         return DeliveryTimeout(
             f"{count} records for {batch.topic}-{batch.partition} were not acknowledged within "
-            f"{self._delivery_timeout * 1000:.0f} ms after {batch.attempts} attempts; {fate}{last}",
+            f"{self._delivery_timeout * 1000:.0f} ms after {batch.attempts} attempts; {outcome}{last}",
             {"outcome": "unknown" if batch.unknown else "not written", "attempts": batch.attempts},
         )
 
@@ -545,7 +557,7 @@ class Accumulator:
         self._finished_bytes += batch.size
         batch.finish(base_offset, error)
 
-    def _settle(self, queue: PartitionQueue) -> None:
+    def _deactivate_if_empty(self, queue: PartitionQueue) -> None:
         if not queue.batches and not queue.in_flight:
             self._active.pop(queue, None)
 
@@ -558,7 +570,7 @@ def _split_limit(batch: Batch, error: FlyqError) -> int:
     return 0
 
 
-def _after_unknown(error: FlyqError) -> FlyqError:
+def _with_unknown_outcome(error: FlyqError) -> FlyqError:
     """Mark an error's outcome as unknown, because an attempt may have written the records (P5)."""
     if error.details.get("outcome") == "unknown":
         return error

@@ -30,9 +30,9 @@ class Batch:
     """Records for one partition: stored as columns until sealed, and sharing one delivery result.
 
     `size` is an upper bound of the uncompressed size in bytes. `ready_at` and `deadline` are monotonic seconds.
-    `unknown` counts the attempts with an unknown outcome, each of which may have written the batch (P5). `alone` means
-    that the batch is sent without others of its partition, to find out which of them caused a rejection. `identity`
-    (producer ID and epoch) and `sequence` make it idempotent (P1); `sequence` is -1 until assigned.
+    `unknown` counts the attempts with an unknown outcome, each of which may have written the batch (P5). With
+    `send_alone`, the batch is sent without others of its partition, to find out which of them caused a rejection.
+    `identity` (producer ID and epoch) and `sequence` make it idempotent (P1); `sequence` is -1 until assigned.
 
     Only `values` has an entry for each record. `keys` ends with the last record that has a key. Timestamps are
     run-length encoded; `timestamp` is that of the last run.
@@ -45,7 +45,6 @@ class Batch:
     __slots__ = (
         "_run_starts",
         "_run_timestamps",
-        "alone",
         "attempts",
         "base_offset",
         "compressed",
@@ -63,6 +62,7 @@ class Batch:
         "partition",
         "ready_at",
         "sealed",
+        "send_alone",
         "sequence",
         "size",
         "timestamp",
@@ -99,7 +99,7 @@ class Batch:
         self.moved: Sequence[Delivery] = ()
         self.attempts = 0
         self.unknown = 0
-        self.alone = False
+        self.send_alone = False
         self.identity: tuple[int, int] | None = None
         self.sequence = -1
         self.done = False
@@ -142,8 +142,8 @@ class Batch:
     def _runs(self, start: int, stop: int) -> tuple[list[int], list[int]]:
         """Return the timestamps and lengths of the runs that cover the records [start, stop)."""
         first, end = bisect_right(self._run_starts, start), bisect_left(self._run_starts, stop)
-        between = self._run_starts[first:end]
-        return self._run_timestamps[first - 1 : end], list(map(sub, [*between, stop], [start, *between]))
+        inner_starts = self._run_starts[first:end]
+        return self._run_timestamps[first - 1 : end], list(map(sub, [*inner_starts, stop], [start, *inner_starts]))
 
     def timestamps(self, start: int, stop: int) -> Iterator[int]:
         """Return the timestamp of each record in [start, stop)."""
@@ -161,9 +161,9 @@ class Batch:
         """
         if self.sealed is None:
             self.count = count = len(self.values)
-            stamps = self._run_timestamps
-            data, latest = encode_columns(self._run_starts, stamps, self.keys, self.values, self.headers)
-            self.sealed = finish_batch(data, count, stamps[0], latest, checksum)
+            timestamps = self._run_timestamps
+            data, latest = encode_columns(self._run_starts, timestamps, self.keys, self.values, self.headers)
+            self.sealed = finish_batch(data, count, timestamps[0], latest, checksum)
             self.keys.clear()
             self.values.clear()
             self.headers.clear()
@@ -188,12 +188,12 @@ class Batch:
         """Note that the records moved to `parts`. This batch is done when all of them are."""
         self.moved = deliveries
         self.sealed = None
-        left = len(parts)
+        remaining = len(parts)
 
         def part_done() -> None:
-            nonlocal left
-            left -= 1
-            if not left:
+            nonlocal remaining
+            remaining -= 1
+            if not remaining:
                 self.finish(-1, None)
 
         for part in parts:
@@ -202,7 +202,7 @@ class Batch:
     def finish(self, base_offset: int, error: FlyqError | None) -> None:
         """Record the outcome, free the records and notify the waiters."""
         self.base_offset = base_offset
-        self.error = None if error is None else _unraised(error)
+        self.error = None if error is None else _copy_without_traceback(error)
         self.count = self.count or len(self.values)
         self.done = True  # set after the results, because `flyq.sync` reads it from other threads
         self.sealed = None
@@ -217,7 +217,7 @@ class Batch:
         """Return the error of a record, as a copy that may be raised."""
         if self.moved:
             return self.moved[index].exception()
-        return None if self.error is None else _unraised(self.error)
+        return None if self.error is None else _copy_without_traceback(self.error)
 
     def metadata(self, index: int) -> RecordMetadata:
         """Return the metadata of a record in a completed batch, or raise its delivery error."""
@@ -238,8 +238,8 @@ class Batch:
             return [self.error] * count
         base = self.base_offset
         offsets = range(base + start, base + start + count) if base >= 0 else repeat(-1, count)
-        stamps = self.timestamps(start, start + count)
-        return list(map(RecordMetadata, repeat(self.topic), repeat(self.partition), offsets, stamps))
+        timestamps = self.timestamps(start, start + count)
+        return list(map(RecordMetadata, repeat(self.topic), repeat(self.partition), offsets, timestamps))
 
 
 class Delivery(msgspec.Struct, gc=False):
@@ -294,9 +294,9 @@ class Delivery(msgspec.Struct, gc=False):
         if self._batch.done:
             callback(self)
         else:
-            self._batch.waiters.append(lambda: self._tell(callback))
+            self._batch.waiters.append(lambda: self._invoke_callback(callback))
 
-    def _tell(self, callback: Callable[[Delivery], None]) -> None:
+    def _invoke_callback(self, callback: Callable[[Delivery], None]) -> None:
         if not self._batch.done:
             self.add_done_callback(callback)  # the record moved from a placeholder to its real batch
             return
@@ -311,15 +311,15 @@ class Delivery(msgspec.Struct, gc=False):
         return self._batch.metadata(self._index)
 
 
-def _unraised(error: FlyqError) -> FlyqError:
+def _copy_without_traceback(error: FlyqError) -> FlyqError:
     """Copy an error without its traceback.
 
     Raising the batch's own error would create a cycle (error, traceback, `Delivery`, batch) that is never collected,
     because the garbage collector does not track `Delivery`.
     """
-    made = copy.copy(error)
-    made.__cause__ = error.__cause__
-    return made
+    duplicate = copy.copy(error)
+    duplicate.__cause__ = error.__cause__
+    return duplicate
 
 
 async def wait_for(batch: Batch) -> None:

@@ -14,7 +14,7 @@ from flyq.client.producer.columns import NULL
 from flyq.client.producer.queues import PartitionQueue, Span, TopicQueues
 from flyq.records.message import Message
 
-_PLAIN = {bytes, type(None)}
+_BYTES_OR_NONE = {bytes, type(None)}
 _TUPLE = {tuple}
 _MESSAGE = {Message}
 
@@ -47,7 +47,7 @@ def as_columns(records: Sequence[Any]) -> Columns | None:
     if records and type(records[0]) is tuple and len(records[0]) != 2:
         return None
     kinds = set(map(type, records))
-    if kinds <= _PLAIN:
+    if kinds <= _BYTES_OR_NONE:
         return columns_of(None, records)
     if kinds == _TUPLE and set(map(len, records)) == {2}:
         keys = list(map(itemgetter(0), records))
@@ -57,17 +57,17 @@ def as_columns(records: Sequence[Any]) -> Columns | None:
         values = [m.value for m in records]
     else:
         return None
-    if set(map(type, values)) <= _PLAIN and (kinds := set(map(type, keys))) <= _PLAIN:
+    if set(map(type, values)) <= _BYTES_OR_NONE and (kinds := set(map(type, keys))) <= _BYTES_OR_NONE:
         return columns_of(None if bytes not in kinds else keys, values)
     return None
 
 
 def sizes_of(columns: Columns) -> list[int]:
     values = columns.values
-    plain = [len(v) + PER_RECORD if v is not None else PER_RECORD for v in values]
+    value_sizes = [len(v) + PER_RECORD if v is not None else PER_RECORD for v in values]
     if columns.keys is None:
-        return plain
-    return [size + len(key) if key is not None else size for size, key in zip(plain, columns.keys, strict=True)]
+        return value_sizes
+    return [size + len(key) if key is not None else size for size, key in zip(value_sizes, columns.keys, strict=True)]
 
 
 def spread(topic: TopicQueues, columns: Columns, partition: int | None) -> dict[int, list[int] | None] | None:
@@ -101,75 +101,77 @@ def spread(topic: TopicQueues, columns: Columns, partition: int | None) -> dict[
 
 def pick(columns: Columns, indices: list[int]) -> Columns:
     if len(indices) == 1:
-        at = indices[0]
-        return columns_of(None if columns.keys is None else (columns.keys[at],), (columns.values[at],))
+        index = indices[0]
+        return columns_of(None if columns.keys is None else (columns.keys[index],), (columns.values[index],))
     getter = itemgetter(*indices)
     return columns_of(None if columns.keys is None else getter(columns.keys), getter(columns.values))
 
 
-class _Feed:
-    """A cursor that splits columns into batches. So far it has consumed `at` records, totalling `before` bytes.
+class _ColumnCursor:
+    """Splits columns into batches. `index` is the next record; the records before it total `consumed_bytes`.
 
     Per-record sizes are computed only if the records do not all fit into one batch.
     """
 
-    __slots__ = ("_ends", "at", "before", "columns", "count")
+    __slots__ = ("_ends", "columns", "consumed_bytes", "count", "index")
 
     def __init__(self, columns: Columns) -> None:
         self.columns = columns
         self.count = len(columns.values)
-        self.at = self.before = 0
+        self.index = self.consumed_bytes = 0
         self._ends: list[int] | None = None
 
     def next_size(self) -> int:
         keys, values, _ = self.columns
-        return PER_RECORD + len(values[self.at] or b"") + len((keys and keys[self.at]) or b"")
+        return PER_RECORD + len(values[self.index] or b"") + len((keys and keys[self.index]) or b"")
 
     def take(self, room: int) -> Columns:
         """Consume as many records as fit into `room` bytes, but at least one."""
         keys, values, total = self.columns
-        start, before = self.at, self.before
-        if total - before <= room:
+        start, consumed_bytes = self.index, self.consumed_bytes
+        if total - consumed_bytes <= room:
             stop, end = self.count, total
         else:
             ends = self._ends = self._ends or list(accumulate(sizes_of(self.columns)))
-            stop = max(bisect_right(ends, before + room), start + 1)
+            stop = max(bisect_right(ends, consumed_bytes + room), start + 1)
             end = ends[stop - 1]
-        self.at, self.before = stop, end
+        self.index, self.consumed_bytes = stop, end
         if stop - start < self.count:
             keys, values = None if keys is None else keys[start:stop], values[start:stop]
-        return Columns(keys, values, end - before)
+        return Columns(keys, values, end - consumed_bytes)
 
 
-def extend(machine: Accumulator, queue: PartitionQueue, columns: Columns, timestamp: int, now: float) -> list[Span]:
+def extend(accumulator: Accumulator, queue: PartitionQueue, columns: Columns, timestamp: int, now: float) -> list[Span]:
     """Append all records to the queue, opening batches as needed. Each record must fit into a batch."""
     spans: list[Span] = []
-    feed = _Feed(columns)
-    while feed.at < feed.count:
-        spans.append(_fill(machine, queue, feed, timestamp, now))
+    cursor = _ColumnCursor(columns)
+    while cursor.index < cursor.count:
+        spans.append(_fill(accumulator, queue, cursor, timestamp, now))
     return spans
 
 
-def extend_sticky(machine: Accumulator, topic: TopicQueues, columns: Columns, timestamp: int, now: float) -> list[Span]:
+def extend_sticky(
+    accumulator: Accumulator, topic: TopicQueues, columns: Columns, timestamp: int, now: float
+) -> list[Span]:
     """Like `extend`, for keyless records: whenever a batch is full, the partitioner chooses the next partition."""
     spans: list[Span] = []
-    feed = _Feed(columns)
+    cursor = _ColumnCursor(columns)
     partitioner = topic.partitioner
-    while feed.at < feed.count:
+    while cursor.index < cursor.count:
         queue = topic.queues[partitioner.for_keyless(topic.count)]
-        if not queue.in_flight if queue.open is None else queue.open.size + feed.next_size() > topic.batch_limit:
-            queue = topic.move_on()
-        spans.append(_fill(machine, queue, feed, timestamp, now))
+        if not queue.in_flight if queue.open is None else queue.open.size + cursor.next_size() > topic.batch_limit:
+            queue = topic.next_sticky_queue()
+        spans.append(_fill(accumulator, queue, cursor, timestamp, now))
     return spans
 
 
-def _fill(machine: Accumulator, queue: PartitionQueue, feed: _Feed, timestamp: int, now: float) -> Span:
+def _fill(accumulator: Accumulator, queue: PartitionQueue, cursor: _ColumnCursor, timestamp: int, now: float) -> Span:
     limit = queue.topic.batch_limit
     batch = queue.open
-    if batch is None or batch.size + feed.next_size() > limit:
-        batch = machine.open_batch(queue, now)
-    keys, values, size = feed.take(limit - batch.size)
-    at, count = len(batch.values), len(values)
+    if batch is None or batch.size + cursor.next_size() > limit:
+        batch = accumulator.open_batch(queue, now)
+    keys, values, size = cursor.take(limit - batch.size)
+    start, count = len(batch.values), len(values)
     if timestamp != batch.timestamp:
         batch.begin_run(timestamp)
     if keys is not None:
@@ -178,9 +180,9 @@ def _fill(machine: Accumulator, queue: PartitionQueue, feed: _Feed, timestamp: i
         batch.headers += NULL * count
     batch.values.extend(values)
     batch.size += size
-    machine.buffered += size
-    machine.appended += count
-    return Span(batch, at, count)
+    accumulator.buffered += size
+    accumulator.appended += count
+    return Span(batch, start, count)
 
 
 def bulk_room(columns: Columns, topic: TopicQueues) -> int:

@@ -18,7 +18,7 @@ NULL = b"\xf6"
 _ARRAY_HEADS = [item_head(ARRAY, count) for count in range(24)]
 
 
-class _Names(dict[str, tuple[bytes, int]]):
+class _HeaderNameCache(dict[str, tuple[bytes, int]]):
     """Caches, by header name, the encoded array head and name, and their contribution to `record_size`."""
 
     def __missing__(self, name: str) -> tuple[bytes, int]:
@@ -29,7 +29,7 @@ class _Names(dict[str, tuple[bytes, int]]):
         return entry
 
 
-_NAMES = _Names()
+_HEADER_NAMES = _HeaderNameCache()
 
 
 def encode_headers(headers: HeadersLike) -> tuple[bytes, int]:
@@ -43,7 +43,7 @@ def encode_headers(headers: HeadersLike) -> tuple[bytes, int]:
         for name, value in headers.items() if type(headers) is not list and isinstance(headers, Mapping) else headers:
             if type(name) is not str:
                 raise InvalidRecord(f"a name in headers must be a str, not {type(name).__name__}")
-            start, name_size = _NAMES[name]
+            start, name_size = _HEADER_NAMES[name]
             if type(value) is bytes:
                 parts += (start, BYTES_HEADS[len(value)], value)
                 size += name_size + len(value)

@@ -30,9 +30,9 @@ def defer_compression(queues: list[PartitionQueue], submit: Callable[[Batch], No
 
     Nothing is submitted if the uncompressed first batches are small enough in total to be compressed while sending.
     """
-    plain = [queue for queue in queues if queue.batches and not queue.batches[0].compressed]
-    inline = sum(queue.batches[0].size for queue in plain) <= _INLINE_BYTES
-    for queue in plain:
+    uncompressed = [queue for queue in queues if queue.batches and not queue.batches[0].compressed]
+    inline = sum(queue.batches[0].size for queue in uncompressed) <= _INLINE_BYTES
+    for queue in uncompressed:
         batch = queue.batches[0]
         if not inline and not batch.compressing:
             submit(batch)
@@ -67,32 +67,32 @@ class Compressor:
             batch = self._batches.popleft()
             if batch.done or batch.moved:
                 continue
-            plain = batch.seal(NONE)
-            if len(plain) <= _INLINE_BYTES:
-                batch.set_compressed(self._compress(plain))
+            uncompressed = batch.seal(NONE)
+            if len(uncompressed) <= _INLINE_BYTES:
+                batch.set_compressed(self._compress(uncompressed))
             else:
-                large[batch] = plain
-                size += len(plain)
+                large[batch] = uncompressed
+                size += len(uncompressed)
         if not large:
             self._finish(large)
             return
         try:
             # Not the default executor: its threads may all be waiting for this producer.
-            threading.Thread(target=self._work, args=(large,), name="flyq-compress", daemon=True).start()
+            threading.Thread(target=self._compress_in_thread, args=(large,), name="flyq-compress", daemon=True).start()
         except RuntimeError:  # the interpreter is shutting down, or the thread limit is reached
-            self._work(large)
+            self._compress_in_thread(large)
 
-    def _work(self, large: dict[Batch, bytearray]) -> None:
-        results = {batch: self._compress(plain) for batch, plain in large.items()}
+    def _compress_in_thread(self, large: dict[Batch, bytearray]) -> None:
+        results = {batch: self._compress(uncompressed) for batch, uncompressed in large.items()}
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._finish, results)
 
-    def _compress(self, plain: bytearray) -> bytearray:
+    def _compress(self, uncompressed: bytearray) -> bytearray:
         try:
-            return compress_batch(plain, self._codec)
+            return compress_batch(uncompressed, self._codec)
         except Exception:
             log.exception("compression failed; the batch is sent uncompressed")
-            return plain
+            return uncompressed
 
     def _finish(self, results: dict[Batch, bytearray]) -> None:
         for batch, data in results.items():

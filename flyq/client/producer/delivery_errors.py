@@ -11,10 +11,10 @@ from flyq.client.producer.queues import PartitionQueue
 
 def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:
     """Report possible duplicates when a non-idempotent write succeeds after attempts with an unknown outcome."""
-    doubtful = [batch for batch in queue.in_flight if batch.unknown]
-    if doubtful:
-        records = sum(batch.count for batch in doubtful)
-        copies = 1 + max(batch.unknown for batch in doubtful)
+    maybe_written = [batch for batch in queue.in_flight if batch.unknown]
+    if maybe_written:
+        records = sum(batch.count for batch in maybe_written)
+        copies = 1 + max(batch.unknown for batch in maybe_written)
         events.emit(
             "possible_duplicate",
             f"{records} records for {queue.topic.name}-{queue.partition} were retried after attempts with an unknown "
@@ -26,18 +26,18 @@ def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:
         )
 
 
-def report(events: Notifier, lost: Iterable[Batch]) -> None:
+def report(events: Notifier, failed: Iterable[Batch]) -> None:
     """Report failed batches.
 
     An idempotent batch with an unknown outcome also emits `possible_duplicate`: the application needs to know that
     resending its records may duplicate them.
     """
-    for batch in lost:
+    for batch in failed:
         error = batch.error
-        where = batch.topic if batch.partition < 0 else f"{batch.topic}-{batch.partition}"
+        destination = batch.topic if batch.partition < 0 else f"{batch.topic}-{batch.partition}"
         events.emit(
             "delivery_failed",
-            f"{batch.count} records for {where}: {error}",
+            f"{batch.count} records for {destination}: {error}",
             topic=batch.topic,
             partition=batch.partition,
             records=batch.count,

@@ -19,7 +19,7 @@ from flyq.model.errors import ConnectionLost, FlyqError
 _NEVER = float("inf")
 
 
-class Outstanding:
+class InFlightProduce:
     """A produce request in flight.
 
     An entry of `queues` is None once the request is abandoned for that partition. If there is no response by
@@ -47,9 +47,9 @@ class Outstanding:
 
     def waiting(self) -> Iterator[tuple[int, PartitionQueue, int]]:
         """Yield (index, queue, leader epoch) for each partition that still awaits the response."""
-        for at, queue in enumerate(self.queues):
+        for index, queue in enumerate(self.queues):
             if queue is not None:
-                yield at, queue, self.epochs[at]
+                yield index, queue, self.epochs[index]
 
 
 class Failover:
@@ -61,37 +61,37 @@ class Failover:
     def __init__(
         self,
         watch: LeaderWatch,
-        machine: Accumulator,
+        accumulator: Accumulator,
         report: Callable[[list[Batch]], None],
         resume: Callable[[], None],
     ) -> None:
-        self.requests: dict[Outstanding, None] = {}
+        self.requests: dict[InFlightProduce, None] = {}
         self._watch = watch
-        self._machine = machine
+        self._machine = accumulator
         self._report = report
         self._resume = resume
         self._loop = get_running_loop()
-        self._seeking: dict[PartitionQueue, int] = {}
+        self._awaiting_leader: dict[PartitionQueue, int] = {}
         """Queues whose leader failed, with that leader's epoch."""
-        self._opening: dict[PartitionQueue, tuple[int, int]] = {}
+        self._awaiting_connection: dict[PartitionQueue, tuple[int, int]] = {}
         """Queues that wait for a connection, with the broker ID and leader epoch."""
-        self._behind = NewLeaderBackoff()
+        self._new_leader_backoff = NewLeaderBackoff()
         self._stopped = False
 
     def stop(self) -> None:
         self._stopped = True
 
-    def suspect(self, now: float) -> bool:
+    def check_overdue(self, now: float) -> bool:
         """Look for new leaders for requests that have passed `suspect_at`. Returns whether there were any."""
-        silent = [request for request in self.requests if request.suspect_at <= now]
-        for request in silent:
+        overdue = [request for request in self.requests if request.suspect_at <= now]
+        for request in overdue:
             request.suspect_at = _NEVER
             for _, queue, epoch in request.waiting():
                 self._watch.lost(queue.tp, request.broker, epoch, self._leader_found)
-            self._give_up_moved(request, now)
-        return bool(silent)
+            self._abandon_if_leader_changed(request, now)
+        return bool(overdue)
 
-    def crowded(self, queues: Sequence[PartitionQueue], broker: int) -> None:
+    def on_in_flight_limit(self, queues: Sequence[PartitionQueue], broker: int) -> None:
         """Note that queues are held back by the broker's in-flight limit.
 
         If the broker is already suspected, look for new leaders for these queues too, unless they are sent soon.
@@ -101,41 +101,41 @@ class Failover:
                 epoch = queue.topic.view.partitions[queue.partition].leader_epoch
                 self._watch.lost(queue.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
 
-    def seek(self, queue: PartitionQueue, broker: int | None, epoch: int, error: FlyqError) -> None:
+    def retry_on_new_leader(self, queue: PartitionQueue, broker: int | None, epoch: int, error: FlyqError) -> None:
         """Handle a queue postponed by an error from the leader of `epoch`: retry as soon as a newer leader is known."""
-        soon = self._behind.delay(queue, error, epoch)
-        if soon is not None:
-            queue.retry_at = min(queue.retry_at, self._loop.time() + soon)
+        delay = self._new_leader_backoff.delay(queue, error, epoch)
+        if delay is not None:
+            queue.retry_at = min(queue.retry_at, self._loop.time() + delay)
             return
         if not is_leadership(error) or self._stopped:
             return
         if self._watch.has_newer(queue.tp, epoch):
             queue.retry_at = 0.0
         else:
-            self._seeking[queue] = epoch
+            self._awaiting_leader[queue] = epoch
             self._watch.lost(queue.tp, broker, epoch, self._leader_found)
 
     def found(self, queue: PartitionQueue) -> None:
         """Stop looking for a new leader for the queue, because a write succeeded."""
-        if self._seeking or self._watch.lost_leaders or self._behind.times:
-            self._behind.times.pop(queue, None)
-            self._seeking.pop(queue, None)
+        if self._awaiting_leader or self._watch.lost_leaders or self._new_leader_backoff.times:
+            self._new_leader_backoff.times.pop(queue, None)
+            self._awaiting_leader.pop(queue, None)
             self._watch.found(queue.tp, self._leader_found)
 
-    def opening(self, queues: Sequence[PartitionQueue], broker: int) -> None:
+    def on_connecting(self, queues: Sequence[PartitionQueue], broker: int) -> None:
         """Note that queues wait for a connection. The broker is suspected if connecting takes too long."""
         for queue in queues:
             epoch = queue.topic.view.partitions[queue.partition].leader_epoch
-            self._opening[queue] = (broker, epoch)
+            self._awaiting_connection[queue] = (broker, epoch)
             self._watch.lost(queue.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
 
-    def opened(self, queues: Sequence[PartitionQueue], broker: int) -> list[tuple[PartitionQueue, int]]:
+    def on_connect_finished(self, queues: Sequence[PartitionQueue], broker: int) -> list[tuple[PartitionQueue, int]]:
         """Finish a connection attempt. Return the queues that were still waiting for it, each with its leader epoch."""
         found: list[tuple[PartitionQueue, int]] = []
         for queue in queues:
-            waits_for, epoch = self._opening.get(queue, (-1, -1))
-            if waits_for == broker:  # otherwise the queue has moved to another leader
-                del self._opening[queue]
+            awaited_broker, epoch = self._awaiting_connection.get(queue, (-1, -1))
+            if awaited_broker == broker:  # otherwise the queue has moved to another leader
+                del self._awaiting_connection[queue]
                 self._watch.found(queue.tp, self._leader_found)
                 found.append((queue, epoch))
         return found
@@ -144,29 +144,29 @@ class Failover:
         """Resume the queues for which the metadata now has a newer leader."""
         if self._stopped:
             return
-        for queue, (_, epoch) in list(self._opening.items()):
+        for queue, (_, epoch) in list(self._awaiting_connection.items()):
             if self._watch.has_newer(queue.tp, epoch):
-                del self._opening[queue]
+                del self._awaiting_connection[queue]
                 queue.retry_at = 0.0
-        for queue, epoch in list(self._seeking.items()):
+        for queue, epoch in list(self._awaiting_leader.items()):
             if self._watch.has_newer(queue.tp, epoch):
-                del self._seeking[queue]
+                del self._awaiting_leader[queue]
                 queue.retry_at = 0.0
         now = self._loop.time()
         for request in [r for r in self.requests if now - r.sent_at >= self._watch.suspect_seconds]:
-            self._give_up_moved(request, now)
+            self._abandon_if_leader_changed(request, now)
         self._resume()
 
-    def _give_up_moved(self, request: Outstanding, now: float) -> None:
+    def _abandon_if_leader_changed(self, request: InFlightProduce, now: float) -> None:
         """Abandon the request for partitions that have a newer leader, and retry their batches there."""
-        moved = [(at, queue) for at, queue, epoch in request.waiting() if self._watch.has_newer(queue.tp, epoch)]
+        moved = [(index, queue) for index, queue, epoch in request.waiting() if self._watch.has_newer(queue.tp, epoch)]
         if not moved:
             return
         error = ConnectionLost(
             f"broker {request.broker} has not responded for {now - request.sent_at:.1f} s and is no longer the leader"
         )
-        for at, queue in moved:
-            request.queues[at] = None
+        for index, queue in moved:
+            request.queues[index] = None
             self._report(self._machine.failed(queue, error, unknown=True, now=now))
             queue.retry_at = 0.0
         if request.connection.last_received < request.sent_at:

@@ -55,11 +55,11 @@ class IdentitySource:
         Retrying after an unknown outcome is safe, because raising the epoch an extra time does no harm.
         """
         attempt = 0
-        before = self._sequencer.to_raise
+        previous = self._sequencer.to_raise
         try:
             while True:
                 try:
-                    found = await self._ask(before)
+                    identity = await self._request_identity(previous)
                     break
                 except FlyqError as error:
                     if isinstance(error, ClientClosed) or not (error.retriable or isinstance(error, OutcomeUnknown)):
@@ -70,21 +70,21 @@ class IdentitySource:
                 await asyncio.sleep(self._cluster.backoff.delay(attempt))
         finally:
             self._task = None
-        self._sequencer.learned(found)
-        if before is not None:
+        self._sequencer.learned(identity)
+        if previous is not None:
             self._cluster.events.emit(
                 "producer_epoch_raised",
-                f"producer {before.producer_id} continues as {found.producer_id} with epoch {found.epoch} to reset a "
-                "partition's sequence numbers",
-                producer_id=found.producer_id,
-                epoch=found.epoch,
+                f"producer {previous.producer_id} continues as {identity.producer_id} with epoch {identity.epoch} "
+                "to reset a partition's sequence numbers",
+                producer_id=identity.producer_id,
+                epoch=identity.epoch,
             )
         self._on_change(None)
 
-    async def _ask(self, before: Identity | None) -> Identity:
+    async def _request_identity(self, previous: Identity | None) -> Identity:
         # Reuse a closed producer's ID only as the first identity: if that gets fenced, the other spares probably are.
         if self._sequencer.identity is None and self._cluster.spare_identities:
             return Identity(*self._cluster.spare_identities.pop())
-        request = InitProducerIdRequest() if before is None else InitProducerIdRequest(*before)
-        answer = await self._cluster.ask_any(apis.INIT_PRODUCER_ID, request, InitProducerIdResponse)
-        return Identity(answer.producer_id, answer.producer_epoch)
+        request = InitProducerIdRequest() if previous is None else InitProducerIdRequest(*previous)
+        response = await self._cluster.ask_any(apis.INIT_PRODUCER_ID, request, InitProducerIdResponse)
+        return Identity(response.producer_id, response.producer_epoch)

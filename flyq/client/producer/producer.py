@@ -22,7 +22,7 @@ from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery, wait_for
 from flyq.client.producer.columns import decode_headers, size_of
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
-from flyq.client.producer.results import Part, Placed, SendResults, batches_of
+from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of
 from flyq.client.producer.sender import Sender
 from flyq.client.producer.sequences import Sequencer
 from flyq.client.producer.unrouted import Unrouted
@@ -53,10 +53,10 @@ _BULK_CHUNK = 10_000
 _YIELD_INTERVAL = 0.0005
 """Seconds after which `send` yields to the event loop. With the accelerator, this is checked every millisecond."""
 
-_FEW_BATCHES = 32
+_MAX_EXPEDITED_BATCHES = 32
 """With adaptive batching, a `send_many` that spans more batches lets them linger, so that other calls can fill them."""
 
-_REFUSALS = (RecordTooLarge, UsageError)
+_STALE_METADATA_ERRORS = (RecordTooLarge, UsageError)
 """Errors that newer topic metadata may resolve: a raised size limit, or an added partition."""
 
 
@@ -82,17 +82,17 @@ class Producer(Generic[K, V]):
         )
         if settings.partitioner:
             PARTITIONERS.get(settings.partitioner)
-        self._sender = Sender(cluster, self._machine, settings, self._finished)
+        self._sender = Sender(cluster, self._machine, settings, self._grant_buffer_space)
         self._loop = asyncio.get_running_loop()
         self._owner = LoopOwner()
         self._time = self._loop.time
         self._topics = self._sender.topics.open
         self._unrouted = Unrouted(
-            cluster, self._machine, self._sender, settings.delivery_timeout_ms / 1000, self._finished
+            cluster, self._machine, self._sender, settings.delivery_timeout_ms / 1000, self._grant_buffer_space
         )
-        self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
+        self._space_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._closing = False
-        self._end: asyncio.Task[None] | None = None
+        self._close_task: asyncio.Task[None] | None = None
         self._yield = CooperativeYield()
         self._yield_at = 0.0
         self._appender: _records.Appender | None = None
@@ -156,19 +156,19 @@ class Producer(Generic[K, V]):
         except TypeError:
             queues = None
         if queues is None:
-            return self._hold(topic, Message(value, key, headers, timestamp), partition)
-        machine = self._machine
+            return self._buffer_unrouted(topic, Message(value, key, headers, timestamp), partition)
+        accumulator = self._machine
         if key is None and partition is None and headers is None:
-            quick = machine.append_value(queues, value, timestamp)  # type: ignore[arg-type]
-            if quick is not None:
-                return Delivery(quick, len(quick.values) - 1)
+            open_batch = accumulator.append_value(queues, value, timestamp)  # type: ignore[arg-type]
+            if open_batch is not None:
+                return Delivery(open_batch, len(open_batch.values) - 1)
         try:
-            batch = machine.append(queues, key, value, headers, timestamp, partition, self._time())  # type: ignore[arg-type]
-        except _REFUSALS:
+            batch = accumulator.append(queues, key, value, headers, timestamp, partition, self._time())  # type: ignore[arg-type]
+        except _STALE_METADATA_ERRORS:
             self._sender.topics.recheck(topic)
             raise
-        if machine.wake_at < self._sender.due:
-            self._sender.arm(machine.wake_at)
+        if accumulator.wake_at < self._sender.due:
+            self._sender.arm(accumulator.wake_at)
         return Delivery(batch, len(batch.values) - 1)
 
     def _open_batch(self, queue: PartitionQueue) -> Batch:
@@ -177,7 +177,7 @@ class Producer(Generic[K, V]):
             self._sender.arm(self._machine.wake_at)
         return batch
 
-    def _hold(self, topic: str, message: Message[Any, Any], partition: int | None) -> Delivery:
+    def _buffer_unrouted(self, topic: str, message: Message[Any, Any], partition: int | None) -> Delivery:
         """Buffer a record until its topic's metadata has been looked up."""
         if type(topic) is not str:
             check_destination(topic, partition)
@@ -189,7 +189,7 @@ class Producer(Generic[K, V]):
                 self._machine.check(queues, message.key, message.value, message.headers)
                 if partition is not None:
                     self._machine.queue(queues, partition)
-            except _REFUSALS:
+            except _STALE_METADATA_ERRORS:
                 self._sender.topics.recheck(topic)
                 raise
         return self._unrouted.add(topic, message, partition)
@@ -211,7 +211,7 @@ class Producer(Generic[K, V]):
                 batch = self._machine.append_encoded(
                     queues, key, value, encoded, size, timestamp, partition, self._time()
                 )
-            except _REFUSALS:
+            except _STALE_METADATA_ERRORS:
                 pass
             else:
                 self._sender.arm(self._machine.wake_at)
@@ -219,10 +219,10 @@ class Producer(Generic[K, V]):
         headers = decode_headers(encoded)
         try:
             return self.send_nowait(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
-        except _REFUSALS:
+        except _STALE_METADATA_ERRORS:
             return self._unrouted.add(topic, Message(value, key, headers, timestamp), partition)
 
-    async def _recheck(self, topic: str) -> None:
+    async def _refresh_metadata(self, topic: str) -> None:
         """Wait for a refresh of the topic's metadata, so that a record is not rejected because of stale metadata."""
         check_loop(self._loop)
         if self._sender.topics.cached(topic) is not None:
@@ -276,9 +276,9 @@ class Producer(Generic[K, V]):
     ) -> Delivery:
         if self._yield.deferred:
             await self._yield.deliver_cancellation()
-        if self._waiting:
+        if self._space_waiters:
             await self.room(size_of(key, value, headers) + EMPTY_SIZE)
-        rechecked = False
+        refreshed = False
         while True:
             try:
                 delivery = self.send_nowait(
@@ -287,25 +287,25 @@ class Producer(Generic[K, V]):
                 break
             except BufferFull:
                 await self.room(size_of(key, value, headers) + EMPTY_SIZE)
-            except _REFUSALS:
-                if rechecked:
+            except _STALE_METADATA_ERRORS:
+                if refreshed:
                     raise
-                rechecked = True
-                await self._recheck(topic)
+                refreshed = True
+                await self._refresh_metadata(topic)
         if self._yield_at <= self._time():
-            await self._let_others_run()
+            await self._yield_to_loop()
         if self._send_appender is not None:
             self._send_appender.now_ms = self._wall_ms() if self._can_append_directly() else None
         return delivery
 
     def _can_append_directly(self) -> bool:
         """Whether `send` may skip `_send` for the rest of this millisecond."""
-        if not self._owner.verified or self._waiting or self._yield.deferred or self._yield_at <= self._time():
+        if not self._owner.verified or self._space_waiters or self._yield.deferred or self._yield_at <= self._time():
             return False
         # A subclass or a mock that replaces `send_nowait` must see every record.
         return getattr(self.send_nowait, "__func__", None) is _SEND_NOWAIT
 
-    async def _let_others_run(self) -> None:
+    async def _yield_to_loop(self) -> None:
         """Yield once, so that a send loop does not starve the sender and other tasks."""
         yield_at, verified = self._yield_at, self._owner.verified
         await self._yield.take()
@@ -342,9 +342,9 @@ class Producer(Generic[K, V]):
             DeliveryUnknown: The record may have been written and cannot be retried safely.
             FlyqError: The broker rejected the record, or `send` failed.
         """
-        if self._waiting:
+        if self._space_waiters:
             await self.room(size_of(key, value, headers) + EMPTY_SIZE)  # type: ignore[arg-type]
-        rechecked = False
+        refreshed = False
         while True:
             try:
                 delivery = self.send_nowait(
@@ -353,17 +353,17 @@ class Producer(Generic[K, V]):
                 break
             except BufferFull:
                 await self.room(size_of(key, value, headers) + EMPTY_SIZE)  # type: ignore[arg-type]
-            except _REFUSALS:
-                if rechecked:
+            except _STALE_METADATA_ERRORS:
+                if refreshed:
                     raise
-                rechecked = True
-                await self._recheck(topic)
+                refreshed = True
+                await self._refresh_metadata(topic)
         self._expedite(delivery._batch)
         return await delivery
 
     def _expedite(self, batch: Batch) -> None:
         self._machine.expedite(batch, self._time())
-        self._sender.pump_if_due()
+        self._sender.send_if_due()
 
     # -- many records -------------------------------------------------------------------------------------
 
@@ -409,22 +409,22 @@ class Producer(Generic[K, V]):
 
     async def _send_all(self, queues: TopicQueues, records: Sequence[Any], partition: int | None) -> SendResults:
         if partition is not None and not 0 <= partition < queues.count:
-            await self._recheck(queues.name)
+            await self._refresh_metadata(queues.name)
             self._machine.queue(queues, partition)
         parts: list[Part] = []
         for start in range(0, len(records), _BULK_CHUNK):
             chunk = records if len(records) <= _BULK_CHUNK else records[start : start + _BULK_CHUNK]
             await self._add_chunk(queues, chunk, range(start, start + len(chunk)), partition, parts)
             if start + len(chunk) < len(records):
-                self._sender.pump_if_due()  # send full batches while the remaining records are appended
+                self._sender.send_if_due()  # send full batches while the remaining records are appended
                 await asyncio.sleep(0)
         batches = batches_of(parts)
-        if self._machine.adaptive is None or len(batches) <= _FEW_BATCHES:
+        if self._machine.adaptive is None or len(batches) <= _MAX_EXPEDITED_BATCHES:
             now = self._time()
             for batch in batches:
                 batch.ready_at = min(batch.ready_at, now)
             self._machine.wake_at = min(self._machine.wake_at, now)
-            self._sender.pump_if_due()
+            self._sender.send_if_due()
         await wait_all(batches)
         return SendResults(len(records), parts)
 
@@ -432,30 +432,30 @@ class Producer(Generic[K, V]):
         self,
         queues: TopicQueues,
         chunk: Sequence[Any],
-        where: range,
+        positions: range,
         partition: int | None,
         parts: list[Part],
     ) -> None:
         """Append a chunk of records. `parts` receives their indexes in the input, with their batches or error."""
-        machine = self._machine
+        accumulator = self._machine
         columns = bulk.as_columns(chunk)
         if columns is None or not bulk.all_fit(columns, queues.record_limit):
-            await self._add_each(queues, chunk, where, partition, parts)
+            await self._add_each(queues, chunk, positions, partition, parts)
             return
         room = bulk.bulk_room(columns, queues)
-        if room > machine.buffer_memory // 2 and len(chunk) > 1:
+        if room > accumulator.buffer_memory // 2 and len(chunk) > 1:
             half = len(chunk) // 2
-            await self._add_chunk(queues, chunk[:half], where[:half], partition, parts)
-            await self._add_chunk(queues, chunk[half:], where[half:], partition, parts)
+            await self._add_chunk(queues, chunk[:half], positions[:half], partition, parts)
+            await self._add_chunk(queues, chunk[half:], positions[half:], partition, parts)
             return
-        if self._waiting or self._closing or not machine.has_room(room):
+        if self._space_waiters or self._closing or not accumulator.has_room(room):
             try:
-                await self.room(min(room, machine.buffer_memory))
+                await self.room(min(room, accumulator.buffer_memory))
             except ClientClosed as error:
-                parts.append((where, error))
+                parts.append((positions, error))
                 return
         if partition is not None and partition >= queues.count:  # recreated during the call: each record fails
-            await self._add_each(queues, chunk, where, partition, parts)
+            await self._add_each(queues, chunk, positions, partition, parts)
             return
         if (
             self._appender is not None
@@ -463,45 +463,45 @@ class Producer(Generic[K, V]):
             and partition is None
             and type(queues.partitioner) in (StickyKeyHash, KeyHash)
         ):
-            placed = Placed([], [])  # faster than splitting columns by partition
-            self._appender.extend(queues, chunk, None, self._wall_ms(), *placed)
-            taken = len(placed.batches)
-            parts.append((where[:taken], placed))
-            if taken < len(chunk):
-                await self._add_each(queues, chunk[taken:], where[taken:], None, parts)
+            locations = RecordLocations([], [])  # faster than splitting columns by partition
+            self._appender.extend(queues, chunk, None, self._wall_ms(), *locations)
+            appended = len(locations.batches)
+            parts.append((positions[:appended], locations))
+            if appended < len(chunk):
+                await self._add_each(queues, chunk[appended:], positions[appended:], None, parts)
             return
         timestamp, now = self._wall_ms(), self._time()
         groups = bulk.spread(queues, columns, partition)
         if groups is None:
-            parts.append((where, bulk.extend_sticky(machine, queues, columns, timestamp, now)))
+            parts.append((positions, bulk.extend_sticky(accumulator, queues, columns, timestamp, now)))
         else:
             for number, indices in groups.items():
-                some, places = columns, where
+                subset, subset_positions = columns, positions
                 if indices is not None:
-                    some = bulk.pick(columns, indices)
-                    places = [where.start + i for i in indices]  # type: ignore[assignment]
-                spans = bulk.extend(machine, queues.queues[number], some, timestamp, now)
-                parts.append((places, spans))
+                    subset = bulk.pick(columns, indices)
+                    subset_positions = [positions.start + i for i in indices]  # type: ignore[assignment]
+                spans = bulk.extend(accumulator, queues.queues[number], subset, timestamp, now)
+                parts.append((subset_positions, spans))
                 if partition is not None:
                     for span in spans:
                         span.batch.explicit += (span.start, span.start + span.length)
-        if machine.wake_at < self._sender.due:
-            self._sender.arm(machine.wake_at)
+        if accumulator.wake_at < self._sender.due:
+            self._sender.arm(accumulator.wake_at)
 
     async def _add_each(
         self,
         queues: TopicQueues,
         chunk: Sequence[Any],
-        where: range,
+        positions: range,
         partition: int | None,
         parts: list[Part],
     ) -> None:
         """Append records of any form one by one. An invalid record gets a failed batch of its own."""
-        batches, indexes = placed = Placed([], [])
-        parts.append((where, placed))
+        batches, indexes = locations = RecordLocations([], [])
+        parts.append((positions, locations))
         chunk = tuple(chunk)  # the caller's list may change while this waits
         while len(batches) < len(chunk):
-            if self._appender is not None and not self._waiting:
+            if self._appender is not None and not self._space_waiters:
                 self._appender.extend(queues, chunk, partition, self._wall_ms(), batches, indexes)
                 if len(batches) == len(chunk):
                     break
@@ -519,19 +519,19 @@ class Producer(Generic[K, V]):
         """Append a record, waiting for space, and return the batch in which it is now the last record."""
         message = as_message(record)
         key, value, headers = message.key, message.value, message.headers
-        stamp = self._wall_ms() if message.timestamp is None else check_timestamp(message.timestamp)
-        if not self._waiting and not self._closing:
+        timestamp = self._wall_ms() if message.timestamp is None else check_timestamp(message.timestamp)
+        if not self._space_waiters and not self._closing:
             try:
-                return self._machine.append(queues, key, value, headers, stamp, partition, self._time())
+                return self._machine.append(queues, key, value, headers, timestamp, partition, self._time())
             except (BufferFull, RecordTooLarge):
                 pass
         try:
             size = self._machine.check(queues, key, value, headers)
         except RecordTooLarge:
-            await self._recheck(queues.name)
+            await self._refresh_metadata(queues.name)
             size = self._machine.check(queues, key, value, headers)
         await self.room(size)
-        return self._machine.append(queues, key, value, headers, stamp, partition, self._time())
+        return self._machine.append(queues, key, value, headers, timestamp, partition, self._time())
 
     # -- room, flush, close -------------------------------------------------------------------------------
 
@@ -551,28 +551,28 @@ class Producer(Generic[K, V]):
             size = min(size, self._machine.buffer_memory)
         except TypeError:
             raise wrong_type("size", "int", size) from None
-        if not self._waiting and self._machine.has_room(size):
+        if not self._space_waiters and self._machine.has_room(size):
             return
-        self._sender.pump_if_due()
+        self._sender.send_if_due()
         entry = (size, self._loop.create_future())
-        self._waiting.append(entry)
+        self._space_waiters.append(entry)
         if self._send_appender is not None:
             self._send_appender.now_ms = None  # later calls must not overtake this one
         try:
             await entry[1]
         finally:
-            if entry in self._waiting:  # cancelled
-                self._waiting.remove(entry)
+            if entry in self._space_waiters:  # cancelled
+                self._space_waiters.remove(entry)
             elif not entry[1].cancelled() and entry[1].exception() is None:
                 self._machine.buffered -= size  # the caller uses its reserved space before any other task runs
-            self._loop.call_soon(self._finished)
+            self._loop.call_soon(self._grant_buffer_space)
         if self._closing:  # closed after the space was granted
             raise ClientClosed("the producer is closed")
 
-    def _finished(self) -> None:
+    def _grant_buffer_space(self) -> None:
         """Grant free buffer space to waiters in FIFO order. The space stays reserved until each waiter runs."""
-        while self._waiting and self._machine.has_room(self._waiting[0][0]):
-            size, future = self._waiting.popleft()
+        while self._space_waiters and self._machine.has_room(self._space_waiters[0][0]):
+            size, future = self._space_waiters.popleft()
             if not future.done():
                 self._machine.buffered += size
                 future.set_result(None)
@@ -595,10 +595,10 @@ class Producer(Generic[K, V]):
                 lookups = self._unrouted.lookups()
                 while lookups:  # a slow lookup must not hold back the records of other topics
                     self._machine.skip_linger(self._time())
-                    self._sender.pump_if_due()
+                    self._sender.send_if_due()
                     _, lookups = await asyncio.wait(lookups, return_when=asyncio.FIRST_COMPLETED)
                 batches = self._machine.skip_linger(self._time())
-                self._sender.pump_if_due()
+                self._sender.send_if_due()
                 await wait_all(batches)
                 await self._sender.wait_until_read()
         except TimeoutError:
@@ -618,17 +618,17 @@ class Producer(Generic[K, V]):
         if self._has_ended:
             return
         check_loop(self._loop)
-        if self._end is None:
+        if self._close_task is None:
             self._closing = True
             self._topics = {}
             self._appender = self._send_appender = None
-            for _, future in self._waiting:
+            for _, future in self._space_waiters:
                 if not future.done():
                     future.set_exception(ClientClosed("the producer is closed"))
-            self._waiting.clear()
+            self._space_waiters.clear()
             limit = self._cluster.settings.close_timeout_ms if timeout_ms is None else to_ms(timeout_ms)
-            self._end = self._cluster.spawn(self._close(limit), "flyq-close-producer")
-        await asyncio.wait([self._end])
+            self._close_task = self._cluster.spawn(self._close(limit), "flyq-close-producer")
+        await asyncio.wait([self._close_task])
 
     async def _close(self, limit: int) -> None:
         try:
@@ -652,7 +652,7 @@ class Producer(Generic[K, V]):
     @property
     def _has_ended(self) -> bool:
         """Whether closing has finished, so that every delivery has completed."""
-        return self._end is not None and self._end.done()
+        return self._close_task is not None and self._close_task.done()
 
     @property
     def buffered_bytes(self) -> int:

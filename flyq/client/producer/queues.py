@@ -57,7 +57,7 @@ class TopicQueues:
         "used", "users", "view",
     )  # fmt: skip
 
-    def __init__(self, view: TopicView, partitioner: Partitioner, batch_size: int, largest: int) -> None:
+    def __init__(self, view: TopicView, partitioner: Partitioner, batch_size: int, max_batch_bytes: int) -> None:
         self.name = view.name
         self.partitioner = partitioner
         self.queues: list[PartitionQueue] = []
@@ -68,9 +68,9 @@ class TopicQueues:
         self.count = 0
         self.users = 0
         self.batch_limit = self.record_limit = 0
-        self.update(view, batch_size, largest)
+        self.update(view, batch_size, max_batch_bytes)
 
-    def update(self, view: TopicView, batch_size: int, largest: int) -> None:
+    def update(self, view: TopicView, batch_size: int, max_batch_bytes: int) -> None:
         """Apply new metadata. A recreated topic has new logs, so it gets new queues with new sequence numbers."""
         if view.topic_id != self.view.topic_id:
             self.retired += [queue for queue in self.queues if queue.batches or queue.in_flight]
@@ -80,7 +80,7 @@ class TopicQueues:
             self.queues.append(PartitionQueue(self, len(self.queues)))
         self.count = len(view.partitions)
         self.run: PartitionQueue | None = None
-        self.record_limit = min(largest, view.max_message_bytes or largest)
+        self.record_limit = min(max_batch_bytes, view.max_message_bytes or max_batch_bytes)
         self.batch_limit = min(batch_size, self.record_limit)
 
     @property
@@ -93,11 +93,11 @@ class TopicQueues:
         queue = self.queues[self.partitioner.for_keyless(self.count)]
         if self.partitioner.keyless_run(self.count):
             if not queue.in_flight if queue.open is None else queue.open.size > limit:
-                queue = self.move_on()
+                queue = self.next_sticky_queue()
             self.run = queue
         return queue
 
-    def move_on(self) -> PartitionQueue:
+    def next_sticky_queue(self) -> PartitionQueue:
         """Let the partitioner choose the next sticky partition for keyless records, and return its queue.
 
         Call this when the open batch is full, or when there is no open batch and none in flight. While a batch is in

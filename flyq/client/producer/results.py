@@ -11,7 +11,7 @@ from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
 
 
-class Placed(NamedTuple):
+class RecordLocations(NamedTuple):
     """The locations of some records: record `i` is at index `indexes[i]` of `batches[i]`."""
 
     batches: list[Batch]
@@ -19,7 +19,7 @@ class Placed(NamedTuple):
 
 
 SendResult: TypeAlias = RecordMetadata | FlyqError
-Part: TypeAlias = tuple[Sequence[int], list[Span] | Placed | FlyqError]
+Part: TypeAlias = tuple[Sequence[int], list[Span] | RecordLocations | FlyqError]
 """The indexes of some records in the input of `send_many`, with their batches or the error that rejected them."""
 
 
@@ -36,34 +36,36 @@ class SendResults(Sequence[SendResult]):
     @property
     def first_error(self) -> FlyqError | None:
         """The error of the first failed record, or None if all succeeded. This is faster than iterating."""
-        failed = [(places[0], outcome) for places, outcome in self._parts if isinstance(outcome, FlyqError)]
-        for places, outcome in self._parts:
+        failed = [(positions[0], outcome) for positions, outcome in self._parts if isinstance(outcome, FlyqError)]
+        for positions, outcome in self._parts:
             if isinstance(outcome, list):
-                at = 0
+                span_start = 0
                 for span in outcome:
                     # The records of a batch share one outcome, unless the batch was replaced.
                     for index in range(span.length if span.batch.moved else 1):
                         if (error := span.batch.failure(span.start + index)) is not None:
-                            failed.append((places[at + index], error))
+                            failed.append((positions[span_start + index], error))
                             break
-                    at += span.length
-            elif isinstance(outcome, Placed) and any(batch.error or batch.moved for batch in set(outcome.batches)):
-                for place, batch, index in zip(places, outcome.batches, outcome.indexes, strict=True):
+                    span_start += span.length
+            elif isinstance(outcome, RecordLocations) and any(
+                batch.error or batch.moved for batch in set(outcome.batches)
+            ):
+                for position, batch, index in zip(positions, outcome.batches, outcome.indexes, strict=True):
                     if (error := batch.failure(index)) is not None:
-                        failed.append((place, error))
+                        failed.append((position, error))
                         break
         return min(failed, key=lambda entry: entry[0])[1] if failed else None
 
     def _list(self) -> list[SendResult]:
         if self._all is None:
             results: list[Any] = [None] * self._count
-            for places, outcome in self._parts:
-                some = [outcome] * len(places) if isinstance(outcome, FlyqError) else _of_spans(outcome)
-                if isinstance(places, range):
-                    results[places.start : places.stop] = some
+            for positions, outcome in self._parts:
+                part_results = [outcome] * len(positions) if isinstance(outcome, FlyqError) else _results_of(outcome)
+                if isinstance(positions, range):
+                    results[positions.start : positions.stop] = part_results
                 else:
-                    for place, result in zip(places, some, strict=True):
-                        results[place] = result
+                    for position, result in zip(positions, part_results, strict=True):
+                        results[position] = result
             self._all = results
         return self._all
 
@@ -77,14 +79,14 @@ class SendResults(Sequence[SendResult]):
     def __getitem__(self, at: int | slice) -> SendResult | list[SendResult]:
         if self._all is None and isinstance(at, int) and len(self._parts) == 1:
             spans = self._parts[0][1]
-            if isinstance(spans, Placed):
+            if isinstance(spans, RecordLocations):
                 return _result(spans.batches[at], spans.indexes[at])
             if isinstance(spans, list):  # the common case: get one result without building the others
-                left = range(self._count)[at]
+                remaining = range(self._count)[at]
                 for batch, start, length in spans:
-                    if left < length:
-                        return batch.results(start + left, 1)[0]
-                    left -= length
+                    if remaining < length:
+                        return batch.results(start + remaining, 1)[0]
+                    remaining -= length
         return self._list()[at]
 
     def __iter__(self) -> Iterator[SendResult]:
@@ -103,7 +105,7 @@ def batches_of(parts: list[Part]) -> set[Batch]:
     """Return the batches that hold the records."""
     batches: set[Batch] = set()
     for _, outcome in parts:
-        if isinstance(outcome, Placed):
+        if isinstance(outcome, RecordLocations):
             batches.update(outcome.batches)
         elif isinstance(outcome, list):
             batches.update([span.batch for span in outcome])
@@ -114,8 +116,8 @@ def _result(batch: Batch, index: int) -> SendResult:
     return batch.error or (batch.results(index, 1)[0] if batch.moved else batch.metadata(index))
 
 
-def _of_spans(spans: list[Span] | Placed) -> list[SendResult]:
-    if isinstance(spans, Placed):
+def _results_of(spans: list[Span] | RecordLocations) -> list[SendResult]:
+    if isinstance(spans, RecordLocations):
         return list(map(_result, spans.batches, spans.indexes))
     if len(spans) == 1:
         return spans[0].batch.results(spans[0].start, spans[0].length)

@@ -20,7 +20,7 @@ from flyq.records.header import stamp_producer
 
 MAX_NUMBERED = 5
 """The limit on a partition's numbered, unacknowledged batches. Brokers remember this many (P3, P4)."""
-_MASK = 2**31 - 1
+_SEQUENCE_MASK = 2**31 - 1
 _MAX_EPOCH = 2**15 - 1
 
 
@@ -35,24 +35,24 @@ class Sequencer:
     """Assigns sequence numbers to batches.
 
     `identity` is the newest producer ID and epoch; a partition keeps the identity it started with until it is stale.
-    While `wanted` is set, the owner must fetch a new identity and pass it to `learned`. While `_spent` is set, only
-    partitions that already use the current identity may continue with it.
+    While `wanted` is set, the owner must fetch a new identity and pass it to `learned`.
+    While `_closed_to_new_partitions` is set, only partitions that already use the current identity may keep using it.
     """
 
     def __init__(self) -> None:
         self.identity: Identity | None = None
         self.wanted = True
-        self._spent = False
+        self._closed_to_new_partitions = False
 
     @property
     def to_raise(self) -> Identity | None:
         """The identity whose epoch must be raised, or None if a new producer ID is needed."""
-        return None if self._spent else self.identity
+        return None if self._closed_to_new_partitions else self.identity
 
     def learned(self, identity: Identity) -> None:
         self.identity = identity
         self.wanted = False
-        self._spent = False
+        self._closed_to_new_partitions = False
 
     def release(self) -> Identity | None:
         """Give up a closed producer's identity. Return it with the next epoch for another producer to use, or None.
@@ -60,7 +60,7 @@ class Sequencer:
         The next epoch restarts every partition at sequence 0, replaces the state that brokers hold, and fences
         requests still in flight. Brokers accept a higher epoch without having issued it.
         """
-        identity, self._spent = self.to_raise, True
+        identity, self._closed_to_new_partitions = self.to_raise, True
         if identity is None or identity.epoch >= _MAX_EPOCH:
             return None
         return Identity(identity.producer_id, identity.epoch + 1)
@@ -70,12 +70,12 @@ class Sequencer:
 
         If a discarded partition is used again, it must not restart at 0 under the same identity.
         """
-        self._spent = self.wanted = True
+        self._closed_to_new_partitions = self.wanted = True
 
     def blocked(self, queue: PartitionQueue) -> bool:
         """Whether the queue needs a new identity before its batches can be numbered."""
         if queue.identity is None:
-            return self.identity is None or self._spent
+            return self.identity is None or self._closed_to_new_partitions
         return queue.stale and queue.identity is self.identity
 
     def number(self, queue: PartitionQueue, batches: Sequence[Batch]) -> None:
@@ -90,9 +90,9 @@ class Sequencer:
             assert batch.sealed is not None and isinstance(queue.identity, Identity)
             batch.identity, batch.sequence = queue.identity, queue.next_sequence
             stamp_producer(batch.sealed, *queue.identity, batch.sequence)
-            queue.next_sequence = (batch.sequence + batch.count) & _MASK
+            queue.next_sequence = (batch.sequence + batch.count) & _SEQUENCE_MASK
 
-    def gave_up(self, queue: PartitionQueue, dropped: Sequence[Batch]) -> list[Batch]:
+    def close_gap(self, queue: PartitionQueue, dropped: Sequence[Batch]) -> list[Batch]:
         """Close the sequence gap left by `dropped` batches, which have left the queue and will not be resent.
 
         Removes and returns the queued batches that must fail as a result.
@@ -100,10 +100,10 @@ class Sequencer:
         numbered = [batch for batch in dropped if batch.sequence >= 0]
         if not numbered:
             return []
-        behind = [batch for batch in queue.batches if batch.sequence >= 0]
-        if all(batch.identity is queue.identity and not batch.unknown for batch in (*numbered, *behind)):
+        later = [batch for batch in queue.batches if batch.sequence >= 0]
+        if all(batch.identity is queue.identity and not batch.unknown for batch in (*numbered, *later)):
             queue.next_sequence = numbered[0].sequence
-            for batch in behind:
+            for batch in later:
                 batch.sequence = -1
             return []
         return self.start_over(queue)
@@ -115,21 +115,21 @@ class Sequencer:
         """
         queue.stale = True
         if isinstance(error, FencedProducer):
-            self._spent = self._spent or queue.identity is self.identity
+            self._closed_to_new_partitions = self._closed_to_new_partitions or queue.identity is self.identity
         self.wanted = self.wanted or queue.identity is self.identity
-        lost = [batch for batch in queue.batches if batch.sequence >= 0 and batch.unknown]
-        for batch in lost:
+        failed = [batch for batch in queue.batches if batch.sequence >= 0 and batch.unknown]
+        for batch in failed:
             queue.batches.remove(batch)
         for batch in queue.batches:
             batch.sequence = -1
-        return lost
+        return failed
 
 
-def unknown_delivery(batch: Batch, error: FlyqError | None) -> DeliveryUnknown:
+def delivery_unknown_error(batch: Batch, error: FlyqError | None) -> DeliveryUnknown:
     """Return the error for a batch that cannot be renumbered, because an earlier attempt may have written it."""
-    said = f" ({error.message})" if error is not None else ""
+    cause = f" ({error.message})" if error is not None else ""
     return DeliveryUnknown(
         f"{batch.count} records for {batch.topic}-{batch.partition} were not acknowledged and their sequence numbers "
-        f"are no longer valid{said}: they may or may not be in the log, and resending them may create duplicates",
+        f"are no longer valid{cause}: they may or may not be in the log, and resending them may create duplicates",
         {"outcome": "unknown", "attempts": batch.attempts},
     )

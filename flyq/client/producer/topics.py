@@ -36,15 +36,15 @@ class Topics:
     """
 
     def __init__(
-        self, cluster: Cluster, machine: Accumulator, partitioner: str, on_recreated: Callable[[], None]
+        self, cluster: Cluster, accumulator: Accumulator, partitioner: str, on_recreated: Callable[[], None]
     ) -> None:
         self.open: dict[str, TopicQueues] = {}
         self._cluster = cluster
-        self._machine = machine
+        self._machine = accumulator
         self._partitioner = partitioner
         self._on_recreated = on_recreated
         self._all: dict[str, TopicQueues] = {}
-        self._look_at = _MANY
+        self._eviction_threshold = _MANY
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._rechecks: dict[str, tuple[float, asyncio.Task[None]]] = {}
@@ -74,8 +74,8 @@ class Topics:
             ) from None
         queues = self._all.get(name)
         if queues is None:
-            if len(self._all) >= self._look_at:
-                self._forget()
+            if len(self._all) >= self._eviction_threshold:
+                self._evict_unused()
             queues = self._all[name] = self._machine.topic(view, self._new_partitioner(view))
         else:
             self._update(queues, view)
@@ -91,9 +91,9 @@ class Topics:
     async def wait_for_recheck(self, name: str, timeout: float) -> None:
         """Wait for the refresh that `recheck` started, until at most `_RECHECK_SECONDS` after its start."""
         started, task = self._rechecks.get(name, (0.0, None))
-        left = min(timeout, started + _RECHECK_SECONDS - self._loop.time())
-        if task is not None and not task.done() and left > 0:
-            await asyncio.wait([task], timeout=left)
+        remaining = min(timeout, started + _RECHECK_SECONDS - self._loop.time())
+        if task is not None and not task.done() and remaining > 0:
+            await asyncio.wait([task], timeout=remaining)
 
     def activate(self, queues: TopicQueues) -> None:
         """Open a topic that was just looked up."""
@@ -149,14 +149,14 @@ class Topics:
         except Exception as error:  # a custom partitioner may raise anything
             raise UsageError(f"partitioner {name!r} cannot be created: {error!r}") from error
 
-    def _forget(self) -> None:
+    def _evict_unused(self) -> None:
         """Discard idle topics that are not in the metadata. If used again, they start under a new producer ID."""
         known = self._cluster.cache.topics
-        gone = [name for name, queues in self._all.items() if name not in known and queues.is_idle]
-        for name in gone:
+        unused = [name for name, queues in self._all.items() if name not in known and queues.is_idle]
+        for name in unused:
             del self._all[name]
             self._rechecks.pop(name, None)
             self.open.pop(name, None)
-        if gone and self._machine.sequencer is not None:
+        if unused and self._machine.sequencer is not None:
             self._machine.sequencer.forgot()
-        self._look_at = max(_MANY, 2 * len(self._all))
+        self._eviction_threshold = max(_MANY, 2 * len(self._all))

@@ -35,16 +35,21 @@ _Entry: TypeAlias = "_Records | asyncio.Future[TopicQueues | FlyqError]"
 class Unrouted:
     """One producer's records that wait for metadata.
 
-    `seconds` is the timeout of a topic lookup. `on_done` is called when buffer space may have been freed.
+    `lookup_timeout` is the timeout of a topic lookup. `on_done` is called when buffer space may have been freed.
     """
 
     def __init__(
-        self, cluster: Cluster, machine: Accumulator, sender: Sender, seconds: float, on_done: Callable[[], None]
+        self,
+        cluster: Cluster,
+        accumulator: Accumulator,
+        sender: Sender,
+        lookup_timeout: float,
+        on_done: Callable[[], None],
     ) -> None:
         self._cluster = cluster
-        self._machine = machine
+        self._machine = accumulator
         self._sender = sender
-        self._seconds = seconds
+        self._lookup_timeout = lookup_timeout
         self._on_done = on_done
         self._loop = asyncio.get_running_loop()
         self._pending: dict[str, list[_Entry]] = {}
@@ -103,7 +108,7 @@ class Unrouted:
 
     async def _route(self, topic: str) -> None:
         try:
-            queues = await self._sender.topics.look_up(topic, self._seconds)
+            queues = await self._sender.topics.look_up(topic, self._lookup_timeout)
         except FlyqError as error:
             self._finish(topic, error)
             return
@@ -148,9 +153,11 @@ class Unrouted:
         credit = self._machine.buffered + EMPTY_SIZE * len(entry.records)
         self._machine.buffered -= credit
         for delivery, message, partition in entry.records:
-            stamp = check_timestamp(message.timestamp or 0)
+            timestamp = check_timestamp(message.timestamp or 0)
             try:
-                batch = self._machine.append(queues, message.key, message.value, message.headers, stamp, partition, now)
+                batch = self._machine.append(
+                    queues, message.key, message.value, message.headers, timestamp, partition, now
+                )
                 delivery._index = len(batch.values) - 1
             except Exception as error:  # a custom partitioner may raise anything
                 reason = error if isinstance(error, FlyqError) else UsageError(f"the record cannot be sent: {error!r}")
