@@ -465,7 +465,7 @@ class Consumer(Generic[K, V]):
                 return record, cursor
 
     def _resize_turn(self) -> None:
-        """Size turns to last about `_YIELD_INTERVAL`. A slow application then gets one batch per partition in turn."""
+        """Size turns to last about `_YIELD_INTERVAL`. A slow application then gets one batch per turn."""
         chunk = self._chunk
         if chunk is not None and chunk.is_valid and chunk.at == len(chunk.records):
             records_per_interval = int(chunk.at * _YIELD_INTERVAL / max(stopwatch() - self._turn_started, 1e-6))

@@ -22,7 +22,7 @@ Decoded = tuple[Sequence[ConsumerRecord], int, int]
 """The records of consecutive batches, the size of those batches, and the offset after them."""
 
 _MAX_INLINE = 256 * 1024
-"""The most bytes that the event loop decompresses at a time. Larger batches go to a thread."""
+"""The maximum number of bytes that the event loop decompresses at a time. Larger batches go to a thread."""
 _MIN_COST = 1024
 """Each batch counts as at least this many bytes towards `_MAX_INLINE`, because decoding it has a fixed cost."""
 

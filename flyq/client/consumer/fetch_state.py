@@ -27,8 +27,8 @@ from flyq.records.batch_scan import MAX_OFFSET, scan_run
 from flyq.records.header import HEADER_SIZE, BatchHeader, check_bounds, parse_header
 
 FETCHES_PER_BROKER = 3
-"""The most requests in flight to one broker. One normally covers all partitions; the others serve partitions that
-become fetchable while that one waits for data."""
+"""The maximum number of requests in flight to one broker. One normally covers all partitions; the others serve
+partitions that become fetchable while that one waits for data."""
 
 _NEVER = float("inf")
 _RUN_BYTES = MIB

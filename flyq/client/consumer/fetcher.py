@@ -182,7 +182,7 @@ class Fetcher:
     # -- leader failures ----------------------------------------------------------------------------------
 
     def _check_overdue(self, now: float) -> None:
-        """Report the leaders of overdue fetches to `LeaderWatch`, which asks other brokers about them."""
+        """Report the leaders of overdue fetches to `LeaderWatch`, which queries other brokers for their successors."""
         for fetch in [f for f in self._fetches if f.suspect_at <= now]:
             fetch.suspect_at = _NEVER
             for state, epoch in fetch.epochs():
@@ -222,7 +222,7 @@ class Fetcher:
         fetch.abandoned = True
         self.state.finished(fetch.broker, fetch.plan)
         if fetch.connection.last_received < fetch.sent_at:
-            fetch.connection.abort()  # a silent connection would only stall other requests
+            fetch.connection.abort()  # an unresponsive connection would only stall other requests
 
     def _leader(self, tp: TopicPartition) -> PartitionView | None:
         return self._cluster.cache.leader(tp.topic, tp.partition)
@@ -243,7 +243,7 @@ class Fetcher:
             self._timer, self._timer_at = self._loop.call_at(when, self._on_timer), when
 
     def _on_timer(self) -> None:
-        """Clear the timer before pumping, since the event loop may round its deadline and fire it slightly early."""
+        """Clear the timer first, since the event loop may round its deadline and fire it slightly early."""
         self._timer = None
         self.send_fetches()
 
@@ -372,9 +372,8 @@ class Fetcher:
     ) -> None:
         """Retry after a backoff, or as soon as a leader newer than `epoch` is known. Report only the first failure."""
         if state.trouble is None:
-            quiet = (
-                now - self._failure_logged_at < _FAILURE_LOG_INTERVAL
-            )  # log a lost broker once, not for each partition
+            # Log a lost broker once, not for each partition.
+            quiet = now - self._failure_logged_at < _FAILURE_LOG_INTERVAL
             self._failure_logged_at = self._failure_logged_at if quiet else now
             self._cluster.events.emit(
                 "fetch_failed", f"fetching {state.tp} failed and will be retried: {error.message}", quiet=quiet,

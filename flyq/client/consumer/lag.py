@@ -26,7 +26,7 @@ LAG_TIMEOUT = 30.0
 
 _MAX_RESPONSE_BYTES = 4 * MIB
 _MAX_TOTAL_BYTES = 64 * MIB
-"""A call stops after fetching this many bytes. Timestamps require whole batches, so any others stay unknown."""
+"""A call stops after fetching this many bytes. Timestamps that have not been found by then stay unknown."""
 _MAX_DECOMPRESSED_BYTES = 32 * MIB
 _MAX_ROUNDS = 100
 

@@ -70,6 +70,8 @@ def wanted(
 
 
 class _PartitionMatches:
+    """The matching records of one partition, fetched one page at a time."""
+
     def __init__(self, cluster: Cluster, tp: TopicPartition, query: LookupQuery) -> None:
         self.records: deque[ConsumerRecord] = deque()
         self._cluster = cluster

@@ -19,7 +19,7 @@ from flyq.model.errors import (
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, OffsetResult
 
-_LOOKUP_SECONDS = 5.0  # timeout of one round of offset lookups; unanswered partitions are retried
+_LOOKUP_SECONDS = 5.0  # timeout of one round of offset lookups; partitions without a result are retried
 
 
 class PositionResolver:

@@ -64,6 +64,7 @@ class AssignedPartition:
 
     Attributes:
         index: The Raft index of the stored offset. A non-member's commit passes it for a compare-and-set (O1).
+        serial: The number that distinguishes this assignment from earlier ones of the same partition.
         state: The fetch state, or None until the committed offset has been fetched.
         at_work: The number of records that the handlers of `run` are processing.
         top: The highest offset for which a handler has started.
@@ -150,7 +151,7 @@ class AssignedPartition:
             self.done = OffsetAndMetadata(offset)
 
     def sync_with_position(self) -> None:
-        """Update `done` from the starting position or an offset reset, and past offsets that compaction has emptied.
+        """Set `done` from the starting position or an offset reset, and advance it past compacted offsets.
 
         Without this update, the next owner would resolve the start or the reset again, possibly to a different offset.
         It uses `moved_to`, since `position` also counts records that a poll has collected but not returned.

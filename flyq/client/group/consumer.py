@@ -52,7 +52,7 @@ class GroupConsumer(Consumer[K, V]):
     """A consumer that commits its offsets to a group. Create one with `client.consumer(..., group_id=...)`.
 
     Given topics, it joins the group and shares their partitions with the other members. Given partitions, it reads them
-    without joining. A record counts as processed when the application asks for more records, calls `commit()`, or
+    without joining. A record counts as processed when the application requests more records, calls `commit()`, or
     leaves the context manager without an exception.
     """
 
@@ -207,7 +207,7 @@ class GroupConsumer(Consumer[K, V]):
         self._record_seek(partition)
 
     async def _seek_by_lookup(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
-        """Seek to a looked-up offset. Without `partitions`, this includes first-assignment partitions yet to arrive."""
+        """Look up offsets and seek. The default includes the first assignment's partitions that have not arrived."""
         self._open_fetcher()
         rebalance = self._session.rebalance
         if not partitions and rebalance is not None and (expected := rebalance.expected()):
@@ -254,16 +254,15 @@ class GroupConsumer(Consumer[K, V]):
             check_not_past_end(unverified, await self.end_offsets(unverified))
         outcome = await session.committer.commit(to_commit) if to_commit else {}
         for owned, error in outcome.items():
-            if (
-                error is None and owned.done is done_before[owned]
-            ):  # unless the application advanced or seeked meanwhile
+            # Keep `done` if the application advanced or seeked during the commit.
+            if error is None and owned.done is done_before[owned]:
                 owned.done = to_commit[owned]
         for error in filter(None, outcome.values()):
             raise error
         raise_if_lost(await self._without_deleted(lost))
 
     async def _without_deleted(self, partitions: list[TopicPartition]) -> list[TopicPartition]:
-        """Drop partitions of topics that this member read and that were deleted: their records cannot come again."""
+        """Omit the partitions of deleted topics that this member read: their records cannot be redelivered."""
         names = {tp.topic for tp in partitions} & self._session.assignments.topics_read
         if not names or self._session.membership is None:
             return partitions

@@ -120,6 +120,8 @@ class Heartbeats:
 
 
 class _Driver:
+    """Sends one membership's heartbeats and coordinator lookups, in the heartbeat thread."""
+
     def __init__(self, cluster: Cluster, membership: Membership, clock: Callable[[], float]) -> None:
         self.membership = membership
         self._cluster = cluster
@@ -197,7 +199,7 @@ class _Driver:
             response = await request_task
         except FlyqError as error:
             if isinstance(error, RequestTimedOut):
-                return  # `_send` has already reported the silence
+                return  # `_send` has already reported the timeout
             if error.retriable:
                 self._coordinator = None
                 self._execute(self.membership.failed(request, error))

@@ -4,7 +4,7 @@ The session is measured from when the last successful heartbeat was sent, so it 
 reassigns any partition. Within a member epoch the assignment only shrinks; additions need a higher epoch.
 
 A static member also has a lease, which is shorter than a session. Without the lease it keeps its partitions but
-delivers nothing, so that a restarted process can take them over before the session expires.
+delivers nothing, so that a restarted process can acquire them before the session expires.
 """
 
 from __future__ import annotations
@@ -38,14 +38,16 @@ from flyq.model.messages.group import (
 )
 
 RETRY_SECONDS = 1.0
-"""The delay before an unanswered heartbeat is repeated."""
+"""The delay before a heartbeat without a response is repeated."""
 BACKOFF_SECONDS = 0.3
 """The delay after a retriable error."""
 MAX_PENDING_HEARTBEATS = 16
-"""The maximum number of unanswered heartbeats whose send times are kept."""
+"""The maximum number of pending heartbeats whose send times are kept."""
 _PENDING_HEARTBEAT_MS = 300
+"""The heartbeat interval that older brokers request while an assignment is pending."""
 
 PartitionKey: TypeAlias = tuple[int, int]
+"""A topic ID and a partition number."""
 
 
 class State(Enum):
@@ -180,7 +182,7 @@ class GroupMember:
         return self.member_id, self.epoch, self._commit_seq
 
     def released(self, partitions: Iterable[PartitionKey], now: float) -> None:
-        """Give up these partitions. Their work must have ended, and their last commit succeeded or been abandoned."""
+        """Release these partitions. Their work must have ended, and their last commit succeeded or been abandoned."""
         released = self.owned & set(partitions)
         if released:
             self.owned -= released
@@ -212,9 +214,8 @@ class GroupMember:
         """Apply timeouts and send a due heartbeat. Call this at `next_due` and after every other input."""
         if self.state is State.MEMBER and now >= self._session_until:
             self._drop_and_rejoin("the session timed out without a heartbeat response", now)
-        if (
-            self.state is State.MEMBER and now - self._polled_at >= self._rebalance_timeout_ms / 1000
-        ):  # max_poll_interval_ms: let other members take over the stalled partitions
+        # After max_poll_interval_ms without a poll, leave, so that the partitions are reassigned.
+        if self.state is State.MEMBER and now - self._polled_at >= self._rebalance_timeout_ms / 1000:
             self._drop("the time between polls exceeded max_poll_interval_ms")
             self._leave_epoch = LEAVE
             self._send(LEAVE, now)
@@ -296,7 +297,7 @@ class GroupMember:
         self._heartbeat_now(now)
 
     def _well(self, response: GroupHeartbeatResponse, sent: float, now: float) -> None:
-        """Apply a successful response: extend the session from the heartbeat's send time, and take the assignment."""
+        """Apply a successful response: extend the session from the heartbeat's send time, and apply the assignment."""
         self._session_until = max(self._session_until, sent + response.session_ms / 1000)
         self._lease_until = max(self._lease_until, sent + self._lease_seconds)
         self._interval = max(0.01, min(response.heartbeat_ms / 1000, self._lease_seconds / 3))
@@ -316,9 +317,8 @@ class GroupMember:
             self.epoch = response.epoch
             added = assigned - self.owned
             self.owned |= added
-            self._heartbeat_now(
-                now
-            )  # the coordinator waits for a heartbeat that lists the owned partitions at this epoch
+            # The coordinator waits for a heartbeat that lists the owned partitions at this epoch.
+            self._heartbeat_now(now)
             if added:
                 self._out.append(Adopted(tuple(sorted(added)), self.epoch))
         revoked = self.owned - assigned - self.releasing

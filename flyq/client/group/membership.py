@@ -66,7 +66,7 @@ Event: TypeAlias = Progress | PartitionsAssigned | PartitionsRevoked | Partition
 
 
 class CommitIdentity(NamedTuple):
-    """The member ID, epoch and sequence number of a commit (O1). `held` lists the partitions that it may include."""
+    """The member ID, epoch and sequence number of a commit (O1). `held` has the partitions still owned."""
 
     member: bytes
     epoch: int
@@ -144,7 +144,7 @@ class Membership:
             return CommitIdentity(*self._member.commit_stamp(), held)
 
     def released(self, partitions: Serials) -> None:
-        """Give up these partitions. All work on them must have ended."""
+        """Release these partitions. All work on them must have ended."""
         with self._lock:
             released = [key for key, serial in partitions.items() if self._serials.get(key) == serial]
             for key in released:

@@ -268,7 +268,7 @@ class Rebalance:
                 continue
             known = {owned.key: offset for owned, offset in offsets.items() if offset >= 0}
             if not await store_start_offsets(self._cluster, self._group.group_id, known, _FETCH_SECONDS):
-                await self.commit_due(offsets)  # older brokers refuse start offsets once a group has members
+                await self.commit_due(offsets)  # older brokers reject start offsets once a group has members
             waiting = [owned for owned in waiting if owned not in offsets]
             self._awaiting_start_offset -= offsets.keys()
             self.notify_changed()

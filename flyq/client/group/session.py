@@ -55,7 +55,7 @@ class GroupSession:
         """An `OffsetConflict` from an automatic commit, which the next poll raises."""
         self.auto_commits = group.enable_auto_commit
         fetcher.resolver.resumes_at_log_start = not group.explicit_reset
-        # An explicit "latest" without automatic commits asks for the end of the log on every start.
+        # An explicit "latest" without automatic commits means the end of the log on every start.
         self.stores_start = settings.auto_offset_reset == "latest" and (
             group.enable_auto_commit or not group.explicit_reset
         )
@@ -230,7 +230,7 @@ class GroupSession:
     def may_finish(self, owned: AssignedPartition) -> bool:
         """Whether the partition is still owned, even if it is being revoked.
 
-        While it is, records that precede already started ones may be handled, so that the commit can cover them all.
+        During revocation, records that precede started ones are still handled, so that the commit covers them all.
         """
         if not owned.ready or owned.gone:
             return False
@@ -294,7 +294,7 @@ class GroupSession:
     # -- closing ---------------------------------------------------------------------------------------------
 
     async def close(self, deadline: float) -> None:
-        """Auto-commit, release the partitions and leave the group, giving up at `deadline` (event loop time).
+        """Auto-commit, release the partitions and leave the group, timing out at `deadline` (event loop time).
 
         A static member leaves temporarily, so that it gets the same partitions when it returns.
         """

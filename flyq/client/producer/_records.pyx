@@ -52,7 +52,7 @@ cdef enum:
     ARRAY = 0x80
     NULL_ITEM = 0xF6
     HEADER_SPACE = 8192  # larger headers are left to Python
-    LONG_KEY = 256  # from here on, the partitioner's CRC is faster than the table
+    LONG_KEY = 256  # for keys of this length or more, the partitioner's CRC is faster than the table
 
 cdef Py_ssize_t HEADER_SIZE = header.HEADER_SIZE
 cdef Py_ssize_t EMPTY_SIZE = header.HEADER_SIZE + builder.BODY_OVERHEAD
@@ -180,7 +180,7 @@ cdef inline bint put_header(Checked* record, name, value) except -1:
 
 
 cdef bint check(Checked* record, key, value, headers, timestamp) except -1:
-    """Validate a record and encode its headers. No Python code runs meanwhile, so they cannot change."""
+    """Validate a record and encode its headers. No Python code runs meanwhile, so the headers cannot change."""
     if length(key) < 0 or length(value) < 0 or not 0 <= natural(timestamp) <= LARGEST_TIMESTAMP:
         return False
     record.size = PER_RECORD + length(key) + length(value)
@@ -290,7 +290,7 @@ cdef object sticky_key_hash, key_hash
 
 
 cdef int find_slots() except -1:
-    """Not done on import, because these modules import this one."""
+    """Look up the slots. This cannot run on import, because the modules that define them import this one."""
     global BUFFERED, APPENDED, QUEUES, COUNT, PARTITIONER, RUN, BATCH_LIMIT, RECORD_LIMIT, OPEN
     global SIZE, KEYS, VALUES, HEADERS, EXPLICIT, TIMESTAMP, RUN_STARTS, RUN_TIMESTAMPS, BATCH, INDEX
     global sticky_key_hash, key_hash
@@ -421,7 +421,7 @@ cdef class Appender:
         return None if batch is None else self.delivery(batch)
 
     def extend(self, topic, records, partition, now_ms, list batches not None, list indexes not None, /):
-        """Append `records[len(batches):]` until one is not accepted, and note each one's batch and index."""
+        """Append `records[len(batches):]` until one is not accepted. Record the batch and index of each."""
         cdef Checked record
         while len(batches) < len(records):
             item = records[len(batches)]

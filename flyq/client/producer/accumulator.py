@@ -98,7 +98,7 @@ class Accumulator:
         self._active: dict[PartitionQueue, None] = {}  # queues with batches waiting or in flight
         self.recreated: dict[TopicQueues, None] = {}  # topics that wait for `reroute`
 
-    # -- records in ---------------------------------------------------------------------------------------
+    # -- appending ----------------------------------------------------------------------------------------
 
     def topic(self, view: TopicView, partitioner: Partitioner) -> TopicQueues:
         return TopicQueues(view, partitioner, self._batch_size, self._max_batch_bytes)
@@ -246,7 +246,7 @@ class Accumulator:
             raise UsageError(f"topic {topic.name} has partitions 0 to {topic.count - 1}, not {partition!r}")
         return topic.queues[partition]
 
-    # -- what to send -------------------------------------------------------------------------------------
+    # -- sending ------------------------------------------------------------------------------------------
 
     def observe_load(self, now: float) -> bool:
         """Update adaptive batching. Returns whether the producer is busy; if so, the owner must call again soon."""
@@ -291,9 +291,7 @@ class Accumulator:
         Returns an empty list if the first batch does not fit. The batches are in flight until `succeeded` or `failed`.
         """
         batches: list[Batch] = []
-        uncompressed_room = (
-            MAX_BATCH_BYTES  # the limit on uncompressed bytes, since a broker may store the batches that way
-        )
+        uncompressed_room = MAX_BATCH_BYTES  # a broker may store the batches uncompressed
         max_batches = MAX_NUMBERED if self.sequencer is not None else len(queue.batches)
         while (
             queue.batches
@@ -563,7 +561,7 @@ class Accumulator:
 
 
 def _split_limit(batch: Batch, error: FlyqError) -> int:
-    """Return the size to split a refused batch into, or 0 if splitting cannot help or could duplicate records."""
+    """Return the size to split a rejected batch into, or 0 if splitting cannot help or could duplicate records."""
     limit = error.details.get("limit")
     if isinstance(error, RecordTooLarge) and type(limit) is int and batch.count > 1 and not batch.unknown:
         return min(limit, batch.size - 1)

@@ -52,7 +52,7 @@ class IdentitySource:
     async def _fetch(self) -> None:
         """Fetch an identity, retrying indefinitely; waiting records fail at their own delivery timeout.
 
-        Retrying after an unknown outcome is safe, because raising the epoch an extra time does no harm.
+        Retrying after an unknown outcome is safe, because an extra epoch increment has no effect on the log.
         """
         attempt = 0
         previous = self._sequencer.to_raise
@@ -82,7 +82,7 @@ class IdentitySource:
         self._on_change(None)
 
     async def _request_identity(self, previous: Identity | None) -> Identity:
-        # Reuse a closed producer's ID only as the first identity: if that gets fenced, the other spares probably are.
+        # Reuse a closed producer's ID only as the first identity: if it is fenced, other reusable IDs probably are too.
         if self._sequencer.identity is None and self._cluster.spare_identities:
             return Identity(*self._cluster.spare_identities.pop())
         request = InitProducerIdRequest() if previous is None else InitProducerIdRequest(*previous)

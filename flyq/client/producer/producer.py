@@ -533,7 +533,7 @@ class Producer(Generic[K, V]):
         await self.room(size)
         return self._machine.append(queues, key, value, headers, timestamp, partition, self._time())
 
-    # -- room, flush, close -------------------------------------------------------------------------------
+    # -- buffer space, flush, close -----------------------------------------------------------------------
 
     async def room(self, size: int = 1) -> None:
         """Wait for buffer space, in FIFO order with other callers.

@@ -46,7 +46,7 @@ class PartitionQueue:
 class TopicQueues:
     """The partition queues and the partitioner of a topic.
 
-    `run` is the sticky partition's queue, which takes keyless records while its batch is open and has room; if it is
+    `run` is the sticky partition's queue, which gets keyless records while its batch is open and has room; if it is
     None, the partitioner chooses. `users` counts the suspended calls that hold this object. `used` is set by every
     produce request. After the topic was recreated, `retired` holds the old queues until their records are rerouted.
     Nothing is sent meanwhile, so that newer records cannot overtake them.

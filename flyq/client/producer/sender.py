@@ -104,7 +104,7 @@ class Sender:
             accumulator.compress_later = Compressor(accumulator.codec, lambda: self.arm(0.0)).submit
         cluster.on_replaced.add(self._cluster_replaced)
 
-    # -- when ---------------------------------------------------------------------------------------------
+    # -- scheduling ---------------------------------------------------------------------------------------
 
     def arm(self, when: float) -> None:
         """Run `_send_ready` no later than `when`. An earlier timer is kept, which only costs an extra pass."""
@@ -223,7 +223,7 @@ class Sender:
             # The abort is reported in the next loop iteration; ignore the request until then.
             del self._requests[request]
 
-    # -- where --------------------------------------------------------------------------------------------
+    # -- routing ------------------------------------------------------------------------------------------
 
     def _by_leader(self, now: float) -> dict[int, list[PartitionQueue]]:
         """Group the ready queues by leader, and postpone those without a leader."""
@@ -260,7 +260,7 @@ class Sender:
         self._report(self._machine.drop_queue(queue, error))
         self._on_done()
 
-    # -- send ---------------------------------------------------------------------------------------------
+    # -- sending ------------------------------------------------------------------------------------------
 
     def _send(self, broker_id: int, queues: list[PartitionQueue], now: float) -> None:
         connection = self._cluster.ready_connection(broker_id)

@@ -55,7 +55,7 @@ class Sequencer:
         self._closed_to_new_partitions = False
 
     def release(self) -> Identity | None:
-        """Give up a closed producer's identity. Return it with the next epoch for another producer to use, or None.
+        """Release a closed producer's identity. Return it with the next epoch for another producer to use, or None.
 
         The next epoch restarts every partition at sequence 0, replaces the state that brokers hold, and fences
         requests still in flight. Brokers accept a higher epoch without having issued it.
