@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 
-_SIZE = 31 * 1024 * 1024
+_THRESHOLD_BYTES = 31 * 1024 * 1024
 _M_ARENA_MAX = -8
 _done = False
 
@@ -24,7 +24,7 @@ def reuse_freed_memory() -> None:
     global _done
     if not _done:
         _done = True
-        bytes(_SIZE)  # allocated and freed without touching any page
+        bytes(_THRESHOLD_BYTES)  # allocated and freed without touching any page
 
 
 def use_one_heap() -> None:

@@ -10,20 +10,20 @@ from __future__ import annotations
 import threading
 import time
 
-TURN_SECONDS = 0.004
-_REST_SECONDS = 0.00005  # long enough for another thread to wake
+SLICE_SECONDS = 0.004
+_SLEEP_SECONDS = 0.00005  # long enough for another thread to wake
 
 
 class _Turn(threading.local):
-    ends = 0.0
+    ends_at = 0.0
 
 
 _turn = _Turn()
 
 
 def give_way() -> None:
-    """Sleep briefly if this thread has not done so for `TURN_SECONDS`."""
+    """Sleep briefly if this thread has not done so for `SLICE_SECONDS`."""
     now = time.perf_counter()
-    if now >= _turn.ends:
-        time.sleep(_REST_SECONDS)
-        _turn.ends = now + TURN_SECONDS
+    if now >= _turn.ends_at:
+        time.sleep(_SLEEP_SECONDS)
+        _turn.ends_at = now + SLICE_SECONDS

@@ -34,12 +34,12 @@ class NamePattern:
     def select(self, names: Iterable[str]) -> list[str]:
         """Return the names that match in full. May block on names that were not passed to the previous call."""
         known = self._results
-        results = {name: known[name] if name in known else self._match_here(name) for name in names}
+        results = {name: known[name] if name in known else self._match_in_process(name) for name in names}
         isolated = self._match_isolated([name for name, result in results.items() if result is None])
         self._results = {name: bool(result) or name in isolated for name, result in results.items()}
         return [name for name, result in results.items() if result or name in isolated]
 
-    def _match_here(self, name: str) -> bool | None:
+    def _match_in_process(self, name: str) -> bool | None:
         if self._is_simple:
             return self._pattern.fullmatch(name) is not None
         return self._re2(name) if self._re2 is not None and name.isascii() and name.isprintable() else None
@@ -47,21 +47,21 @@ class NamePattern:
     def _match_isolated(self, names: list[str]) -> set[str]:
         pattern, process = self._pattern, PatternProcess()
         matched: set[str] = set()
-        at = 0
+        position = 0
         try:
-            while at < len(names):
-                progress = process.match(pattern.pattern, pattern.flags, names[at : at + MAX_NAMES])
+            while position < len(names):
+                progress = process.match(pattern.pattern, pattern.flags, names[position : position + MAX_NAMES])
                 if progress.error:
                     break
-                matched.update(names[at + index] for index in progress.matched)
+                matched.update(names[position + index] for index in progress.matched)
                 for index in progress.too_slow:
                     _log.warning(
                         "skipping %r: matching it against %r takes more than %g s",
-                        *(names[at + index], pattern.pattern, NAME_SECONDS),
+                        *(names[position + index], pattern.pattern, NAME_SECONDS),
                     )
-                at += progress.done
+                position += progress.done
         except (OSError, EOFError) as error:  # an embedded interpreter may be unable to start another
             _log.warning("matching %r without a time limit: the helper process failed: %r", pattern.pattern, error)
         finally:
             process.end()
-        return matched.union(filter(pattern.fullmatch, names[at:]))
+        return matched.union(filter(pattern.fullmatch, names[position:]))

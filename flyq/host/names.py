@@ -15,10 +15,10 @@ from typing import Any, NamedTuple
 
 
 class HostAddress(NamedTuple):
-    """An address family for `socket.socket`, and an address (`place`) for `connect`."""
+    """An address family for `socket.socket`, and a socket address for `connect`."""
 
     family: int
-    place: tuple[Any, ...]
+    sockaddr: tuple[Any, ...]
 
 
 _in_flight: dict[tuple[str, int], Future[list[HostAddress]]] = {}
@@ -28,47 +28,47 @@ _lock = threading.Lock()
 async def look_up(host: str, port: int) -> list[HostAddress]:
     """Return one or more TCP addresses of a host name or IP address, best first. Raises `OSError` (`gaierror`)."""
     try:
-        return _ask(host, port, socket.AI_NUMERICHOST)  # never blocks
+        return _getaddrinfo(host, port, socket.AI_NUMERICHOST)  # never blocks
     except (socket.gaierror, UnicodeError):
-        return await asyncio.wrap_future(_shared(host, port))
+        return await asyncio.wrap_future(_shared_lookup(host, port))
 
 
-def _shared(host: str, port: int) -> Future[list[HostAddress]]:
+def _shared_lookup(host: str, port: int) -> Future[list[HostAddress]]:
     """Return the in-flight lookup for this host and port, starting one if needed."""
     key = (host, port)
     with _lock:
-        found = _in_flight.get(key)
-        if found is None:
-            found = Future()
-            found.set_running_or_notify_cancel()  # so that one cancelled waiter cannot cancel it for the others
-            threading.Thread(target=_work, args=(key, found), name="flyq-names", daemon=True).start()
-            _in_flight[key] = found  # safe after the start: the thread needs the lock to remove the entry
-        return found
+        future = _in_flight.get(key)
+        if future is None:
+            future = Future()
+            future.set_running_or_notify_cancel()  # so that one cancelled waiter cannot cancel it for the others
+            threading.Thread(target=_run_lookup, args=(key, future), name="flyq-names", daemon=True).start()
+            _in_flight[key] = future  # safe after the start: the thread needs the lock to remove the entry
+        return future
 
 
-def _work(key: tuple[str, int], outcome: Future[list[HostAddress]]) -> None:
+def _run_lookup(key: tuple[str, int], future: Future[list[HostAddress]]) -> None:
     try:
-        found = _ask(*key)
+        found = _getaddrinfo(*key)
     except Exception as error:  # a name that cannot be encoded is a UnicodeError
-        wrong = (
+        failure = (
             error if isinstance(error, OSError) else socket.gaierror(socket.EAI_NONAME, f"invalid host name: {error}")
         )
-        _end(key)
-        outcome.set_exception(wrong)
+        _forget_lookup(key)
+        future.set_exception(failure)
     else:
-        _end(key)
-        outcome.set_result(found)
+        _forget_lookup(key)
+        future.set_result(found)
 
 
-def _end(key: tuple[str, int]) -> None:
+def _forget_lookup(key: tuple[str, int]) -> None:
     """Remove the in-flight entry, so that later callers start a new lookup."""
     with _lock:
         _in_flight.pop(key, None)
 
 
-def _ask(host: str, port: int, flags: int = 0) -> list[HostAddress]:
+def _getaddrinfo(host: str, port: int, flags: int = 0) -> list[HostAddress]:
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
-    return list(dict.fromkeys(HostAddress(family, place) for family, _, _, _, place in found))
+    return list(dict.fromkeys(HostAddress(family, sockaddr) for family, _, _, _, sockaddr in found))
 
 
 def _after_fork() -> None:

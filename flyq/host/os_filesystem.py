@@ -47,10 +47,10 @@ class OsFile:
         view = memoryview(buffer)
         done = 0
         while done < length:
-            got = os.preadv(self._fd, [view[done:]], offset + done)
-            if not got:
+            count = os.preadv(self._fd, [view[done:]], offset + done)
+            if not count:
                 break
-            done += got
+            done += count
         view.release()
         del buffer[done:]
         return buffer
@@ -60,14 +60,14 @@ class OsFile:
             return None
         buffer = bytearray(length)
         try:
-            got = os.preadv(self._fd, [buffer], offset, _NOWAIT)
+            count = os.preadv(self._fd, [buffer], offset, _NOWAIT)
         except OSError as error:
             if error.errno in (errno.EAGAIN, errno.EOPNOTSUPP):
                 return None
             raise
-        if got != length and offset + got < self.size():
+        if count != length and offset + count < self.size():
             return None  # the rest is not cached
-        del buffer[got:]
+        del buffer[count:]
         return buffer
 
     def append(self, buffers: Sequence[Buffer]) -> int:
@@ -173,13 +173,13 @@ def replace_as_owner(path: str, data: bytes, *, like: str, mode: int | None = No
 
     A file that root writes this way stays readable for the broker's user.
     """
-    model, directory = os.stat(like), os.path.dirname(path) or "."
+    template, directory = os.stat(like), os.path.dirname(path) or "."
     fd, temporary = tempfile.mkstemp(dir=directory, prefix=f"{os.path.basename(path)}.", suffix=".tmp")
     try:
         with os.fdopen(fd, "wb") as file:
             with contextlib.suppress(PermissionError):  # only root may change the owner
-                os.fchown(fd, model.st_uid, model.st_gid)
-            os.fchmod(fd, model.st_mode & 0o777 if mode is None else mode)
+                os.fchown(fd, template.st_uid, template.st_gid)
+            os.fchmod(fd, template.st_mode & 0o777 if mode is None else mode)
             file.write(data)
             file.flush()
             _flush(fd, os.fsync)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from flyq.host.helper import Helper, answer
+from flyq.host.helper import Helper, serve_requests
 from flyq.model.limits import MIB
 from flyq.model.regex import OPEN_REPETITION, compile_re2, python_spelling
 
@@ -23,7 +23,7 @@ NAME_SECONDS = 0.1
 MAX_NAMES = 2_000
 """The most names in one request."""
 _COMPILE_SECONDS = 2.0
-_TURN_SECONDS = 0.05
+_SLICE_SECONDS = 0.05
 _RESPONSE_SECONDS = 30.0
 
 
@@ -74,7 +74,7 @@ def _match(pattern: str, flags: int | None, names: list[str]) -> Progress:
         matches = _compile_kafka(pattern) if flags is None else _compile_python(pattern, flags)
     except ValueError as error:
         return Progress(error=str(error))
-    end = time.process_time() + _TURN_SECONDS
+    end = time.process_time() + _SLICE_SECONDS
     done, matched, too_slow = 0, [], []
     while done < len(names) and (not done or time.process_time() < end):
         try:
@@ -129,4 +129,4 @@ def _time_out(*_: object) -> None:
 
 if __name__ == "__main__":
     signal.signal(signal.SIGPROF, _time_out)
-    answer(_respond, _RESPONSE_SECONDS, 256 * MIB)
+    serve_requests(_respond, _RESPONSE_SECONDS, 256 * MIB)

@@ -27,9 +27,9 @@ def reserved_ports(count: int) -> Iterator[list[int]]:
     The reservation is a UDP socket on the same port, which leaves the TCP port available.
     """
     found: list[int] = []
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as reservations:
         for port in _random.sample(range(LOWEST, HIGHEST), _TRIES * count):
-            reservation = held.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+            reservation = reservations.enter_context(socket.socket(type=socket.SOCK_DGRAM))
             try:
                 reservation.bind(("127.0.0.1", port))
                 with socket.socket() as probe:

@@ -9,7 +9,7 @@ import resource
 import sys
 import time
 
-_ENOUGH_FILES = 65_536
+_TARGET_OPEN_FILES = 65_536
 
 
 def open_files() -> tuple[int, int]:
@@ -25,7 +25,7 @@ def open_files() -> tuple[int, int]:
 def raise_open_files_limit() -> None:
     """Raise the soft limit on open files to 65,536, or to the hard limit if that is lower. Failures are ignored."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _ENOUGH_FILES if hard == resource.RLIM_INFINITY else min(hard, _ENOUGH_FILES)
+    wanted = _TARGET_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, _TARGET_OPEN_FILES)
     if 0 <= soft < wanted:
         with contextlib.suppress(ValueError, OSError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
@@ -63,11 +63,11 @@ class _MallInfo(ctypes.Structure):
 def freed_bytes() -> int:
     """Return the bytes of freed, mostly resident memory that glibc keeps for reuse, or -1 without glibc 2.33+."""
     try:
-        ask = ctypes.CDLL(None).mallinfo2
+        mallinfo2 = ctypes.CDLL(None).mallinfo2
     except (OSError, TypeError, AttributeError):
         return -1
-    ask.restype = _MallInfo
-    return int(ask().fordblks)
+    mallinfo2.restype = _MallInfo
+    return int(mallinfo2().fordblks)
 
 
 def numbers() -> dict[str, float]:
@@ -75,8 +75,8 @@ def numbers() -> dict[str, float]:
     times = os.times()
     found: dict[str, float] = {"cpu_seconds_total": times.user + times.system}
     count, limit = open_files()
-    asked = ("open_fds", count), ("max_fds", limit), ("freed_memory_bytes", freed_bytes())
-    found |= {name: number for name, number in asked if number >= 0}
+    optional = ("open_fds", count), ("max_fds", limit), ("freed_memory_bytes", freed_bytes())
+    found |= {name: number for name, number in optional if number >= 0}
     try:
         with open("/proc/self/statm", encoding="ascii") as file:
             virtual, resident = file.read().split()[:2]

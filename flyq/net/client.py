@@ -71,10 +71,10 @@ class ClientConnection(FrameConnection):
         self._ids = itertools.count(1)
         self._handshake: bytearray | None = bytearray()
         self._upgraded: asyncio.Future[None] = loop.create_future()
-        self._room: asyncio.Future[None] | None = None
-        self._pulse: asyncio.TimerHandle | None = None
+        self._drain_waiter: asyncio.Future[None] | None = None
+        self._heartbeat_timer: asyncio.TimerHandle | None = None
         self._received_before_heartbeat: float | None = None
-        self._lost: FlyqError | None = None
+        self._close_error: FlyqError | None = None
         self._sent_unacknowledged = False
         self._echoes: dict[int, asyncio.Future[None]] = {}
         self.throttled_until = 0.0
@@ -108,17 +108,17 @@ class ClientConnection(FrameConnection):
             )
             try:
                 await connection._upgrade(token)
-                greeting = ApiVersionsRequest(client_id[:255], __version__, forward=False)
-                answer, _ = await connection.start_call(apis.API_VERSIONS, greeting)
+                request = ApiVersionsRequest(client_id[:255], __version__, forward=False)
+                response, _ = await connection.start_call(apis.API_VERSIONS, request)
             except BaseException as error:
                 connection.abort()
-                if isinstance(error, ConnectionLost) and ssl is None and not connection.hears:
+                if isinstance(error, ConnectionLost) and ssl is None and not connection.has_received_data:
                     raise ConnectionLost(
                         f"{error.message}; it may require TLS: set client.tls or client.authority"
                     ) from None
                 raise
-            assert isinstance(answer, ApiVersionsResponse)
-            connection.hello = answer
+            assert isinstance(response, ApiVersionsResponse)
+            connection.hello = response
             connection._beat()
             return connection
 
@@ -136,7 +136,7 @@ class ClientConnection(FrameConnection):
             reason = error.strerror or str(error) or "closed by the broker during the TLS handshake"
         except ConnectionLost as error:
             reason = error.message
-        raise BrokerUnreachable(f"{_show(host, port)}: {reason}", {"host": host, "port": port})
+        raise BrokerUnreachable(f"{_format_address(host, port)}: {reason}", {"host": host, "port": port})
 
     # -- calls --------------------------------------------------------------------------------------------
 
@@ -148,8 +148,8 @@ class ClientConnection(FrameConnection):
         The future fails with the broker's error or `ConnectionLost`. If `expect_reply` is False, it is already done.
         """
         future: asyncio.Future[Response] = self._loop.create_future()
-        if self._lost is not None or self.is_closed or self.is_closing:
-            future.set_exception(self._lost or ConnectionLost(f"the connection to {self.address} is closed"))
+        if self._close_error is not None or self.is_closed or self.is_closing:
+            future.set_exception(self._close_error or ConnectionLost(f"the connection to {self.address} is closed"))
             return future
         correlation_id = next(self._ids) & 0xFFFFFFFF
         if expect_reply:
@@ -167,20 +167,20 @@ class ClientConnection(FrameConnection):
         """
         try:
             async with asyncio.timeout(timeout):
-                answer, _ = await self.start_call(api, message)
+                result, _ = await self.start_call(api, message)
         except TimeoutError:
             raise RequestTimedOut(f"{self.address} did not respond to {api.name} within {timeout:g} s") from None
-        assert isinstance(answer, response)
-        return answer
+        assert isinstance(result, response)
+        return result
 
     async def drain(self) -> None:
         """Wait until the write buffer has room. Raises `ConnectionLost`."""
         if self._writing_paused and not self.is_closed:
-            if self._room is None:
-                self._room = self._loop.create_future()
-            await asyncio.shield(self._room)
-        if self._lost is not None:
-            raise self._lost
+            if self._drain_waiter is None:
+                self._drain_waiter = self._loop.create_future()
+            await asyncio.shield(self._drain_waiter)
+        if self._close_error is not None:
+            raise self._close_error
 
     async def wait_until_read(self) -> None:
         """Wait until the broker has read all acks=0 requests sent so far, or the connection is closed.
@@ -206,10 +206,10 @@ class ClientConnection(FrameConnection):
     @property
     def address(self) -> str:
         """host:port."""
-        return _show(self.host, self.port)
+        return _format_address(self.host, self.port)
 
     @property
-    def hears(self) -> bool:
+    def has_received_data(self) -> bool:
         """Whether the server has sent any bytes."""
         return self._handshake is None or len(self._handshake) > 0
 
@@ -221,7 +221,9 @@ class ClientConnection(FrameConnection):
 
     async def aclose(self) -> None:
         """Close once the broker has read all acks=0 requests. Closing earlier could discard the unread ones."""
-        self._lost = self._lost or ConnectionLost(f"the connection to {self.address} was closed by the client")
+        self._close_error = self._close_error or ConnectionLost(
+            f"the connection to {self.address} was closed by the client"
+        )
         await self.wait_until_read()
         self.close()
         await self.closed
@@ -232,15 +234,15 @@ class ClientConnection(FrameConnection):
         self.last_received = self._loop.time()
         try:
             if self._handshake is not None:
-                self._shake(self._handshake, nbytes)
+                self._read_upgrade_response(self._handshake, nbytes)
                 return
             for frame in self._assembler.received(nbytes):
                 self._budget.give(frame.cost)  # the caller now owns this memory
-                self._answer(frame)
+                self._handle_frame(frame)
         except FlyqError as error:
-            self._give_up(error)
+            self._fail(error)
 
-    def _answer(self, frame: Frame) -> None:
+    def _handle_frame(self, frame: Frame) -> None:
         header = frame.header
         if header.kind == Kind.HEARTBEAT:
             if (echo := self._echoes.pop(header.correlation_id, None)) is not None:
@@ -249,7 +251,7 @@ class ClientConnection(FrameConnection):
         call = self._calls.pop(header.correlation_id, None)
         if call is None:
             if header.kind == Kind.ERROR and header.correlation_id == 0:
-                self._give_up(decode_error(frame.metadata))  # the broker's reason for closing the connection
+                self._fail(decode_error(frame.metadata))  # the broker's reason for closing the connection
             elif header.kind == Kind.ERROR and self.on_refusal is not None:
                 self.on_refusal(decode_error(frame.metadata))
             return  # no caller is waiting for this frame
@@ -270,58 +272,60 @@ class ClientConnection(FrameConnection):
         except FlyqError as failure:  # the response is unreadable, so the request may have succeeded
             future.set_exception(type(failure)(failure.message, failure.details | {"outcome": "unknown"}))
 
-    def _give_up(self, error: FlyqError) -> None:
-        self._lost = self._lost or ConnectionLost(f"the connection to {self.address} failed: {error.message}")
+    def _fail(self, error: FlyqError) -> None:
+        self._close_error = self._close_error or ConnectionLost(
+            f"the connection to {self.address} failed: {error.message}"
+        )
         self.abort()
 
     # -- upgrade ------------------------------------------------------------------------------------------
 
     async def _upgrade(self, token: str) -> None:
         """Upgrade to the frame protocol. No frame may be sent before the 101 response: the gateway would drop it."""
-        shown = f"Authorization: Bearer {token}\r\n" if token else ""
+        authorization = f"Authorization: Bearer {token}\r\n" if token else ""
         request = (
-            f"GET {UPGRADE_PATH} HTTP/1.1\r\nHost: {self.address}\r\n{shown}"
+            f"GET {UPGRADE_PATH} HTTP/1.1\r\nHost: {self.address}\r\n{authorization}"
             f"Connection: Upgrade\r\nUpgrade: {UPGRADE_PROTOCOL}\r\n\r\n"
         )
         assert self._transport is not None
         self._transport.write(request.encode("ascii"))
         await self._upgraded
 
-    def _shake(self, received: bytearray, nbytes: int) -> None:
+    def _read_upgrade_response(self, received: bytearray, nbytes: int) -> None:
         received += self._assembler.get_buffer()[:nbytes]
         end = received.find(b"\r\n\r\n")
         if end < 0:
             if received.startswith(_TLS_ALERT):
-                self._refused("it requires TLS (set client.tls or client.authority)")
+                self._fail_upgrade("it requires TLS (set client.tls or client.authority)")
             elif len(received) > _MAX_HANDSHAKE or not b"HTTP/1.1 ".startswith(received[:9]):
-                self._refused("its response is not HTTP")
+                self._fail_upgrade("its response is not HTTP")
             return
         status = bytes(received[: received.index(b"\r\n")]).decode("latin-1")
         if status.split(" ")[1:2] == ["401"]:
-            self._refused("", AuthenticationFailed("the token is unknown or no longer valid"))
+            self._fail_upgrade("", AuthenticationFailed("the token is unknown or no longer valid"))
         elif status.split(" ")[1:2] == ["503"]:
-            self._refused("", NotReady(f"{self.address} is starting, or has too many clients; retry shortly"))
+            self._fail_upgrade("", NotReady(f"{self.address} is starting, or has too many clients; retry shortly"))
         elif status.split(" ")[1:2] in (["502"], ["504"]):
-            self._refused(
+            self._fail_upgrade(
                 "", BrokerUnreachable(f"{self.address}: the proxy cannot reach the broker ({status[:100]!r})")
             )
         elif status.split(" ")[1:2] != ["101"]:
             reason = _error_message(received[:end], received[end + 4 :])
             if reason:
-                self._refused("", NotUpgraded(f"{self.address} refused the connection ({status[9:12]}): {reason}"))
+                self._fail_upgrade("", NotUpgraded(f"{self.address} refused the connection ({status[9:12]}): {reason}"))
             elif reason is not None:
-                self._refused(f"it responded with {status[:100]!r}")
+                self._fail_upgrade(f"it responded with {status[:100]!r}")
         elif len(received) > end + 4:
-            self._refused("it sent unsolicited frames")
+            self._fail_upgrade("it sent unsolicited frames")
         else:
             self._handshake = None
             self._upgraded.set_result(None)
 
-    def _refused(self, what: str, error: FlyqError | None = None) -> None:
+    def _fail_upgrade(self, reason: str, error: FlyqError | None = None) -> None:
         if not self._upgraded.done():
             self._upgraded.set_exception(
                 error
-                or NotUpgraded(f"{self.address} is not a FlyQ client port: {what}; check the address and any proxy")
+                or NotUpgraded(f"{self.address} is not a FlyQ client port: {reason}; check the address and any proxy")
             )
         self.abort()
 
@@ -329,14 +333,14 @@ class ClientConnection(FrameConnection):
 
     def _beat(self) -> None:
         """Detect a dead broker with heartbeats. TCP alone would take many minutes."""
-        silent = self._loop.time() - self.last_received
+        idle_seconds = self._loop.time() - self.last_received
         if self.last_received == self._received_before_heartbeat:
-            self._give_up(ConnectionLost(f"nothing was received for {silent:.0f} s"))
+            self._fail(ConnectionLost(f"nothing was received for {idle_seconds:.0f} s"))
             return
-        if silent >= _HEARTBEAT_SECONDS / 2:
+        if idle_seconds >= _HEARTBEAT_SECONDS / 2:
             self._received_before_heartbeat = self.last_received
             self.send_frame(Kind.HEARTBEAT, 0, 0, 0, b"")
-        self._pulse = self._loop.call_later(_HEARTBEAT_SECONDS, self._beat)
+        self._heartbeat_timer = self._loop.call_later(_HEARTBEAT_SECONDS, self._beat)
 
     def resume_writing(self) -> None:
         super().resume_writing()
@@ -344,26 +348,26 @@ class ClientConnection(FrameConnection):
             self._wake_writers()
 
     def _wake_writers(self) -> None:
-        room, self._room = self._room, None
-        if room is not None and not room.done():
-            room.set_result(None)
+        waiter, self._drain_waiter = self._drain_waiter, None
+        if waiter is not None and not waiter.done():
+            waiter.set_result(None)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail all calls in flight. Their outcome is unknown."""
-        if self._lost is None:
+        if self._close_error is None:
             reason = f": {exc}" if exc else " by the broker"
-            self._lost = ConnectionLost(f"the connection to {self.address} was closed{reason}")
+            self._close_error = ConnectionLost(f"the connection to {self.address} was closed{reason}")
         super().connection_lost(exc)
-        if self._pulse is not None:
-            self._pulse.cancel()
+        if self._heartbeat_timer is not None:
+            self._heartbeat_timer.cancel()
         if not self._upgraded.done():
-            self._upgraded.set_exception(self._lost)
+            self._upgraded.set_exception(self._close_error)
             self._upgraded.exception()  # `open` may have given up waiting for it
         self._wake_writers()
         calls, self._calls = self._calls, {}
         for _, future in calls.values():
             if not future.done():
-                future.set_exception(self._lost)
+                future.set_exception(self._close_error)
 
 
 def _error_message(head: bytearray, body: bytearray) -> str | None:
@@ -379,5 +383,5 @@ def _error_message(head: bytearray, body: bytearray) -> str | None:
         return ""
 
 
-def _show(host: str, port: int) -> str:
+def _format_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -33,20 +33,20 @@ _JOINED_BYTES = 512 * 1024
 
 
 def _join_small(buffers: Sequence[Buffer]) -> Iterator[Buffer]:
-    run: list[Buffer] = []
+    group: list[Buffer] = []
     size = 0
     for buffer in buffers:
         large = len(buffer) >= _JOIN_BELOW
-        if run and (large or size >= _JOINED_BYTES):
-            yield b"".join(run)
-            run, size = [], 0
+        if group and (large or size >= _JOINED_BYTES):
+            yield b"".join(group)
+            group, size = [], 0
         if large:
             yield buffer
         else:
-            run.append(buffer)
+            group.append(buffer)
             size += len(buffer)
-    if run:
-        yield b"".join(run)
+    if group:
+        yield b"".join(group)
 
 
 class FrameConnection(asyncio.BufferedProtocol):
@@ -65,13 +65,13 @@ class FrameConnection(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Attach the transport. Called by the event loop, or by the code that upgraded an HTTP connection."""
-        made = cast(asyncio.Transport, transport)
-        self._paced = paced(made)
-        self._transport = self._paced or made
+        stream = cast(asyncio.Transport, transport)
+        self._paced = paced(stream)
+        self._transport = self._paced or stream
         if self._paced is not None:
             self._joins_writes = True
             return
-        made.set_write_buffer_limits(high=WRITE_BUFFER_HIGH)
+        stream.set_write_buffer_limits(high=WRITE_BUFFER_HIGH)
         # uvloop sends a list of buffers with one system call; asyncio before 3.12 would copy them together first
         self._joins_writes = type(transport).__module__.startswith("uvloop")
 

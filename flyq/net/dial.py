@@ -21,8 +21,8 @@ _STAGGER_SECONDS = 0.25
 async def dial(protocol: Callable[[], P], host: str, port: int, *, timeout: float, first: int = 0) -> P:
     """Attach `protocol()` to the first TCP connection that `host` accepts. See `try_addresses`."""
     connected = await try_addresses(host, port, open_socket, socket.socket.close, timeout=timeout, first=first)
-    _, made = await asyncio.get_running_loop().create_connection(protocol, sock=connected)
-    return made
+    _, instance = await asyncio.get_running_loop().create_connection(protocol, sock=connected)
+    return instance
 
 
 async def try_addresses(
@@ -65,7 +65,7 @@ async def try_addresses(
 
 
 async def _race(
-    left: list[HostAddress],
+    remaining: list[HostAddress],
     connect: Callable[[HostAddress], Coroutine[Any, Any, T]],
     close: Callable[[T], None],
     stagger: float,
@@ -78,10 +78,10 @@ async def _race(
             close(task.result())
 
     try:
-        while left or running:
-            if left:
-                running.append(asyncio.create_task(connect(left.pop(0))))
-            await asyncio.wait(running, timeout=stagger if left else None, return_when=asyncio.FIRST_COMPLETED)
+        while remaining or running:
+            if remaining:
+                running.append(asyncio.create_task(connect(remaining.pop(0))))
+            await asyncio.wait(running, timeout=stagger if remaining else None, return_when=asyncio.FIRST_COMPLETED)
             for task in [task for task in running if task.done()]:
                 running.remove(task)
                 try:
@@ -104,13 +104,13 @@ def _rank(error: Exception) -> tuple[bool, bool]:
 
 async def open_socket(address: HostAddress) -> socket.socket:
     """Return a non-blocking socket connected to one address. Raises `OSError`."""
-    family, place = address
-    made = socket.socket(family, socket.SOCK_STREAM)
+    family, sockaddr = address
+    sock = socket.socket(family, socket.SOCK_STREAM)
     try:
-        made.setblocking(False)
-        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        await asyncio.get_running_loop().sock_connect(made, place)
+        sock.setblocking(False)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        await asyncio.get_running_loop().sock_connect(sock, sockaddr)
     except BaseException:
-        made.close()
+        sock.close()
         raise
-    return made
+    return sock

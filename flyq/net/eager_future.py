@@ -30,21 +30,21 @@ class EagerFuture(asyncio.Future[T]):
     def settle(self, result: T) -> None:
         """Set the result and call the listener."""
         self.set_result(result)
-        self._told()
+        self._call_listener()
 
     def fail(self, error: BaseException) -> None:
         """Set the exception and call the listener."""
         self.set_exception(error)
-        self._told()
+        self._call_listener()
 
     def cancel(self, msg: Any | None = None) -> bool:
         """Cancel the future and call the listener."""
         cancelled = super().cancel(msg)
         if cancelled:
-            self._told()
+            self._call_listener()
         return cancelled
 
-    def _told(self) -> None:
+    def _call_listener(self) -> None:
         listener, self._listener = self._listener, None
         if listener is None:
             return

@@ -35,7 +35,7 @@ class PacedTls(asyncio.Transport):
         self._size = 0
         self.is_full = False
         """Whether the transport has asked to pause writing."""
-        self._ends = False
+        self._closing = False
         transport.set_write_buffer_limits(high=PIECE)
 
     def write(self, data: Buffer) -> None:
@@ -45,7 +45,7 @@ class PacedTls(asyncio.Transport):
             return
         self._waiting.append(memoryview(data))
         self._size += len(data)
-        self._go_on()
+        self._flush()
 
     def writelines(self, list_of_data: Iterable[Buffer]) -> None:
         for data in list_of_data:
@@ -56,9 +56,9 @@ class PacedTls(asyncio.Transport):
 
     def resume(self) -> None:
         self.is_full = False
-        self._go_on()
+        self._flush()
 
-    def _go_on(self) -> None:
+    def _flush(self) -> None:
         waiting = self._waiting
         while waiting and not self.is_full:
             data = waiting[0]
@@ -68,17 +68,17 @@ class PacedTls(asyncio.Transport):
                 waiting[0], data = data[PIECE:], data[:PIECE]
             self._size -= len(data)
             self._transport.write(data)
-        if self._ends and not waiting:
+        if self._closing and not waiting:
             self._transport.close()
 
     def get_write_buffer_size(self) -> int:
         """Return the unsent bytes, including an estimate for the buffer that the event loop does not count."""
-        behind = self._transport.get_write_buffer_size()
-        return self._size + behind + (PIECE if behind else 0)
+        buffered = self._transport.get_write_buffer_size()
+        return self._size + buffered + (PIECE if buffered else 0)
 
     def close(self) -> None:
-        self._ends = True
-        self._go_on()
+        self._closing = True
+        self._flush()
 
     def abort(self) -> None:
         self._waiting.clear()
@@ -86,7 +86,7 @@ class PacedTls(asyncio.Transport):
         self._transport.abort()
 
     def is_closing(self) -> bool:
-        return self._ends or self._transport.is_closing()
+        return self._closing or self._transport.is_closing()
 
     def pause_reading(self) -> None:
         self._transport.pause_reading()

@@ -61,7 +61,7 @@ class SessionPolicy(Protocol):
         """Return why the session is no longer valid, or an empty string if it is."""
         ...
 
-    def is_due(self, session: Session) -> bool:
+    def needs_reauthentication(self, session: Session) -> bool:
         """Whether the session has expired although its password is still valid."""
         ...
 
@@ -75,7 +75,7 @@ class AnonymousSessionPolicy:
     def over(self, session: Session) -> str:
         return ""
 
-    def is_due(self, session: Session) -> bool:
+    def needs_reauthentication(self, session: Session) -> bool:
         return False
 
 
@@ -101,7 +101,7 @@ class ConnectionRegistry:
         self, handler: Handler, *, observe: RequestObserver = _ignore, gate: SessionPolicy | None = None
     ) -> None:
         self.handler = handler
-        self._gate = gate or AnonymousSessionPolicy()
+        self._session_policy = gate or AnonymousSessionPolicy()
         self.observe = observe
         self.budget = ByteBudget()
         self.meter: Meter | None = None
@@ -114,11 +114,11 @@ class ConnectionRegistry:
         """The number of frames that were granted memory after waiting for it."""
         self.waits = {"memory": 0.0}
         """The total seconds that clients have waited, by exhausted limit: memory or a quota."""
-        self._unmeasured: dict[str, int] = {}
+        self._until_next_sample: dict[str, int] = {}
         self._sweeper: asyncio.TimerHandle | None = None
         self._closing = False
         self._http_writes: set[asyncio.Future[None]] = set()
-        self._crowded_since: float | None = None
+        self._contended_since: float | None = None
 
     def answer_allowance(self) -> int:
         """Return the size limit for a response, which is at least 64 KiB.
@@ -127,11 +127,13 @@ class ConnectionRegistry:
         """
         return max(64 * limits.KIB, (limits.UNSENT_BYTE_BUDGET - self.unsent) // 3)
 
-    def set_limits(self, assembler: FrameAssembler, peer: Peer, *, greeted: bool = True) -> None:
-        """Set a connection's request size limits. They are small until ApiVersions (`greeted`) and a required login."""
-        known = peer.session is not None or not self._gate.asks()
-        assembler.max_metadata = limits.MAX_METADATA if known and greeted else limits.MAX_METADATA_UNAUTHENTICATED
-        assembler.max_payload = limits.MAX_PAYLOAD if known else limits.MAX_METADATA_UNAUTHENTICATED
+    def set_limits(self, assembler: FrameAssembler, peer: Peer, *, negotiated: bool = True) -> None:
+        """Set the request size limits, which are small until ApiVersions (`negotiated`) and any required login."""
+        authorized = peer.session is not None or not self._session_policy.asks()
+        assembler.max_metadata = (
+            limits.MAX_METADATA if authorized and negotiated else limits.MAX_METADATA_UNAUTHENTICATED
+        )
+        assembler.max_payload = limits.MAX_PAYLOAD if authorized else limits.MAX_METADATA_UNAUTHENTICATED
 
     def admit(self, assembler: FrameAssembler, peer: Peer) -> None:
         """Update the limits after ApiVersions or a login. Raises `QuotaExceeded` for too many connections."""
@@ -145,29 +147,29 @@ class ConnectionRegistry:
         assert self.meter is not None
         return self.meter.payer(peer)
 
-    def ended(self, peer: Peer, age: float) -> FlyqError | None:
+    def session_error(self, peer: Peer, age: float) -> FlyqError | None:
         """Return an error if the session was revoked or a required login is overdue. `age` is the connection's age."""
         if peer.session is not None:
-            why = self._gate.over(peer.session)
-            revoked = why and not self._gate.is_due(peer.session)
-            return AuthenticationFailed(f"{why}: log in again") if revoked else None
-        if age > limits.HELLO_TIMEOUT_MS / 1000 and self._gate.asks():
+            reason = self._session_policy.over(peer.session)
+            revoked = reason and not self._session_policy.needs_reauthentication(peer.session)
+            return AuthenticationFailed(f"{reason}: log in again") if revoked else None
+        if age > limits.HELLO_TIMEOUT_MS / 1000 and self._session_policy.asks():
             return NotAuthorized(
                 "authentication required: pass --config client.toml, or set FLYQ_CLIENT__USER and FLYQ_CLIENT__PASSWORD"
             )
         return None
 
     def must_reauthenticate(self, peer: Peer) -> bool:
-        """Whether the peer's session has expired although its password is still valid. `ended` does not report that."""
-        return peer.session is not None and self._gate.is_due(peer.session)
+        """Whether the session has expired although its password is still valid. `session_error` ignores this case."""
+        return peer.session is not None and self._session_policy.needs_reauthentication(peer.session)
 
     def stages_of(self, api: NamedApi, received: float) -> Stages | None:
         """Return a stage timer if the request is sampled, or else None. `received` is a `stopwatch` time."""
-        left = self._unmeasured.get(api.name, 0)
+        left = self._until_next_sample.get(api.name, 0)
         if left:
-            self._unmeasured[api.name] = left - 1
+            self._until_next_sample[api.name] = left - 1
             return None
-        self._unmeasured[api.name] = MEASURED_EACH - 1
+        self._until_next_sample[api.name] = MEASURED_EACH - 1
         stages = Stages(received)
         stages.mark("queue")
         return stages
@@ -229,17 +231,17 @@ class ConnectionRegistry:
         If the queue for request memory has been non-empty for a whole stall timeout, a frame that has reserved a lot of
         memory (`holds_much`) gets less time. Otherwise each stalling client could block the others for a full timeout.
         """
-        most = limits.STALL_TIMEOUT_MS / 1000
-        if holds_much and self._crowded_since is not None and now - self._crowded_since >= most:
+        timeout = limits.STALL_TIMEOUT_MS / 1000
+        if holds_much and self._contended_since is not None and now - self._contended_since >= timeout:
             return limits.CROWDED_STALL_MS / 1000
-        return most
+        return timeout
 
     def sweep(self, now: float) -> None:
         """Close the connections that have timed out. `now` is the event loop's time."""
         if not self.budget.waiting:
-            self._crowded_since = None
-        elif self._crowded_since is None:
-            self._crowded_since = now
+            self._contended_since = None
+        elif self._contended_since is None:
+            self._contended_since = now
         for holder in (*self.connections, *self.held):
             holder.check_deadlines(now)
 

@@ -57,9 +57,9 @@ _KEEPALIVE_SECONDS = 20.0
 """A client that is waiting behind its own writes gets a heartbeat this often. It may close after 22.5 s of silence."""
 _POLLRDHUP = getattr(select, "POLLRDHUP", 0)
 
-_Answer: TypeAlias = "Reply | Exception | None"
+_HandlerResult: TypeAlias = "Reply | Exception | None"
 
-_MOST = 64 * KIB
+_MAX_OUTBOX_BYTES = 64 * KIB
 """An `Outbox` that holds more than this is sent at once."""
 
 
@@ -78,7 +78,7 @@ class Outbox:
         """Queue a frame. If `more` is true, the caller must call `send` later; otherwise a send is scheduled."""
         self._frames.append(frame)
         self._size += len(frame)
-        if self._size > _MOST:
+        if self._size > _MAX_OUTBOX_BYTES:
             self.send()
         elif len(self._frames) == 1 and not more:
             self._loop.call_soon(self.send)
@@ -98,16 +98,16 @@ class BaseServerConnection(FrameConnection):
     ) -> None:
         loop = asyncio.get_running_loop()
         super().__init__(assembler(shared_receive_buffer(loop), registry.budget))
-        registry.set_limits(self._assembler, peer, greeted=False)
+        registry.set_limits(self._assembler, peer, negotiated=False)
         self.peer = peer
         self._registry = registry
         self._waiting: deque[Frame] = deque()
         self._in_flight = 0
         self._reading = True
         self._arrived = 0.0  # the stopwatch time at which the newest frames were complete
-        self._leave_line: Callable[[], None] | None = None  # cancels the wait for memory
-        self._waits_for_ebb = False  # reading is paused until memory use is within the budget
-        self._early = memoryview(b"")
+        self._cancel_wait: Callable[[], None] | None = None  # cancels the wait for memory
+        self._waiting_for_budget = False  # reading is paused until memory use is within the budget
+        self._early_data = memoryview(b"")
         self._deadlines = Deadlines(self.last_received)
         self._unsent = 0
         self._serving = False
@@ -116,7 +116,7 @@ class BaseServerConnection(FrameConnection):
         self._draining = False  # closing, but writes with acks=0 are still read and appended
         self._lingering: asyncio.TimerHandle | None = None  # the delayed close; once set, nothing more can be sent
         self._eof = False
-        self._produce = policy.produce
+        self._produce_key = policy.produce
         self._writes_in_flight = 0
         self._has_written = False
         self._has_unacknowledged = False
@@ -151,20 +151,22 @@ class BaseServerConnection(FrameConnection):
             deadlines.frame_began = self.last_received
         if self._assembler.wanted:
             deadlines.waits_since = self.last_received
-            self._leave_line = self._registry.budget.wait(self._assembler.wanted, self._granted, self._assembler.held)
+            self._cancel_wait = self._registry.budget.wait(
+                self._assembler.wanted, self._on_memory_granted, self._assembler.held
+            )
         self._serve()
 
     def feed(self, early: bytes) -> None:
         """Process bytes that arrived before this protocol took over the socket, pausing if a frame waits for memory."""
-        self._early = memoryview(early)
-        self._take_early()
+        self._early_data = memoryview(early)
+        self._process_early_data()
 
-    def _take_early(self) -> None:
-        while self._early and not (self._assembler.wanted or self._failed or self.is_closed):
-            buffer = self.get_buffer(len(self._early))
-            count = min(len(buffer), len(self._early))
-            buffer[:count] = self._early[:count]
-            self._early = self._early[count:]
+    def _process_early_data(self) -> None:
+        while self._early_data and not (self._assembler.wanted or self._failed or self.is_closed):
+            buffer = self.get_buffer(len(self._early_data))
+            count = min(len(buffer), len(self._early_data))
+            buffer[:count] = self._early_data[:count]
+            self._early_data = self._early_data[count:]
             self.buffer_updated(count)
 
     def eof_received(self) -> bool:
@@ -176,13 +178,13 @@ class BaseServerConnection(FrameConnection):
         # TLS transports cannot stay half-open.
         return self._transport is None or self._transport.get_extra_info("sslcontext") is None
 
-    def _granted(self) -> None:
+    def _on_memory_granted(self) -> None:
         """Continue a frame that was waiting for memory, and restart its timeout."""
-        self._leave_line = None
+        self._cancel_wait = None
         self._assembler.granted()
         self._deadlines.frame_began = self.last_received = self._loop.time()
         self._registry.waited(self._deadlines.granted(self.last_received))
-        self._take_early()
+        self._process_early_data()
         self._read_or_not()
 
     def _read_or_not(self) -> None:
@@ -191,25 +193,27 @@ class BaseServerConnection(FrameConnection):
         if self._eof or (self._failed and not self._draining and self._lingering is None):
             return
         if self._failed and not self._draining:
-            want = True  # the input is discarded
-        elif assembler.wanted or self._early:
-            want = False
+            should_read = True  # the input is discarded
+        elif assembler.wanted or self._early_data:
+            should_read = False
         elif assembler.is_direct:
-            want = True  # finish the frame that has reserved memory, so that the memory is released soon
+            should_read = True  # finish the frame that has reserved memory, so that the memory is released soon
         else:
-            want = not (self._waiting or self._writing_paused or self._in_flight >= limits.MAX_PIPELINED_REQUESTS)
-            if self._throttle.rests and not self._draining:
+            should_read = not (
+                self._waiting or self._writing_paused or self._in_flight >= limits.MAX_PIPELINED_REQUESTS
+            )
+            if self._throttle.reads_paused and not self._draining:
                 # Although throttled, finish a frame that has reserved memory if other connections need that memory.
-                want = want and assembler.reserved > 0 and self._registry.budget.is_crowded
-            if want and self._registry.budget.is_over and not assembler.reserved:
-                want = False
-                if not self._waits_for_ebb:
-                    self._waits_for_ebb = True
-                    self._registry.budget.when_lower(self._ebb)
-        if want is self._reading or self._transport is None or self.is_closed:
+                should_read = should_read and assembler.reserved > 0 and self._registry.budget.is_contended
+            if should_read and self._registry.budget.is_over and not assembler.reserved:
+                should_read = False
+                if not self._waiting_for_budget:
+                    self._waiting_for_budget = True
+                    self._registry.budget.when_lower(self._on_budget_available)
+        if should_read is self._reading or self._transport is None or self.is_closed:
             return
-        self._reading = want
-        if want:
+        self._reading = should_read
+        if should_read:
             self.last_received = self._loop.time()
             if self._deadlines.frame_began is not None:  # the pause does not count against the client
                 self._deadlines.frame_began = self.last_received
@@ -217,9 +221,9 @@ class BaseServerConnection(FrameConnection):
         else:
             self._transport.pause_reading()
 
-    def _ebb(self) -> None:
+    def _on_budget_available(self) -> None:
         """Resume reading after the broker's memory use has fallen back within its budget."""
-        self._waits_for_ebb = False
+        self._waiting_for_budget = False
         self._read_or_not()
 
     # -- requests -----------------------------------------------------------------------------------------
@@ -244,7 +248,7 @@ class BaseServerConnection(FrameConnection):
         if self._failed:
             return False
         if (
-            frame.header.api_key == self._produce
+            frame.header.api_key == self._produce_key
             and self._throttle.is_backlogged(self._loop.time())
             and self._client_has_closed()
             and not self._is_unacknowledged(frame)
@@ -310,7 +314,7 @@ class BaseServerConnection(FrameConnection):
         self._throttle.close()
         self._draining = trusted and (self._has_unacknowledged or any(map(self._is_unacknowledged, self._waiting)))
         if not self._draining:
-            self._leave()
+            self._cancel_memory_wait()
             self._assembler.close()
         self._loop.call_soon(self._serve)
 
@@ -379,11 +383,11 @@ class BaseServerConnection(FrameConnection):
             return
         patience = self._registry.patience(now, self._assembler.reserved > RECEIVE_BUFFER)
         if self._failure is not None:
-            if self._draining and (revoked := self._registry.ended(self.peer, now - deadlines.made)):
+            if self._draining and (revoked := self._registry.session_error(self.peer, now - deadlines.made)):
                 self._fail(revoked)
             return
         error = deadlines.broken(now, self.last_received, self._reading, patience, self._has_unacknowledged)
-        if error := error or self._registry.ended(self.peer, now - deadlines.made):
+        if error := error or self._registry.session_error(self.peer, now - deadlines.made):
             self._fail(error)
         elif not self._throttle.is_backlogged(now) and self._registry.must_reauthenticate(self.peer):
             self._session_expired()  # not during a backlog, which may contain the reauthentication request
@@ -394,8 +398,8 @@ class BaseServerConnection(FrameConnection):
     def connection_lost(self, exc: Exception | None) -> None:
         self._registry.unsent -= self._unsent
         self._unsent = 0
-        self._leave()
-        self._early = memoryview(b"")
+        self._cancel_memory_wait()
+        self._early_data = memoryview(b"")
         if self._lingering is not None:
             self._lingering.cancel()
         self._failed, self._draining = True, False
@@ -407,11 +411,11 @@ class BaseServerConnection(FrameConnection):
         self._throttle.close()
         self._registry.remove(self)
 
-    def _leave(self) -> None:
+    def _cancel_memory_wait(self) -> None:
         """Cancel the wait for memory."""
-        if self._leave_line is not None:
-            self._leave_line()
-            self._leave_line = None
+        if self._cancel_wait is not None:
+            self._cancel_wait()
+            self._cancel_wait = None
 
     def _drop_waiting(self, *, keep_unacknowledged: bool = False) -> None:
         for _ in range(len(self._waiting)):
@@ -432,11 +436,11 @@ class ServerConnection(BaseServerConnection):
     def check_deadlines(self, now: float) -> None:
         """Check the deadlines, and send a heartbeat if the client's heartbeats are stuck behind its unread requests."""
         super().check_deadlines(now)
-        behind = (self._has_unacknowledged or self._waiting) and (
+        backlogged = (self._has_unacknowledged or self._waiting) and (
             not self._reading or self._throttle.is_backlogged(now)
         )
         # Sending to a closed socket resets the connection, which discards the unread writes.
-        if behind and now - self._last_sent >= _KEEPALIVE_SECONDS and not self._client_has_closed():
+        if backlogged and now - self._last_sent >= _KEEPALIVE_SECONDS and not self._client_has_closed():
             self._write(pack_frame(Kind.HEARTBEAT, 0, 0, 0, b""))
 
     def _write(self, data: bytes) -> None:
@@ -455,7 +459,7 @@ class ServerConnection(BaseServerConnection):
         """Start waiting frames in order, as flow control and quotas allow."""
         waiting = self._waiting
         self._serving = True
-        turn_ends = self._loop.time() + TURN_SECONDS
+        slice_ends_at = self._loop.time() + TURN_SECONDS
         while waiting and not self._writing_paused and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
             if self._registry.meter is not None and self._is_held(waiting[0]):
                 break
@@ -471,7 +475,7 @@ class ServerConnection(BaseServerConnection):
                 self._registry.budget.give(frame.cost)
                 self._fail(MalformedFrame(f"expected a request or heartbeat, not a frame of kind {kind}"))
                 break
-            if waiting and self._loop.time() > turn_ends:
+            if waiting and self._loop.time() > slice_ends_at:
                 self._loop.call_soon(self._serve)  # yield to other connections
                 break
         self._serving = False
@@ -513,7 +517,9 @@ class ServerConnection(BaseServerConnection):
             future = asyncio.ensure_future(result)  # type: ignore[arg-type]
             future.add_done_callback(lambda done: self._finish(api, frame, arrived, stages, outcome(done)))
 
-    def _finish(self, api: Api | None, frame: Frame, arrived: float, stages: Stages | None, result: _Answer) -> None:
+    def _finish(
+        self, api: Api | None, frame: Frame, arrived: float, stages: Stages | None, result: _HandlerResult
+    ) -> None:
         """Send a request's response, record its metrics and release its memory."""
         header, cost, code = frame.header, frame.cost, 0
         if stages is not None:
@@ -547,9 +553,9 @@ class ServerConnection(BaseServerConnection):
                 self._count_unsent()
         else:
             frame = pack_frame(kind, header.api_key, header.api_version, header.correlation_id, metadata)
-            alone = self._in_flight == 1 and not self._serving  # no other response could share the write
-            self._outbox.add(frame, self._serving or alone)
-            if alone:
+            send_now = self._in_flight == 1 and not self._serving  # no other response could share the write
+            self._outbox.add(frame, self._serving or send_now)
+            if send_now:
                 self._outbox.send()
 
     def _send_error(self, header: FrameHeader, error: Exception) -> int:

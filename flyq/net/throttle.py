@@ -83,44 +83,59 @@ class ConnectionThrottle:
     """The quota state of one connection. Call `holds`, `enter` and `leave` only while there are quotas.
 
     Attributes:
-        rests: The socket must not be read now.
+        reads_paused: The socket must not be read now.
         refused_writes: Writes refused since the last accepted one.
     """
 
     __slots__ = (
-        "_budget", "_find", "_found", "_held_at", "_held_since", "_loop", "_muted_until", "_peer", "_policy", "_refuse",
-        "_refuses_writes_until", "_rests_until", "_resume", "_seen", "_timer", "refused_writes", "rests",
+        "_budget",
+        "_cached_quota",
+        "_find_quota",
+        "_held_at",
+        "_held_since",
+        "_loop",
+        "_muted_until",
+        "_peer",
+        "_policy",
+        "_reads_paused_until",
+        "_refuse",
+        "_refuses_writes_until",
+        "_resume",
+        "_seen_apis",
+        "_timer",
+        "reads_paused",
+        "refused_writes",
     )  # fmt: skip
 
     def __init__(
         self,
-        find: Callable[[Peer], ClientQuota],
+        find_quota: Callable[[Peer], ClientQuota],
         peer: Peer,
         budget: ByteBudget,
         resume: Callable[[], None],
         policy: ThrottlePolicy,
     ) -> None:
-        """`find` looks up a peer's quota (`Meter.payer`). `resume` is called when held requests may start again."""
-        self._find = find
+        """`find_quota` looks up a peer's quota. `resume` is called when held requests may start again."""
+        self._find_quota = find_quota
         self._policy = policy
-        self._found: ClientQuota | None = None
+        self._cached_quota: ClientQuota | None = None
         self._peer = peer
         self._budget = budget
         self._resume = resume
         self._loop = asyncio.get_running_loop()
-        self._seen: set[int] = set()
-        self._muted_until = self._rests_until = self._refuses_writes_until = -math.inf
+        self._seen_apis: set[int] = set()
+        self._muted_until = self._reads_paused_until = self._refuses_writes_until = -math.inf
         self._held_since = self._held_at = -math.inf
         self._refuse = False
         self._timer: asyncio.TimerHandle | None = None
-        self.rests = False
+        self.reads_paused = False
         self.refused_writes = 0
 
     @property
-    def _payer(self) -> ClientQuota:
-        if self._found is None:
-            self._found = self._find(self._peer)
-        return self._found
+    def _quota(self) -> ClientQuota:
+        if self._cached_quota is None:
+            self._cached_quota = self._find_quota(self._peer)
+        return self._cached_quota
 
     def is_backlogged(self, now: float) -> bool:
         """Return whether the connection is throttled, or was so recently that requests may still be queued up."""
@@ -132,9 +147,9 @@ class ConnectionThrottle:
         rates, self._refuse = policy.rates.get(key), False
         if frame.header.kind != Kind.REQUEST or not rates:
             return False
-        if key not in self._seen:  # apply the client's existing debt, or reconnecting would escape the quota
-            self._seen.add(key)
-            debt = bounded_throttle_time(self._payer.wait(now, 0, rates), rates)
+        if key not in self._seen_apis:  # apply the client's existing debt, or reconnecting would escape the quota
+            self._seen_apis.add(key)
+            debt = bounded_throttle_time(self._quota.wait(now, 0, rates), rates)
             self._mute(now, debt if policy.refuses else min(debt, HELD_SECONDS))
         delay = self._delay(now)
         behind_refusal = key == policy.produce and now < self._refuses_writes_until
@@ -146,18 +161,18 @@ class ConnectionThrottle:
         self._held_at = now
         budget = self._budget
         # A throttled client must not occupy the memory that others need.
-        crowded = budget.is_crowded or (frame.cost > RECEIVE_BUFFER and budget.used > budget.limit // 4)
-        left = self._held_since + HELD_SECONDS - now if refusable else math.inf
-        if refusable and (crowded or behind_refusal or left <= 0):
+        contended = budget.is_contended or (frame.cost > RECEIVE_BUFFER and budget.used > budget.limit // 4)
+        remaining = self._held_since + HELD_SECONDS - now if refusable else math.inf
+        if refusable and (contended or behind_refusal or remaining <= 0):
             self._refuse = True
             return False
-        if crowded:
-            self._rest(now, math.inf)
-        if crowded or delay <= 0:
+        if contended:
+            self._pause_reads(now, math.inf)
+        if contended or delay <= 0:
             return False
         if now < self._refuses_writes_until:
             self._refuses_writes_until = now + delay + BACKLOG_SECONDS
-        self._wake_in(min(delay, left))
+        self._wake_in(min(delay, remaining))
         return True
 
     def enter(self, header: FrameHeader) -> None:
@@ -169,49 +184,49 @@ class ConnectionThrottle:
             if is_write:  # the writes pipelined behind it are read and refused too, or they would overtake its retry
                 self.refused_writes += 1
                 self._refuses_writes_until = now + BACKLOG_SECONDS
-                self.rests = False
+                self.reads_paused = False
             elif now >= self._refuses_writes_until:
-                self._rest(now, HELD_SECONDS)
+                self._pause_reads(now, HELD_SECONDS)
             raise BrokerBusy(f"quota exceeded; retry in {self._throttle_time(now):.1f} s")
         if is_write:
             self.refused_writes = 0
-        self._payer.received(header.size, now)
+        self._quota.received(header.size, now)
         self._mute_for_debt(header.api_key, now)
 
     def leave(self, key: int | None, metadata: bytes, payload: Sequence[Buffer]) -> int:
         """Charge a response, and return the throttle time in milliseconds. `key` is None for an error."""
         now = self._loop.time()
-        self._payer.sent(FRAME_SIZE + len(metadata) + sum(map(len, payload)), now)
+        self._quota.sent(FRAME_SIZE + len(metadata) + sum(map(len, payload)), now)
         if key is not None:
             self._mute_for_debt(key, now)
         return math.ceil(self._throttle_time(now) * 1000)
 
     def close(self) -> None:
-        self.rests = self._refuse = False
+        self.reads_paused = self._refuse = False
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def _delay(self, now: float) -> float:
         """Seconds for which the connection stays muted. Raising the quota shortens them."""
-        return min(self._muted_until - now, self._payer.wait(now)) if now < self._muted_until else 0.0
+        return min(self._muted_until - now, self._quota.wait(now)) if now < self._muted_until else 0.0
 
     def _throttle_time(self, now: float) -> float:
         return max(self._delay(now), self._refuses_writes_until - now)
 
     def _mute_for_debt(self, key: int, now: float) -> None:
         if rates := self._policy.rates.get(key):
-            self._mute(now, bounded_throttle_time(self._payer.wait(now, 0, rates), rates))
+            self._mute(now, bounded_throttle_time(self._quota.wait(now, 0, rates), rates))
 
     def _mute(self, now: float, seconds: float) -> None:
         if seconds > 0:
             self._muted_until = now + max(seconds, self._delay(now))
             if not self._policy.refuses:
-                self._rest(now, math.inf)
+                self._pause_reads(now, math.inf)
 
-    def _rest(self, now: float, longest: float) -> None:
-        self.rests, self._rests_until = True, now + longest
-        self._wake_in(min(self._delay(now), longest))
+    def _pause_reads(self, now: float, max_seconds: float) -> None:
+        self.reads_paused, self._reads_paused_until = True, now + max_seconds
+        self._wake_in(min(self._delay(now), max_seconds))
 
     def _wake_in(self, seconds: float) -> None:
         if self._timer is None:
@@ -220,9 +235,9 @@ class ConnectionThrottle:
     def _wake(self) -> None:
         self._timer = None
         self._held_at = now = self._loop.time()
-        if self.rests:
-            left = min(self._delay(now), self._rests_until - now)
-            self.rests = left > 0
-            if self.rests:
-                self._wake_in(left)
+        if self.reads_paused:
+            remaining = min(self._delay(now), self._reads_paused_until - now)
+            self.reads_paused = remaining > 0
+            if self.reads_paused:
+                self._wake_in(remaining)
         self._resume()

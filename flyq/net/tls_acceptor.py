@@ -22,9 +22,9 @@ _log = logging.getLogger("flyq.net")
 
 BURST_SECONDS = 0.5
 """After an idle period, a burst may use this many seconds' worth of the rate."""
-LINE = 32
+MAX_QUEUED_HANDSHAKES = 32
 """No connections are accepted while this many are queued for their handshake."""
-_PAUSE = 0.1
+_ACCEPT_RETRY_SECONDS = 0.1
 """The wait after a failed accept, which usually means that file descriptors have run out."""
 _HANDSHAKE_RECORD = b"\x16\x03"
 """The start of a ClientHello record. One more version byte and a two-byte length follow (RFC 8446, 5.1)."""
@@ -40,7 +40,7 @@ class HandshakeOptions(NamedTuple):
     cost: float = 0.0
 
 
-Connected = Callable[[], HandshakeOptions]
+OptionsFactory = Callable[[], HandshakeOptions]
 
 
 class HandshakeRateLimiter:
@@ -58,21 +58,21 @@ class HandshakeRateLimiter:
 class TlsAcceptor:
     """Created by `start_tls_acceptor`. `done`, `failed` and `cut` count completed, failed and evicted handshakes."""
 
-    def __init__(self, listening: Sequence[socket.socket], connected: Connected) -> None:
+    def __init__(self, listening: Sequence[socket.socket], get_options: OptionsFactory) -> None:
         self.done = 0
         self.failed = 0
         self.cut = 0
         self._loop = asyncio.get_running_loop()
-        self._connected = connected
+        self._get_options = get_options
         self.port = int(listening[0].getsockname()[1])
         self._shaking: dict[asyncio.Task[None], None] = {}
         self._max_handshakes = descriptor_budget().handshakes
-        self._line = asyncio.Lock()
+        self._queue_lock = asyncio.Lock()
         """Admits handshakes one at a time, in order."""
-        self._in_line = 0
-        self._pace = HandshakeRateLimiter()
-        self._line_moves = asyncio.Event()
-        self._accepting = [self._loop.create_task(self._accept(one), name="flyq-accept") for one in listening]
+        self._queued = 0
+        self._rate_limiter = HandshakeRateLimiter()
+        self._queue_advanced = asyncio.Event()
+        self._accepting = [self._loop.create_task(self._accept(sock), name="flyq-accept") for sock in listening]
 
     def close(self) -> None:
         """Stop accepting, and abort the handshakes in progress. Idempotent."""
@@ -80,34 +80,34 @@ class TlsAcceptor:
             task.cancel()
 
     async def _accept(self, listening: socket.socket) -> None:
-        pace = HandshakeRateLimiter()
+        rate_limiter = HandshakeRateLimiter()
         with listening:  # closed here, after the event loop has stopped watching it
             while True:
-                while self._in_line >= LINE:
-                    self._line_moves.clear()
-                    await self._line_moves.wait()
+                while self._queued >= MAX_QUEUED_HANDSHAKES:
+                    self._queue_advanced.clear()
+                    await self._queue_advanced.wait()
                 try:
                     accepted, _ = await self._loop.sock_accept(listening)
                 except OSError as error:
                     _log.warning("cannot accept a connection: %s", error.strerror or error)
-                    await asyncio.sleep(_PAUSE)
+                    await asyncio.sleep(_ACCEPT_RETRY_SECONDS)
                     continue
-                self._begin(accepted)
-                await asyncio.sleep(pace.take(self._loop.time(), 1 / HANDSHAKES_PER_SECOND))
+                self._start_handshake(accepted)
+                await asyncio.sleep(rate_limiter.take(self._loop.time(), 1 / HANDSHAKES_PER_SECOND))
 
-    def _begin(self, accepted: socket.socket) -> None:
+    def _start_handshake(self, accepted: socket.socket) -> None:
         if len(self._shaking) >= self._max_handshakes:
             oldest = next(iter(self._shaking))
             del self._shaking[oldest]
             oldest.cancel()
             self.cut += 1
-        task = self._loop.create_task(self._shake_hands(accepted), name="flyq-handshake")
+        task = self._loop.create_task(self._handshake(accepted), name="flyq-handshake")
         self._shaking[task] = None
         task.add_done_callback(lambda done: self._shaking.pop(done, None))
 
-    async def _shake_hands(self, accepted: socket.socket) -> None:
+    async def _handshake(self, accepted: socket.socket) -> None:
         try:
-            context, protocol = await self._admitted(accepted)
+            context, protocol = await self._wait_for_admission(accepted)
             await self._loop.connect_accepted_socket(
                 protocol, accepted, ssl=context, ssl_handshake_timeout=HANDSHAKE_TIMEOUT_MS / 1000
             )
@@ -117,63 +117,65 @@ class TlsAcceptor:
         else:
             self.done += 1
 
-    async def _admitted(self, accepted: socket.socket) -> tuple[SSLContext, Callable[[], asyncio.BaseProtocol]]:
+    async def _wait_for_admission(
+        self, accepted: socket.socket
+    ) -> tuple[SSLContext, Callable[[], asyncio.BaseProtocol]]:
         """Wait for the ClientHello, then in the handshake queue. Closes the socket on a timeout or any other error."""
         try:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_MS / 1000):
-                await self._hello(accepted)
-            welcome = self._connected()
-            await self._turn(welcome.cost)
+                await self._wait_for_client_hello(accepted)
+            options = self._get_options()
+            await self._wait_in_queue(options.cost)
         except BaseException:
             accepted.close()
             raise
-        return welcome.context, welcome.protocol
+        return options.context, options.protocol
 
-    async def _turn(self, cost: float) -> None:
+    async def _wait_in_queue(self, cost: float) -> None:
         """Wait in the handshake queue. Handshakes start one at a time, so that other events run between them."""
-        self._in_line += 1
+        self._queued += 1
         try:
-            async with self._line:
-                await asyncio.sleep(self._pace.take(self._loop.time(), cost / HANDSHAKE_SHARE))
+            async with self._queue_lock:
+                await asyncio.sleep(self._rate_limiter.take(self._loop.time(), cost / HANDSHAKE_SHARE))
         finally:
-            self._in_line -= 1
-            self._line_moves.set()
+            self._queued -= 1
+            self._queue_advanced.set()
 
-    async def _hello(self, accepted: socket.socket) -> None:
+    async def _wait_for_client_hello(self, accepted: socket.socket) -> None:
         """Wait for the whole first TLS record, or just a header's worth of bytes if the client does not send TLS.
 
         Until then, the connection occupies a handshake slot but has no TLS state and is not in the handshake queue.
         """
-        await self._readable(accepted, _RECORD_HEADER)
+        await self._wait_readable(accepted, _RECORD_HEADER)
         start = accepted.recv(_RECORD_HEADER, socket.MSG_PEEK)
         if start.startswith(_HANDSHAKE_RECORD):
             size = int.from_bytes(start[3:], "big")
-            await self._readable(accepted, _RECORD_HEADER + min(size, _MAX_RECORD))
+            await self._wait_readable(accepted, _RECORD_HEADER + min(size, _MAX_RECORD))
         accepted.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
 
-    async def _readable(self, accepted: socket.socket, size: int) -> None:
+    async def _wait_readable(self, accepted: socket.socket, size: int) -> None:
         """Wait until `size` bytes can be read or the stream has ended."""
         accepted.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
-        came = asyncio.Event()
-        self._loop.add_reader(accepted, came.set)
+        readable = asyncio.Event()
+        self._loop.add_reader(accepted, readable.set)
         try:
-            await came.wait()
+            await readable.wait()
         finally:
             self._loop.remove_reader(accepted)
 
 
-async def start_tls_acceptor(host: str, port: int, backlog: int, connected: Connected) -> TlsAcceptor:
+async def start_tls_acceptor(host: str, port: int, backlog: int, get_options: OptionsFactory) -> TlsAcceptor:
     """Listen on the same port on all addresses of `host`. Port 0 picks a free one. Raises `OSError`."""
     listening: list[socket.socket] = []
     try:
         for address in await listen_addresses(host):
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
             wanted = port or (listening[0].getsockname()[1] if listening else 0)
-            one = socket.create_server((address, wanted), family=family, backlog=backlog)
-            one.setblocking(False)
-            listening.append(one)
+            sock = socket.create_server((address, wanted), family=family, backlog=backlog)
+            sock.setblocking(False)
+            listening.append(sock)
     except BaseException:
-        for one in listening:
-            one.close()
+        for sock in listening:
+            sock.close()
         raise
-    return TlsAcceptor(listening, connected)
+    return TlsAcceptor(listening, get_options)

@@ -5,7 +5,8 @@ of a loop, so idle connections hold no memory. Large frames are read directly in
 
 A frame's size is checked, and reserved from `budget`, before allocation. If the budget is full, `wanted` is set, and
 the caller pauses reading until the budget has granted that many bytes, and then calls `granted`. While memory is short
-(`budget.is_crowded`), a read takes at most `_SIP` unreserved bytes, so that many partial frames hold little memory.
+(`budget.is_contended`), a read takes at most `_CONTENDED_READ_BYTES` unreserved bytes, so that many partial frames
+hold little memory.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ if accelerator.ENABLED:
 
 __all__ = ["RECEIVE_BUFFER", "ByteBudget", "Frame", "FrameAssembler"]
 
-_DIRECT = 16 * KIB
+_DIRECT_READ_BYTES = 16 * KIB
 """A frame that lacks at least this many bytes is read directly into its own buffer. For less, copying is cheaper."""
-_SIP = KIB
+_CONTENDED_READ_BYTES = KIB
 """The read size while memory is short. It covers most requests without batches, or the start of a batch."""
 
 
@@ -58,7 +59,7 @@ class FrameAssembler:
         self._view: memoryview | None = None  # the buffer of a large frame that is being received
         self._filled = 0  # bytes of `_view` received so far
         self._header: FrameHeader | None = None
-        self._taken = 0  # bytes taken from the budget: for the whole frame once it is reserved, else only for `_rest`
+        self._charged = 0  # bytes taken from the budget: for the whole frame once reserved, else only for `_rest`
 
     @property
     def is_idle(self) -> bool:
@@ -73,23 +74,23 @@ class FrameAssembler:
     @property
     def reserved(self) -> int:
         """The bytes reserved in the budget for the whole of a partly received frame, or 0."""
-        return self._taken if self._view is not None or self._taken > len(self._rest) else 0
+        return self._charged if self._view is not None or self._charged > len(self._rest) else 0
 
     @property
     def held(self) -> int:
         """While `wanted` is set, the bytes of the budget that the start of the frame occupies."""
-        return self._taken
+        return self._charged
 
     def get_buffer(self) -> memoryview:
         """Return the buffer for the next read, which is never empty. Must not be called while `wanted` is set."""
         if self._view is not None:
             return self._view[self._filled :]
-        rest = len(self._rest)
-        if rest:
-            self._shared[:rest] = self._rest
-        if self._budget.is_crowded:
-            return self._shared[rest : self._taken if self._taken > rest else rest + _SIP]
-        return self._shared[rest:]
+        partial = len(self._rest)
+        if partial:
+            self._shared[:partial] = self._rest
+        if self._budget.is_contended:
+            return self._shared[partial : self._charged if self._charged > partial else partial + _CONTENDED_READ_BYTES]
+        return self._shared[partial:]
 
     def received(self, count: int) -> list[Frame]:
         """Process `count` bytes that were read into the buffer, and return the completed frames.
@@ -101,64 +102,64 @@ class FrameAssembler:
             return [self._finish(self._view)] if self._filled == len(self._view) else []
         end = len(self._rest) + count
         frames: list[Frame] = []
-        at, header = self._cut(frames, end)
-        if not at and header is not None and self._taken == header.size:
+        position, header = self._cut(frames, end)
+        if not position and header is not None and self._charged == header.size:
             self._rest = bytes(self._shared[:end])  # more of a small frame whose memory is already reserved
             return frames
-        before, self._taken, self._rest = self._taken, 0, b""
-        if at:
-            self._budget.take(at)
+        before, self._charged, self._rest = self._charged, 0, b""
+        if position:
+            self._budget.take(position)
         if before:
             self._budget.give(before)
-        if at < end:
-            self._keep(header, self._shared[at:end])
+        if position < end:
+            self._keep_partial(header, self._shared[position:end])
         return frames
 
     def granted(self) -> None:
         """Continue the waiting frame, now that `wanted` bytes have been taken from the budget for it."""
         size, self.wanted = self.wanted, 0
-        rest, held = self._rest, self._taken
+        partial, held = self._rest, self._charged
         self._rest = b""
-        self._begin(size, rest)
+        self._begin(size, partial)
         self._budget.give(held)
 
     def close(self) -> None:
-        taken, self._taken = self._taken, 0
+        charged, self._charged = self._charged, 0
         self._view = None
         self._rest = b""
         self.wanted = 0
-        if taken:
-            self._budget.give(taken)
+        if charged:
+            self._budget.give(charged)
 
     def _cut(self, frames: list[Frame], end: int) -> tuple[int, FrameHeader | None]:
         """Append the complete frames in the first `end` bytes of the shared buffer to `frames`.
 
         Returns the position of the remainder, and its header if that is complete.
         """
-        at = 0
+        position = 0
         shared = self._shared
         if accelerator.ENABLED:
-            at = _assembler.cut(shared, end, self.max_metadata, self.max_payload, frames, Frame, FrameHeader)
-        while end - at >= FRAME_SIZE:
-            header = parse_frame_header(shared, self.max_metadata, self.max_payload, at)
+            position = _assembler.cut(shared, end, self.max_metadata, self.max_payload, frames, Frame, FrameHeader)
+        while end - position >= FRAME_SIZE:
+            header = parse_frame_header(shared, self.max_metadata, self.max_payload, position)
             size = header.size
-            if at + size > end:
-                return at, header
-            check_frame_crc(shared, header, at)
+            if position + size > end:
+                return position, header
+            check_frame_crc(shared, header, position)
             # The next read overwrites the shared buffer, so the frame gets its own copy.
-            body = memoryview(bytearray(shared[at + FRAME_SIZE : at + size]))
+            body = memoryview(bytearray(shared[position + FRAME_SIZE : position + size]))
             frames.append(Frame(header, body[: header.metadata_size], body[header.metadata_size :], size))
-            at += size
-        return at, None
+            position += size
+        return position, None
 
-    def _keep(self, header: FrameHeader | None, start: memoryview) -> None:
+    def _keep_partial(self, header: FrameHeader | None, start: memoryview) -> None:
         """Keep the start of a frame and reserve memory for all of it. Set `wanted` if the budget has no room."""
         if header is None:
-            taken = len(start)
-            self._budget.take(taken)
+            charged = len(start)
+            self._budget.take(charged)
         else:
-            taken = size = header.size
-            if size - len(start) < _DIRECT and size <= len(self._shared):
+            charged = size = header.size
+            if size - len(start) < _DIRECT_READ_BYTES and size <= len(self._shared):
                 has_room = self._budget.try_take_little(size)
             elif self._budget.try_take(size):
                 self._header = header
@@ -169,13 +170,13 @@ class FrameAssembler:
             if not has_room:
                 self._header = header
                 self.wanted = size
-                taken = len(start)
-                self._budget.take(taken)
+                charged = len(start)
+                self._budget.take(charged)
         self._rest = bytes(start)
-        self._taken = taken
+        self._charged = charged
 
     def _begin(self, size: int, start: Buffer) -> None:
-        self._taken = size
+        self._charged = size
         self._view = memoryview(bytearray(size))
         self._filled = len(start)
         self._view[: self._filled] = start
@@ -184,7 +185,7 @@ class FrameAssembler:
         assert self._header is not None
         frame = self._frame(self._header, view)
         self._view = self._header = None
-        self._taken = 0
+        self._charged = 0
         return frame
 
     def _frame(self, header: FrameHeader, view: memoryview) -> Frame:

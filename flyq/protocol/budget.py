@@ -5,7 +5,7 @@ only that fifth while a large frame waits, so neither kind starves.
 
 A waiting connection already holds the first bytes of its frame. These `_parked` bytes count in `used`, but are ignored
 when deciding whether a frame fits; otherwise waiting connections could fill the budget and deadlock. Parked bytes stay
-bounded because connections read only a little at a time while `is_crowded` is true.
+bounded because connections read only a little at a time while `is_contended` is true.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ class ByteBudget:
         self.used = 0
         self._parked = 0
         self._large = 0
-        self._large_line: deque[_Waiter] = deque()
-        self._small_line: deque[_Waiter] = deque()
+        self._large_queue: deque[_Waiter] = deque()
+        self._small_queue: deque[_Waiter] = deque()
         self._serving = False
-        self._when_lower: list[Callable[[], None]] = []
+        self._available_callbacks: list[Callable[[], None]] = []
 
     @property
     def limit(self) -> int:
@@ -54,29 +54,30 @@ class ByteBudget:
     @limit.setter
     def limit(self, limit: int) -> None:
         self._limit = limit
-        self._most = limit + limit // 8
+        self._hard_limit = limit + limit // 8
         self._small_share = limit // 5
-        self._large_from = max(limit // 32, 2 * RECEIVE_BUFFER)  # so that one socket read never counts as a large frame
+        # One socket read must never count as a large frame.
+        self._large_threshold = max(limit // 32, 2 * RECEIVE_BUFFER)
 
     @property
     def waiting(self) -> int:
         """The number of connections that wait for memory."""
-        return len(self._large_line) + len(self._small_line)
+        return len(self._large_queue) + len(self._small_queue)
 
     @property
-    def is_crowded(self) -> bool:
+    def is_contended(self) -> bool:
         """Whether a connection waits or the limit is exceeded. Reads should then be small."""
-        return bool(self._large_line or self._small_line) or self.used - self._parked > self._limit
+        return bool(self._large_queue or self._small_queue) or self.used - self._parked > self._limit
 
     @property
     def is_over(self) -> bool:
         """Whether usage exceeds the limit by more than an eighth. Nothing new should then be read."""
-        return self.used - self._parked > self._most
+        return self.used - self._parked > self._hard_limit
 
     def take(self, size: int) -> None:
         """Count bytes without checking for room, such as those already read into the shared buffer."""
         self.used += size
-        if size > self._large_from:
+        if size > self._large_threshold:
             self._large += size
 
     def try_take(self, size: int) -> bool:
@@ -84,15 +85,15 @@ class ByteBudget:
 
         A request of any size succeeds if the budget is unused.
         """
-        line = self._large_line if size > self._large_from else self._small_line
-        if line or not self._fits(size):
+        queue = self._large_queue if size > self._large_threshold else self._small_queue
+        if queue or not self._fits(size):
             return False
         self.take(size)
         return True
 
     def try_take_little(self, size: int) -> bool:
         """Like `try_take`, for an almost complete frame. It may skip the queues and exceed the limit by an eighth."""
-        if self.used - self._parked + size > self._most:
+        if self.used - self._parked + size > self._hard_limit:
             return self.try_take(size)
         self.take(size)
         return True
@@ -100,13 +101,13 @@ class ByteBudget:
     def give(self, size: int) -> None:
         """Return bytes, and grant waiting frames that now fit. Return each amount exactly as it was taken."""
         self.used -= size
-        if size > self._large_from:
+        if size > self._large_threshold:
             self._large -= size
         assert self.used >= 0
-        if self._large_line or self._small_line:
-            self._serve()
-        if self._when_lower and not self.is_over:
-            callbacks, self._when_lower = self._when_lower, []
+        if self._large_queue or self._small_queue:
+            self._grant_waiters()
+        if self._available_callbacks and not self.is_over:
+            callbacks, self._available_callbacks = self._available_callbacks, []
             for callback in callbacks:
                 callback()
 
@@ -115,49 +116,49 @@ class ByteBudget:
 
         `held` is the part of the frame that the caller already holds. Returns a function that cancels the wait.
         """
-        wish = _Waiter(size, held, granted)
-        line = self._large_line if size > self._large_from else self._small_line
-        line.append(wish)
+        waiter = _Waiter(size, held, granted)
+        queue = self._large_queue if size > self._large_threshold else self._small_queue
+        queue.append(waiter)
         self._parked += held
 
-        def leave() -> None:
-            if wish in line:
-                line.remove(wish)
+        def cancel() -> None:
+            if waiter in queue:
+                queue.remove(waiter)
                 self._parked -= held
-                self._serve()
+                self._grant_waiters()
 
-        return leave
+        return cancel
 
     def when_lower(self, callback: Callable[[], None]) -> None:
         """Call `callback` once, when `is_over` becomes false."""
-        self._when_lower.append(callback)
+        self._available_callbacks.append(callback)
 
     def _fits(self, size: int) -> bool:
         large = self._large
         small = self.used - self._parked - large
-        if size > self._large_from:
+        if size > self._large_threshold:
             if not large and small <= self._small_share:
                 return True
             return large + size <= self._limit - self._small_share and small + large + size <= self._limit
         if not small or small + size <= self._small_share:
             return True
-        return not self._large_line and small + large + size <= self._limit
+        return not self._large_queue and small + large + size <= self._limit
 
-    def _serve(self) -> None:
+    def _grant_waiters(self) -> None:
         if self._serving:
             return  # re-entered because a granted waiter returned its held bytes; the running loop will see them
         self._serving = True
         try:
-            while (wish := self._next()) is not None:
-                self._parked -= wish.held
-                self.take(wish.size)
-                wish.granted()
+            while (waiter := self._next()) is not None:
+                self._parked -= waiter.held
+                self.take(waiter.size)
+                waiter.granted()
         finally:
             self._serving = False
 
     def _next(self) -> _Waiter | None:
         """Remove and return the head of a queue if its request fits, trying the large queue first."""
-        for line in (self._large_line, self._small_line):
-            if line and self._fits(line[0].size):
-                return line.popleft()
+        for queue in (self._large_queue, self._small_queue):
+            if queue and self._fits(queue[0].size):
+                return queue.popleft()
         return None

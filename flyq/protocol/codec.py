@@ -20,7 +20,7 @@ M = TypeVar("M", bound=Message)
 
 THROTTLE = "throttle_ms"
 """An optional extra field of any response: how long the client should send no requests on this connection."""
-_MOST_THROTTLE_MS = 3_600_000
+_MAX_THROTTLE_MS = 3_600_000
 
 
 def encode_message(message: Message, throttle_ms: int = 0) -> bytes:
@@ -43,7 +43,7 @@ def decode_response(kind: type[M], data: Buffer) -> tuple[M, int]:
             fields = decode(data)
         message = msgspec.convert(fields, kind, builtin_types=(bytes,))
         throttle_ms = fields.get(THROTTLE, 0)
-        return message, throttle_ms if type(throttle_ms) is int and 0 < throttle_ms <= _MOST_THROTTLE_MS else 0
+        return message, throttle_ms if type(throttle_ms) is int and 0 < throttle_ms <= _MAX_THROTTLE_MS else 0
     except MalformedCbor as error:
         raise InvalidRequest(f"the metadata is not valid: {error.message}") from None
     except msgspec.ValidationError as error:

@@ -76,12 +76,14 @@ def pack_frame(
     return head + _CRC.pack(crc32c(metadata, crc32c(head))) + metadata
 
 
-def parse_frame_header(data: Buffer, max_metadata: int, max_payload: int, at: int = 0) -> FrameHeader:
-    """Parse and validate the header at position `at`, before the caller allocates memory for the frame.
+def parse_frame_header(data: Buffer, max_metadata: int, max_payload: int, position: int = 0) -> FrameHeader:
+    """Parse and validate the header at `position`, before the caller allocates memory for the frame.
 
     Raises `MalformedFrame`, `UnsupportedVersion` or `FrameTooLarge`.
     """
-    magic, version, kind, api_key, api_version, flags, correlation, metadata, payload, crc = FRAME.unpack_from(data, at)
+    magic, version, kind, api_key, api_version, flags, correlation, metadata, payload, crc = FRAME.unpack_from(
+        data, position
+    )
     if magic != MAGIC:
         raise MalformedFrame(f"a frame must start with {MAGIC!r}, not {bytes(magic)!r}")
     if version != FRAME_VERSION:
@@ -97,9 +99,9 @@ def parse_frame_header(data: Buffer, max_metadata: int, max_payload: int, at: in
     return FrameHeader(kind, api_key, api_version, correlation, metadata, payload, crc)
 
 
-def check_frame_crc(data: Buffer, header: FrameHeader, at: int = 0) -> None:
-    """Raise `MalformedFrame` if the header at position `at` and the metadata after it fail the checksum."""
+def check_frame_crc(data: Buffer, header: FrameHeader, position: int = 0) -> None:
+    """Raise `MalformedFrame` if the header at `position` and the metadata after it fail the checksum."""
     view = memoryview(data)
-    crc = crc32c(view[at : at + _CRC_AT])
-    if crc32c(view[at + FRAME_SIZE : at + FRAME_SIZE + header.metadata_size], crc) != header.crc:
+    crc = crc32c(view[position : position + _CRC_AT])
+    if crc32c(view[position + FRAME_SIZE : position + FRAME_SIZE + header.metadata_size], crc) != header.crc:
         raise MalformedFrame("frame checksum mismatch")

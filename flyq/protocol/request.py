@@ -17,18 +17,18 @@ from flyq.protocol.apis import Api
 class Stages:
     """Measures how long each stage of a request takes."""
 
-    __slots__ = ("_at", "seconds")
+    __slots__ = ("_last_mark", "seconds")
 
     def __init__(self, received: float) -> None:
-        self._at = received
+        self._last_mark = received
         self.seconds: dict[str, float] = {}
 
     def mark(self, stage: str) -> None:
         """End a stage and record the time since the previous mark. An empty name discards that time."""
         now = stopwatch()
         if stage:
-            self.seconds[stage] = now - self._at
-        self._at = now
+            self.seconds[stage] = now - self._last_mark
+        self._last_mark = now
 
 
 class Request(msgspec.Struct, Generic[Q_co], frozen=True):

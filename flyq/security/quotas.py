@@ -32,24 +32,24 @@ RATES = (REQUESTS, BYTES_IN, BYTES_OUT)
 HOURLY = {"partitions": "new partitions per hour", "producer_ids": "producer ids per hour"}
 
 
-class _Share(NamedTuple):
-    """Identifies an account and its limits. Clients with the same subject (`who`) and `rate` share the account.
+class _AccountSpec(NamedTuple):
+    """Identifies an account and its limits. Clients with the same `subject` and `rate` share the account.
 
     `rate` is the name of the only limit if the account tracks a single rate, and is empty otherwise.
     """
 
-    who: str
+    subject: str
     rate: str
     limits: Mapping[str, int]
 
 
 class Account:
-    """The limits and usage of one quota subject (`who`): a user, a client id, both, or an address."""
+    """The limits and usage of one quota subject: a user, a client id, both, or an address."""
 
-    __slots__ = ("counted", "groups", "limits", "rates", "who")
+    __slots__ = ("counted", "groups", "limits", "rates", "subject")
 
-    def __init__(self, who: str, limits: Mapping[str, int], now: float) -> None:
-        self.who = who
+    def __init__(self, subject: str, limits: Mapping[str, int], now: float) -> None:
+        self.subject = subject
         self.limits = limits
         self.rates = {name: TokenBucket(limits[name], limits[name], now) for name in RATES if name in limits}
         self.counted = {name: TokenBucket(limits[name] / HOUR, limits[name], now) for name in HOURLY if name in limits}
@@ -70,7 +70,7 @@ class ClientQuota:
 
     def wait(self, now: float, sending: int = 0, rates: Container[str] = RATES) -> float:
         """Seconds until the client is within `rates`, counting `sending` response bytes that are not charged yet."""
-        found = (rate for account in self._now(now) for rate in account.rates.items() if rate[0] in rates)
+        found = (rate for account in self._current_accounts(now) for rate in account.rates.items() if rate[0] in rates)
         return max((bucket.wait(now, sending if name == BYTES_OUT else 0) for name, bucket in found), default=0.0)
 
     def received(self, size: int, now: float, requests: int = 1) -> None:
@@ -81,15 +81,15 @@ class ClientQuota:
         self._take(BYTES_OUT, size, now)
 
     def _take(self, name: str, amount: int, now: float) -> None:
-        for account in self._now(now):
+        for account in self._current_accounts(now):
             bucket = account.rates.get(name)
             if bucket is not None:
                 before = bucket.wait(now)
                 bucket.take(amount, now)
-                if (more := bucket.wait(now) - before) > 0:
-                    self._quotas.told(name, more)
+                if (added := bucket.wait(now) - before) > 0:
+                    self._quotas.told(name, added)
 
-    def _now(self, now: float) -> tuple[Account, ...]:
+    def _current_accounts(self, now: float) -> tuple[Account, ...]:
         """Return the accounts that apply, looking them up again if the principal, client id or quotas changed."""
         peer, version = self._peer, self._quotas.version
         if self._version != version or self._principal != peer.principal or self._client_id != peer.client_id:
@@ -107,14 +107,14 @@ class Quotas:
         self._quotas: Mapping[str, Quota] = MappingProxyType({})
         self._networks: list[tuple[Any, Quota]] = []
         self._accounts: dict[tuple[str, str], Account] = {}
-        self._shares: Callable[[str, str], list[_Share]] = partial(_shares, self._quotas)
+        self._account_specs: Callable[[str, str], list[_AccountSpec]] = partial(_account_specs, self._quotas)
 
     def use(self, quotas: Mapping[str, Quota]) -> None:
         """Replace the quotas. Accounts whose limits are unchanged keep their usage."""
         if quotas == self._quotas:
             return
         self._quotas = quotas
-        self._shares = lru_cache(MAX_ACCOUNTS)(partial(_shares, quotas))
+        self._account_specs = lru_cache(MAX_ACCOUNTS)(partial(_account_specs, quotas))
         self.version += 1
         networks = [
             (ipaddress.ip_network(subject.removeprefix(ADDRESS)), quota)
@@ -134,10 +134,10 @@ class Quotas:
 
     def accounts(self, peer: Peer, now: float) -> tuple[Account, ...]:
         """The accounts of the peer's principal, client id and address."""
-        shares = self._shares(peer.principal, peer.client_id)
-        if quota := self._of_address(peer.remote):
-            shares = [*shares, _Share(f"{ADDRESS}{source_network(peer.remote)}", "", quota.limits)]
-        return tuple(self._account(share, now) for share in shares)
+        specs = self._account_specs(peer.principal, peer.client_id)
+        if quota := self._address_quota(peer.remote):
+            specs = [*specs, _AccountSpec(f"{ADDRESS}{source_network(peer.remote)}", "", quota.limits)]
+        return tuple(self._account(spec, now) for spec in specs)
 
     # -- count limits -------------------------------------------------------------------------------------
 
@@ -157,34 +157,34 @@ class Quotas:
     def joins(self, peer: Peer, group: bytes, now: float) -> None:
         """Record that the peer is joining the group or is still a member. Raises `QuotaExceeded`."""
         for account in self.accounts(peer, now):
-            most = account.limits.get("groups")
-            if most is None:
+            limit = account.limits.get("groups")
+            if limit is None:
                 continue
             groups = account.groups
-            if group not in groups and len(groups) >= most:
-                for gone in [known for known, heard in groups.items() if now - heard > GROUP_SECONDS]:
-                    del groups[gone]
-                if len(groups) >= most:
+            if group not in groups and len(groups) >= limit:
+                for expired in [name for name, last_active in groups.items() if now - last_active > GROUP_SECONDS]:
+                    del groups[expired]
+                if len(groups) >= limit:
                     raise _exceeded(account, "groups", "consumer groups at a time")
             groups[group] = now
 
     def check_connections(self, peer: Peer, peers: Callable[[], Iterable[Peer]], now: float) -> None:
         """Raise `QuotaExceeded` if there are too many connections. `peers` returns all, including this peer's."""
         for account in self.accounts(peer, now):
-            most = account.limits.get("connections")
-            if most is None:
+            limit = account.limits.get("connections")
+            if limit is None:
                 continue
-            if account.who.startswith(ADDRESS):
-                place = source_network(peer.remote)
-                count = sum(source_network(other.remote) == place for other in peers())
+            if account.subject.startswith(ADDRESS):
+                network = source_network(peer.remote)
+                count = sum(source_network(other.remote) == network for other in peers())
             else:
                 count = sum(other.principal == peer.principal for other in peers())
-            if count > most:
+            if count > limit:
                 raise _exceeded(account, "connections", "connections per broker")
 
     # -- quota lookup -------------------------------------------------------------------------------------
 
-    def _of_address(self, remote: str) -> Quota | None:
+    def _address_quota(self, remote: str) -> Quota | None:
         if self._networks:
             try:
                 address = ipaddress.ip_address(remote.rpartition(":")[0].strip("[]"))
@@ -195,18 +195,18 @@ class Quotas:
                     return quota
         return self._quotas.get(f"{ADDRESS}*")
 
-    def _account(self, share: _Share, now: float) -> Account:
-        key = share.who, share.rate
+    def _account(self, spec: _AccountSpec, now: float) -> Account:
+        key = spec.subject, spec.rate
         account = self._accounts.pop(key, None)
-        if account is None or account.limits != share.limits:
-            account = Account(share.who, share.limits, now)
+        if account is None or account.limits != spec.limits:
+            account = Account(spec.subject, spec.limits, now)
         self._accounts[key] = account
         if len(self._accounts) > MAX_ACCOUNTS:
             del self._accounts[next(iter(self._accounts))]
         return account
 
 
-def _shares(quotas: Mapping[str, Quota], principal: str, client_id: str) -> list[_Share]:
+def _account_specs(quotas: Mapping[str, Quota], principal: str, client_id: str) -> list[_AccountSpec]:
     """Find a client's limits. Under a default quota, each principal or client id still gets a separate account."""
     client = escape_client_id(client_id)
     both, client_only = join_subject(principal, client), join_subject(None, client)
@@ -223,14 +223,14 @@ def _shares(quotas: Mapping[str, Quota], principal: str, client_id: str) -> list
         (client_only, quotas.get(join_subject(None, EVERY_CLIENT))),
     )
     counts = {name: limit for name, limit in own.limits.items() if name not in RATES} if own else {}
-    shares = [_Share(principal, "", counts)] if counts else []
+    specs = [_AccountSpec(principal, "", counts)] if counts else []
     for rate in RATES:
-        for who, quota in candidates:
+        for subject, quota in candidates:
             if quota is not None and rate in quota.limits:
-                shares.append(_Share(who, rate, {rate: quota.limits[rate]}))
+                specs.append(_AccountSpec(subject, rate, {rate: quota.limits[rate]}))
                 break
-    return shares
+    return specs
 
 
-def _exceeded(account: Account, limit: str, what: str) -> QuotaExceeded:
-    return QuotaExceeded(f"{account.who} is limited to {account.limits[limit]} {what}", {"limit": limit})
+def _exceeded(account: Account, limit: str, description: str) -> QuotaExceeded:
+    return QuotaExceeded(f"{account.subject} is limited to {account.limits[limit]} {description}", {"limit": limit})

@@ -218,5 +218,5 @@ METRICS: dict[str, Metric] = {metric.name: metric for metrics in SECTIONS.values
 
 def described(name: str) -> tuple[str, str, tuple[str, ...]]:
     """Return the name, help text and labels with which a metric is registered in `Metrics`."""
-    known = METRICS[name]
-    return name, known.meaning, known.labels
+    metric = METRICS[name]
+    return name, metric.meaning, metric.labels

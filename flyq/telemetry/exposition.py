@@ -40,12 +40,12 @@ def pieces(snapshots: Iterable[Snapshot]) -> Iterator[str]:
         meaning = first.help.replace("\\", "\\\\").replace("\n", "\\n")
         yield f"# HELP {name} {meaning}\n# TYPE {name} {first.kind}\n"
         for part in parts:
-            known = texts.setdefault(part.labels, {})
+            label_cache = texts.setdefault(part.labels, {})
             if part.kind == "histogram":
-                yield from (_histogram(part, *sample) for sample in part.samples)
+                yield from (_render_histogram(part, *sample) for sample in part.samples)
                 continue
             rest = iter(part.samples)
-            while text := _plain(part, islice(rest, PIECE), known):
+            while text := _render_samples(part, islice(rest, PIECE), label_cache):
                 yield text
 
 
@@ -54,34 +54,40 @@ def render(snapshots: Iterable[Snapshot]) -> tuple[bytes, str]:
     return "".join(pieces(snapshots)).encode(), CONTENT_TYPE
 
 
-def _plain(part: Snapshot, samples: Iterable[tuple[tuple[str, ...], Any]], known: dict[tuple[str, ...], str]) -> str:
+def _render_samples(
+    part: Snapshot, samples: Iterable[tuple[tuple[str, ...], Any]], label_cache: dict[tuple[str, ...], str]
+) -> str:
     name, lines = part.name, []
     for values, number in samples:
-        text = known.get(values)
+        text = label_cache.get(values)
         if text is None:
-            text = known[values] = _braced(label_pairs(part.labels, values))
+            text = label_cache[values] = _braced(label_pairs(part.labels, values))
         lines.append(f"{name}{text} {_number(number)}\n")
     return "".join(lines)
 
 
-def _histogram(part: Snapshot, values: tuple[str, ...], cell: tuple[Sequence[float], Sequence[int], float]) -> str:
+def _render_histogram(
+    part: Snapshot, values: tuple[str, ...], cell: tuple[Sequence[float], Sequence[int], float]
+) -> str:
     """Render one histogram cell, with the cumulative bucket counts that Prometheus expects."""
     (bounds, counts, total), pairs = cell, label_pairs(part.labels, values)
-    lines, seen = [], 0
+    lines, cumulative = [], 0
     for bound, count in zip((*bounds, math.inf), counts, strict=True):
-        seen += count
+        cumulative += count
         up_to = f'le="{_number(bound)}"'
-        lines.append(f"{part.name}_bucket{_braced([*pairs, up_to])} {seen}.0\n")
-    lines.append(f"{part.name}_sum{_braced(pairs)} {_number(total)}\n{part.name}_count{_braced(pairs)} {seen}.0\n")
+        lines.append(f"{part.name}_bucket{_braced([*pairs, up_to])} {cumulative}.0\n")
+    lines.append(
+        f"{part.name}_sum{_braced(pairs)} {_number(total)}\n{part.name}_count{_braced(pairs)} {cumulative}.0\n"
+    )
     return "".join(lines)
 
 
 def label_pairs(labels: Sequence[str], values: Sequence[str]) -> list[str]:
     """Return `name="value"` pairs sorted by name, omitting labels with empty values."""
-    return [f'{label}="{safe(value)}"' for label, value in sorted(zip(labels, values, strict=True)) if value]
+    return [f'{label}="{escape_label(value)}"' for label, value in sorted(zip(labels, values, strict=True)) if value]
 
 
-def safe(value: str) -> str:
+def escape_label(value: str) -> str:
     """Escape a label value. Control characters, which a terminal could interpret, become `\\xNN`."""
     return _UNSAFE.sub(_escape, value)
 

@@ -118,7 +118,7 @@ class Metrics:
         self._families: dict[str, Family | Histogram] = {}
         self._sources: list[Source] = []
         self._preparations: list[Callable[[], Awaitable[None]]] = []
-        self._reading: asyncio.Task[bytes] | None = None
+        self._scrape_task: asyncio.Task[bytes] | None = None
 
     def counter(self, name: str, text: str, labels: Sequence[str] = ()) -> Family:
         """Register a counter, whose name should end in `_total`."""
@@ -159,15 +159,15 @@ class Metrics:
 
     async def text(self) -> bytes:
         """Return all metrics in the Prometheus text format. Concurrent callers share one scrape."""
-        if self._reading is None or self._reading.done():
-            self._reading = asyncio.get_running_loop().create_task(self._read())
-        return await asyncio.shield(self._reading)
+        if self._scrape_task is None or self._scrape_task.done():
+            self._scrape_task = asyncio.get_running_loop().create_task(self._scrape())
+        return await asyncio.shield(self._scrape_task)
 
-    async def _read(self) -> bytes:
+    async def _scrape(self) -> bytes:
         await self.prepare()
         found: list[Snapshot] = []
         until = stopwatch() + SLICE_SECONDS
-        for source in (self._counted, *self._sources):
+        for source in (self._family_snapshots, *self._sources):
             for snapshot in source():
                 if snapshot is not None:
                     found.append(snapshot)
@@ -175,14 +175,14 @@ class Metrics:
                     await asyncio.sleep(0)
                     until = stopwatch() + SLICE_SECONDS
         parts = []
-        for piece in pieces(found):
-            parts.append(piece)
+        for chunk in pieces(found):
+            parts.append(chunk)
             if stopwatch() > until:
                 await asyncio.sleep(0)
                 until = stopwatch() + SLICE_SECONDS
         return "".join(parts).encode()
 
-    def _counted(self) -> Iterable[Snapshot]:
+    def _family_snapshots(self) -> Iterable[Snapshot]:
         return [family.snapshot() for family in self._families.values()]
 
     def read(self, name: str) -> Snapshot | None:
@@ -209,8 +209,8 @@ def gauge_snapshot(
 
 def reading(name: str, samples: Iterable[tuple[tuple[str, ...], float]]) -> Snapshot:
     """Build a snapshot of a catalogue metric from existing values, for a source."""
-    known = METRICS[name]
-    return Snapshot(name, known.meaning, known.kind, known.labels, list(samples))
+    metric = METRICS[name]
+    return Snapshot(name, metric.meaning, metric.kind, metric.labels, list(samples))
 
 
 def one(name: str, number: float) -> Snapshot:

@@ -20,7 +20,7 @@ KIND_PING = 3
 KIND_PONG = 4
 KINDS = (KIND_HELLO, KIND_MESSAGE, KIND_PING, KIND_PONG)
 
-SMALL_ROOM = 2_048
+INITIAL_BUFFER_SIZE = 2_048
 """The size of a reader's buffer until its peer is identified."""
 _LARGE = 32 * 1024
 """A frame gets its own buffer if more than this, or more than half the reader's buffer, has yet to arrive."""
@@ -48,9 +48,9 @@ class FrameReader:
     Either fill `get_buffer` and call `received`, or call `add`. Then call `next` until it returns None.
     """
 
-    def __init__(self, limit: int, room: int = SMALL_ROOM) -> None:
+    def __init__(self, limit: int, capacity: int = INITIAL_BUFFER_SIZE) -> None:
         self.limit = limit
-        self._view = memoryview(bytearray(room))
+        self._view = memoryview(bytearray(capacity))
         self._start = self._end = 0  # the unconsumed range of `_view`
         self._body: memoryview | None = None  # the body of a large frame that is being received
         self._filled = 0  # the bytes of `_body` received so far
@@ -66,14 +66,14 @@ class FrameReader:
         body = self._body
         if body is not None and self._filled < len(body):
             return body[self._filled :]
-        start, end, room = self._start, self._end, len(self._view)
+        start, end, capacity = self._start, self._end, len(self._view)
         if start == end:
             self._start = self._end = 0
             return self._view
-        if start and (room - end) * 2 < room:
-            self._move(self._view)
-        elif end == room:
-            self.make_room(2 * room)
+        if start and (capacity - end) * 2 < capacity:
+            self._move_to(self._view)
+        elif end == capacity:
+            self.make_room(2 * capacity)
         return self._view[self._end :]
 
     def received(self, size: int) -> None:
@@ -84,18 +84,18 @@ class FrameReader:
             self._end += size
 
     def add(self, data: Buffer) -> None:
-        view, at = memoryview(data), 0
-        while at < len(view):
+        view, position = memoryview(data), 0
+        while position < len(view):
             buffer = self.get_buffer()
-            size = min(len(buffer), len(view) - at)
-            buffer[:size] = view[at : at + size]
+            size = min(len(buffer), len(view) - position)
+            buffer[:size] = view[position : position + size]
             self.received(size)
-            at += size
+            position += size
 
-    def make_room(self, room: int) -> None:
-        """Grow the buffer for small frames to at least `room` bytes."""
-        if room > len(self._view):
-            self._move(memoryview(bytearray(room)))
+    def make_room(self, capacity: int) -> None:
+        """Grow the buffer for small frames to at least `capacity` bytes."""
+        if capacity > len(self._view):
+            self._move_to(memoryview(bytearray(capacity)))
 
     def next(self) -> Frame | None:
         """Return the next complete frame, or None. After `FrameTooLarge` or `MalformedFrame`, close the link."""
@@ -109,21 +109,21 @@ class FrameReader:
             raise FrameTooLarge(f"frame size of {size} bytes exceeds the limit of {self.limit}")
         if size < 1 or kind not in KINDS:
             raise MalformedFrame(f"invalid frame of kind {kind} and {size} bytes")
-        whole = _HEAD.size - 1 + size
-        if held < whole:
-            if whole - held > min(_LARGE, len(self._view) // 2):
+        frame_size = _HEAD.size - 1 + size
+        if held < frame_size:
+            if frame_size - held > min(_LARGE, len(self._view) // 2):
                 self._begin_large(kind, size - 1)
             return None
-        frame = Frame(kind, bytes(self._view[start + _HEAD.size : start + whole]))
-        self._start = start + whole
+        frame = Frame(kind, bytes(self._view[start + _HEAD.size : start + frame_size]))
+        self._start = start + frame_size
         return frame
 
     def _begin_large(self, kind: int, size: int) -> None:
         """Allocate a large frame's own buffer, and copy the part already received into it."""
-        here = self._view[self._start + _HEAD.size : self._end]
-        self._kind, self._filled = kind, len(here)
+        received = self._view[self._start + _HEAD.size : self._end]
+        self._kind, self._filled = kind, len(received)
         self._body = memoryview(bytearray(size))
-        self._body[: self._filled] = here
+        self._body[: self._filled] = received
         self._start = self._end = 0
 
     def _next_large(self, body: memoryview) -> Frame | None:
@@ -132,7 +132,7 @@ class FrameReader:
         self._body = None
         return Frame(self._kind, body)
 
-    def _move(self, to: memoryview) -> None:
+    def _move_to(self, target: memoryview) -> None:
         size = self._end - self._start
-        to[:size] = self._view[self._start : self._end]
-        self._view, self._start, self._end = to, 0, size
+        target[:size] = self._view[self._start : self._end]
+        self._view, self._start, self._end = target, 0, size

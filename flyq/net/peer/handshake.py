@@ -23,16 +23,16 @@ LOG_PERIOD = 1.0
 class RefusedError(Exception):
     """A connection was refused and must not become a link.
 
-    `broke` means that the peer may just have exited or restarted, so the dialer retries with the normal backoff.
+    `transient` means that the peer may just have exited or restarted, so the dialer retries with the normal backoff.
     """
 
-    def __init__(self, refusal: Refusal, reason: str, *, broke: bool = False) -> None:
+    def __init__(self, refusal: Refusal, reason: str, *, transient: bool = False) -> None:
         super().__init__(reason)
         self.refusal = refusal
-        self.broke = broke
+        self.transient = transient
 
 
-async def identified(link: Link, own: Identity, members: Collection[int]) -> int:
+async def verify_certificate(link: Link, local: Identity, members: Collection[int]) -> int:
     """Wait for the TLS handshake and return the member id in the peer's certificate. Raises `RefusedError`."""
     try:
         identity = await link.secured()
@@ -40,20 +40,20 @@ async def identified(link: Link, own: Identity, members: Collection[int]) -> int
         raise RefusedError(Refusal.TLS, "the handshake timed out") from None
     except OSError as error:
         raise RefusedError(
-            Refusal.TLS, f"the handshake failed: {error}", broke=isinstance(error, ConnectionError)
+            Refusal.TLS, f"the handshake failed: {error}", transient=isinstance(error, ConnectionError)
         ) from None
     if identity is None:
         raise RefusedError(Refusal.IDENTITY, "the certificate has no broker URI SAN")
-    if identity.cluster_id != own.cluster_id:
+    if identity.cluster_id != local.cluster_id:
         raise RefusedError(Refusal.CLUSTER, f"the certificate is for cluster {identity.cluster_id!r}")
-    if identity.node_id == own.node_id:
+    if identity.node_id == local.node_id:
         raise RefusedError(Refusal.DUPLICATE, f"another process has the certificate of this node, {identity}")
     if identity.node_id not in members:
         raise RefusedError(Refusal.IDENTITY, f"node {identity.node_id} is not a member of this cluster")
     return identity.node_id
 
 
-async def heard(link: Link, own: Identity, members: Collection[int], peer: int | None) -> Hello:
+async def verify_hello(link: Link, local: Identity, members: Collection[int], peer: int | None) -> Hello:
     """Wait for the peer's hello, validate it and return it. Raises `RefusedError`.
 
     The hello must name this cluster and `peer`. If `peer` is None (no TLS), any other member is accepted.
@@ -62,7 +62,7 @@ async def heard(link: Link, own: Identity, members: Collection[int], peer: int |
         hello = await link.hear_hello()
     except DuplicateNode as error:
         # Retried soon: the other process may be about to exit.
-        raise RefusedError(Refusal.DUPLICATE, error.message, broke=True) from None
+        raise RefusedError(Refusal.DUPLICATE, error.message, transient=True) from None
     except WrongVersion as error:
         raise RefusedError(Refusal.VERSION, error.message) from None
     except FlyqError as error:
@@ -70,13 +70,13 @@ async def heard(link: Link, own: Identity, members: Collection[int], peer: int |
     except TimeoutError:
         raise RefusedError(Refusal.HELLO, "timed out waiting for the hello") from None
     except OSError as error:
-        raise RefusedError(Refusal.HELLO, f"no valid hello: {error}", broke=True) from None
-    if hello.cluster_id != own.cluster_id:
+        raise RefusedError(Refusal.HELLO, f"no valid hello: {error}", transient=True) from None
+    if hello.cluster_id != local.cluster_id:
         raise RefusedError(Refusal.CLUSTER, f"the hello names cluster {hello.cluster_id!r}")
     if peer is not None and hello.node_id != peer:
         raise RefusedError(Refusal.IDENTITY, f"the hello names node {hello.node_id}, expected {peer}")
-    if hello.node_id == own.node_id:
-        raise RefusedError(Refusal.DUPLICATE, f"another process uses node id {own.node_id}")
+    if hello.node_id == local.node_id:
+        raise RefusedError(Refusal.DUPLICATE, f"another process uses node id {local.node_id}")
     if hello.node_id not in members:
         raise RefusedError(Refusal.IDENTITY, f"node {hello.node_id} is not a member of this cluster")
     return hello
@@ -97,8 +97,8 @@ class Refusals:
         self._name = name
         self._next_log: dict[Refusal, float] = {}
 
-    def note(self, error: RefusedError, peer: int | None, how: str, now: float) -> None:
-        """Record a refusal. `how` is "accepted", "dialed" or "connected", for the log. `now` is in seconds."""
+    def record(self, error: RefusedError, peer: int | None, context: str, now: float) -> None:
+        """Record a refusal. `context` is "accepted", "dialed" or "connected", for the log. `now` is in seconds."""
         refusal = error.refusal
         self.counts[refusal] += 1
         if now < self._next_log.get(refusal, 0.0):
@@ -108,7 +108,7 @@ class Refusals:
         fields = {"event": event, "refusal": refusal.value, "total": self.counts[refusal]}
         if peer is not None:
             fields["peer"] = peer
-        _log.warning("refused a %s connection (%s): %s", self._name, how, error, extra={"fields": fields})
+        _log.warning("refused a %s connection (%s): %s", self._name, context, error, extra={"fields": fields})
 
 
 def is_loopback(host: str) -> bool:

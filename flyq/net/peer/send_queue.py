@@ -13,12 +13,12 @@ from collections.abc import Iterable
 from flyq.host.filesystem import Buffer
 from flyq.security.tls.peer_tls import TlsPipe
 
-_SMALL = 32 * 1024
+_SMALL_BYTES = 32 * 1024
 """Buffers up to this size are joined with their neighbours, because a system call costs more than the copy."""
-_JOINED = 128 * 1024
-_PIECE = 256 * 1024
+_MAX_JOINED_BYTES = 128 * 1024
+_CHUNK_BYTES = 256 * 1024
 """A large buffer is written in slices of at most this size."""
-_TURN = 1024 * 1024
+_MAX_FLUSH_BYTES = 1024 * 1024
 """The bytes written before yielding to the event loop."""
 
 
@@ -32,7 +32,7 @@ class Outgoing:
         self._parts: deque[Buffer] = deque()
         self._size = 0
         self._paused = False
-        self._due = False
+        self._flush_scheduled = False
 
     def begin(self, transport: asyncio.Transport) -> None:
         self._transport = transport
@@ -46,12 +46,13 @@ class Outgoing:
         """Queue buffers totalling `size` bytes. Without `flush`, they wait for the end of this loop iteration."""
         self._parts.extend(parts)
         self._size += size
-        if self._due or self._paused:
+        if self._flush_scheduled or self._paused:
             return
-        if flush and self._size <= _JOINED:  # larger writes are deferred, so that they do not delay the caller
+        # Larger writes are deferred, so that they do not delay the caller.
+        if flush and self._size <= _MAX_JOINED_BYTES:
             self._flush()
         else:
-            self._due = True
+            self._flush_scheduled = True
             self._loop.call_soon(self._flush)
 
     def pause(self) -> None:
@@ -59,7 +60,7 @@ class Outgoing:
 
     def resume(self) -> None:
         self._paused = False
-        if not self._due:
+        if not self._flush_scheduled:
             self._flush()
 
     def drain(self) -> None:
@@ -73,38 +74,38 @@ class Outgoing:
         self._transport = None
 
     def _flush(self) -> None:
-        self._due = False
-        turn = _TURN
+        self._flush_scheduled = False
+        allowance = _MAX_FLUSH_BYTES
         transport = self._transport
         while self._parts and not self._paused and transport is not None and not transport.is_closing():
-            if turn <= 0:
-                self._due = True
+            if allowance <= 0:
+                self._flush_scheduled = True
                 self._loop.call_soon(self._flush)
                 return
-            turn -= self._write(transport)
+            allowance -= self._write(transport)
 
     def _write(self, transport: asyncio.Transport) -> int:
-        piece = self._piece()
-        size = len(piece)
+        chunk = self._next_chunk()
+        size = len(chunk)
         self._size -= size
         if self._pipe is not None:
-            self._pipe.send(piece)
-            piece = self._pipe.to_network()
-        transport.write(piece)
+            self._pipe.send(chunk)
+            chunk = self._pipe.to_network()
+        transport.write(chunk)
         return size
 
-    def _piece(self) -> Buffer:
+    def _next_chunk(self) -> Buffer:
         """Dequeue the next chunk, joining small buffers and slicing large ones."""
         parts = self._parts
         first = parts[0]
-        if len(first) > _SMALL:
-            if len(first) <= _PIECE:
+        if len(first) > _SMALL_BYTES:
+            if len(first) <= _CHUNK_BYTES:
                 return memoryview(parts.popleft())
             view = memoryview(first)
-            parts[0] = view[_PIECE:]
-            return view[:_PIECE]
+            parts[0] = view[_CHUNK_BYTES:]
+            return view[:_CHUNK_BYTES]
         joined, size = [parts.popleft()], len(first)
-        while parts and len(parts[0]) <= _SMALL and size + len(parts[0]) <= _JOINED:
+        while parts and len(parts[0]) <= _SMALL_BYTES and size + len(parts[0]) <= _MAX_JOINED_BYTES:
             size += len(parts[0])
             joined.append(parts.popleft())
         return b"".join(joined) if len(joined) > 1 else first

@@ -25,7 +25,7 @@ from flyq.model.errors import ConfigError, FlyqError
 from flyq.model.limits import MAX_UNAUTHENTICATED_PEERS
 from flyq.net.dial import dial
 from flyq.net.listen import close_port, listen_addresses
-from flyq.net.peer.handshake import ProbeProtocol, Refusals, RefusedError, heard, identified, is_loopback
+from flyq.net.peer.handshake import ProbeProtocol, Refusals, RefusedError, is_loopback, verify_certificate, verify_hello
 from flyq.net.peer.link import Link
 from flyq.net.peer.transport import RAFT, Hello, LinkSettings, Receiver, Refusal
 from flyq.security.tls.identity import Identity
@@ -40,7 +40,7 @@ ANNOUNCE_SECONDS = 3.0
 """How long `announce` waits for the peer to connect first. If both connect at once, both connections may be closed."""
 REMOVAL_SECONDS = 10.0
 """A removed peer keeps its link for this long, so that it can learn of its removal."""
-LATE = 0.2
+STALL_SECONDS = 0.2
 """A timer that is this late indicates an event loop stall."""
 
 
@@ -104,7 +104,7 @@ class TlsTransport:
         self._receiver: Receiver | None = None
         self._server: asyncio.Server | None = None
         self._links: dict[int, Link] = {}
-        self._strangers: OrderedDict[Link, None] = OrderedDict()
+        self._unauthenticated: OrderedDict[Link, None] = OrderedDict()
         self._tasks: set[asyncio.Task[None]] = set()
         self._ticker: asyncio.TimerHandle | None = None
         self._tick_due = 0.0
@@ -123,7 +123,7 @@ class TlsTransport:
     @property
     def strangers(self) -> int:
         """The number of accepted connections that are not yet authenticated."""
-        return len(self._strangers)
+        return len(self._unauthenticated)
 
     async def bind(self) -> None:
         """Bind the port ahead of `start`, because peers may already know it. Raises `ConfigError`."""
@@ -147,11 +147,13 @@ class TlsTransport:
     def set_peer(self, node_id: int, address: Address | None) -> None:
         """Add or update a peer. Both `address` and its configured address are tried, as either may be outdated."""
         known = self._peers.get(node_id)
-        addresses = [at for at in dict.fromkeys((address, self._configured.get(node_id))) if at is not None]
+        addresses = [
+            candidate for candidate in dict.fromkeys((address, self._configured.get(node_id))) if candidate is not None
+        ]
         if known is None or set(known) != set(addresses):
             self._peers[node_id] = addresses
         if known is None and self._ticker is not None and not self._stopped:
-            self._reach(node_id)
+            self._start_peer_tasks(node_id)
 
     def remove_peer(self, node_id: int) -> None:
         """Refuse the peer from now on."""
@@ -166,14 +168,14 @@ class TlsTransport:
         await self._server.start_serving()
         self._schedule_tick()
         for peer in sorted(self._peers):
-            self._reach(peer)
+            self._start_peer_tasks(peer)
 
-    def _reach(self, peer: int) -> None:
+    def _start_peer_tasks(self, peer: int) -> None:
         if peer < self.identity.node_id:
             self._spawn(self._dial_forever(peer))
             return
         if self._on_refused is not None:
-            self._spawn(self._knock_forever(peer))
+            self._spawn(self._probe_forever(peer))
         if self._announce:
             self._spawn(self._announce_to(peer))
 
@@ -184,7 +186,7 @@ class TlsTransport:
         if self._ticker is not None:
             self._ticker.cancel()
         await asyncio.gather(*(link.close(0.5) for link in list(self._links.values())))
-        for link in list(self._strangers):
+        for link in list(self._unauthenticated):
             link.abort()
         for task in list(self._tasks):
             task.cancel()
@@ -221,38 +223,38 @@ class TlsTransport:
         if self._stopped:
             link.abort()
             return
-        while len(self._strangers) >= MAX_UNAUTHENTICATED_PEERS:
-            oldest, _ = self._strangers.popitem(last=False)
+        while len(self._unauthenticated) >= MAX_UNAUTHENTICATED_PEERS:
+            oldest, _ = self._unauthenticated.popitem(last=False)
             oldest.abort()
-        self._strangers[link] = None
-        self._spawn(self._answer(link))
+        self._unauthenticated[link] = None
+        self._spawn(self._run_accepted(link))
 
-    async def _answer(self, link: Link) -> None:
+    async def _run_accepted(self, link: Link) -> None:
         """Run an accepted connection from its handshake until it closes."""
         peer: int | None = None
         try:
             if self._tls is not None:
-                peer = await identified(link, self.identity, self._peers)
+                peer = await verify_certificate(link, self.identity, self._peers)
             link.trust()
-            hello = await heard(link, self.identity, self._peers, peer)
+            hello = await verify_hello(link, self.identity, self._peers, peer)
             peer = hello.node_id
             try:
-                await self._settle_duplicates(peer, hello)
+                await self._resolve_duplicate(peer, hello)
             except RefusedError as error:
-                self._note(error, peer, "accepted")
-                link.say_hello(msgspec.structs.replace(self._own_hello(), duplicate=True))
+                self._record_refusal(error, peer, "accepted")
+                link.send_hello(msgspec.structs.replace(self._own_hello(), duplicate=True))
                 await link.close(0.5)  # an abort would discard the hello
                 return
-            link.say_hello(self._own_hello())
+            link.send_hello(self._own_hello())
             self._check_voters(hello)  # after the hello, so that both sides can log the reason
-            self._strangers.pop(link, None)
+            self._unauthenticated.pop(link, None)
             self._accepted.add(peer)
             await self._run(link, peer, hello)
         except RefusedError as error:
             if not (link.silent and link.closed.done()):  # an empty connection is only a probe
-                self._note(error, peer, "accepted")
+                self._record_refusal(error, peer, "accepted")
         finally:
-            self._strangers.pop(link, None)
+            self._unauthenticated.pop(link, None)
             link.abort()
 
     async def _dial_forever(self, peer: int) -> None:
@@ -266,8 +268,8 @@ class TlsTransport:
                     backoff = MIN_BACKOFF
             except RefusedError as error:
                 first += 1  # an address that accepts connections but fails the handshake must not hide the others
-                self._note(error, peer, "dialed")
-                if not error.broke:
+                self._record_refusal(error, peer, "dialed")
+                if not error.transient:
                     backoff = REFUSED_BACKOFF if error.refusal is not Refusal.TLS else self._settings.max_backoff
             await asyncio.sleep(backoff * (0.5 + self._rng.random()))
             backoff = min(backoff * 2, self._settings.max_backoff)
@@ -280,7 +282,7 @@ class TlsTransport:
                 await self._dial(peer, failures)
             except RefusedError as error:
                 failures += 1
-                self._note(error, peer, "dialed")
+                self._record_refusal(error, peer, "dialed")
             await asyncio.sleep(ANNOUNCE_SECONDS * (0.5 + self._rng.random()))
 
     async def _dial(self, peer: int, first: int) -> bool:
@@ -290,13 +292,16 @@ class TlsTransport:
             link.abort()
             return False
         try:
-            if self._tls is not None and (shown := await identified(link, self.identity, self._peers)) != peer:
-                raise RefusedError(Refusal.IDENTITY, f"found node {shown} at the address of node {peer}")
+            if (
+                self._tls is not None
+                and (actual_id := await verify_certificate(link, self.identity, self._peers)) != peer
+            ):
+                raise RefusedError(Refusal.IDENTITY, f"found node {actual_id} at the address of node {peer}")
             link.trust()
-            link.say_hello(self._own_hello())
-            hello = await heard(link, self.identity, self._peers, peer)
+            link.send_hello(self._own_hello())
+            hello = await verify_hello(link, self.identity, self._peers, peer)
             self._check_voters(hello)
-            await self._settle_duplicates(peer, hello)
+            await self._resolve_duplicate(peer, hello)
             await self._run(link, peer, hello)
             return True
         except RefusedError:
@@ -322,14 +327,14 @@ class TlsTransport:
 
     def _check_voters(self, hello: Hello) -> None:
         if hello.voters != self._voters:
-            theirs, ours = (list(voters) or "of `cluster init`" for voters in (hello.voters, self._voters))
+            peer_voters, local_voters = (list(voters) or "of `cluster init`" for voters in (hello.voters, self._voters))
             raise RefusedError(
                 Refusal.VOTERS,
-                f"node {hello.node_id} has the voters {theirs}, but this node has the voters {ours}; run `flyq admin "
-                "cluster grow` for every broker",
+                f"node {hello.node_id} has the voters {peer_voters}, but this node has the voters {local_voters}; "
+                "run `flyq admin cluster grow` for every broker",
             )
 
-    async def _knock_forever(self, peer: int) -> None:
+    async def _probe_forever(self, peer: int) -> None:
         """Probe the port of a peer with a higher id while there is no link, to detect that it has exited (B5)."""
         backoff = MIN_BACKOFF
         while not self._stopped and peer in self._peers:
@@ -341,17 +346,17 @@ class TlsTransport:
             await asyncio.sleep(backoff * (0.5 + self._rng.random()))
             backoff = min(backoff * 2, self._settings.max_backoff)
 
-    async def _settle_duplicates(self, peer: int, hello: Hello) -> None:
+    async def _resolve_duplicate(self, peer: int, hello: Hello) -> None:
         """Resolve two processes with one node id: the connected one keeps its link if it still responds."""
-        standing = self._links.get(peer)
-        if standing is None or standing.hello is None or standing.hello.life == hello.life:
+        existing = self._links.get(peer)
+        if existing is None or existing.hello is None or existing.hello.life == hello.life:
             return
-        if await standing.is_alive(CHALLENGE_TIMEOUT):
+        if await existing.is_alive(CHALLENGE_TIMEOUT):
             raise RefusedError(
                 Refusal.DUPLICATE,
                 f"a second process connected with node id {peer}; two brokers must not share an id: stop one of them",
             )
-        standing.abort()
+        existing.abort()
 
     async def _run(self, link: Link, peer: int, hello: Hello) -> None:
         """Register an authenticated link and deliver its messages until it closes."""
@@ -364,7 +369,7 @@ class TlsTransport:
             earlier.abort()
             self._receiver.peer_lost(peer)
         self._receiver.peer_connected(peer, hello)
-        link.open(partial(self._receiver.peer_message, peer), partial(self._broken, peer))
+        link.open(partial(self._receiver.peer_message, peer), partial(self._on_protocol_error, peer))
         try:
             await asyncio.shield(link.closed)
         finally:
@@ -376,8 +381,8 @@ class TlsTransport:
         assert self._receiver is not None
         return msgspec.structs.replace(self._receiver.own_hello(), voters=self._voters)
 
-    def _broken(self, peer: int, error: FlyqError) -> None:
-        self._note(RefusedError(Refusal.FRAME, error.message), peer, "connected")
+    def _on_protocol_error(self, peer: int, error: FlyqError) -> None:
+        self._record_refusal(RefusedError(Refusal.FRAME, error.message), peer, "connected")
 
     # -- maintenance ----------------------------------------------------------------------------------------
 
@@ -387,23 +392,23 @@ class TlsTransport:
         self._ticker = loop.call_at(self._tick_due, self._tick)
 
     def _tick(self) -> None:
-        judge = asyncio.get_running_loop().time() - self._tick_due < LATE
+        check_timeout = asyncio.get_running_loop().time() - self._tick_due < STALL_SECONDS
         for link in list(self._links.values()):
-            link.keep_alive(judge=judge)
+            link.keep_alive(check_timeout=check_timeout)
         self._schedule_tick()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "a transport task failed", "exception": task.exception(), "task": task}
             )
 
-    def _note(self, error: RefusedError, peer: int | None, how: str) -> None:
+    def _record_refusal(self, error: RefusedError, peer: int | None, context: str) -> None:
         if not self._stopped:
-            self._refusals.note(error, peer, how, asyncio.get_running_loop().time())
+            self._refusals.record(error, peer, context, asyncio.get_running_loop().time())

@@ -22,9 +22,9 @@ FILE_BYTES = 8 * MIB
 FILES = 16
 """Enough for about 500,000 events."""
 MAX_QUEUED = 10_000
-_TOGETHER = 500
+_MAX_EVENTS_PER_WRITE = 500
 """The most events per write, which limits how far a file can exceed `FILE_BYTES`."""
-_MOST_BYTES = 4 * FILE_BYTES
+_MAX_READ_BYTES = 4 * FILE_BYTES
 _NAME = re.compile(r"\d{20}\.jsonl\Z")
 
 
@@ -37,7 +37,7 @@ def files_of(fs: FileSystem, data_dir: str) -> list[str]:
 def contents(fs: FileSystem, data_dir: str) -> Iterator[tuple[str, bytes]]:
     """Yield the path and content of each audit file, oldest first. Raises `OSError`."""
     for path in files_of(fs, data_dir):
-        yield path, fs.read_bytes(path, limit=_MOST_BYTES)
+        yield path, fs.read_bytes(path, limit=_MAX_READ_BYTES)
 
 
 class AuditLog:
@@ -60,9 +60,9 @@ class AuditLog:
         self._on_lost = lost
         self._thread = executor or ThreadPoolExecutor(1, thread_name_prefix="flyq-audit")
         self._queue: deque[tuple[int, Event]] = deque()
-        self._refused = 0  # events dropped because the queue was full; updated on the event loop
+        self._overflowed = 0  # events dropped because the queue was full; updated on the event loop
         self._unwritten = 0  # events dropped because a write failed; updated in the writer thread
-        self._told = 0  # dropped events already reported by a LOST line; updated in the writer thread
+        self._reported_lost = 0  # dropped events already reported by a LOST line; updated in the writer thread
         self._repeats = EventDeduplicator()
         self._chain: Chain | None = None
         self._file: File | None = None
@@ -76,12 +76,12 @@ class AuditLog:
     def note(self, event: Event) -> None:
         """Queue an event for writing, unless it is a repeat that is only counted."""
         now = self._wall_ms()
-        for found in self._repeats.take(event, now):
-            self._put(now, found)
+        for entry in self._repeats.take(event, now):
+            self._put(now, entry)
 
     def _put(self, now: int, event: Event) -> None:
         if len(self._queue) >= MAX_QUEUED:
-            self._refused += 1
+            self._overflowed += 1
             self._on_lost(1)
             return
         self._queue.append((now, event))
@@ -99,16 +99,16 @@ class AuditLog:
 
     def _write(self, last: bool = False) -> None:
         while self._queue:  # drain it: `_put` schedules a write only when the queue was empty
-            self._write_some([self._queue.popleft() for _ in range(min(len(self._queue), _TOGETHER))])
+            self._write_batch([self._queue.popleft() for _ in range(min(len(self._queue), _MAX_EVENTS_PER_WRITE))])
         if last:
             self._close_file()
 
-    def _write_some(self, taken: list[tuple[int, Event]]) -> None:
+    def _write_batch(self, batch: list[tuple[int, Event]]) -> None:
         try:
-            self._append(taken)
+            self._append(batch)
         except Exception as error:  # probably a full or failed disk, which must not stop the broker
-            self._unwritten += len(taken)
-            self._on_lost(len(taken))
+            self._unwritten += len(batch)
+            self._on_lost(len(batch))
             self._chain = None  # the next write reloads the chain from disk
             self._close_file()
             if not self._failing:
@@ -117,12 +117,12 @@ class AuditLog:
         else:
             self._failing = False
 
-    def _append(self, taken: list[tuple[int, Event]]) -> None:
+    def _append(self, batch: list[tuple[int, Event]]) -> None:
         chain = self._chain or self._open()
-        events = taken
-        missing = self._refused + self._unwritten - self._told
+        events = batch
+        missing = self._overflowed + self._unwritten - self._reported_lost
         if missing:
-            events = [(self._wall_ms(), Event(LOST, about=f"{missing} events could not be written")), *taken]
+            events = [(self._wall_ms(), Event(LOST, about=f"{missing} events could not be written")), *batch]
         before = chain.n, chain.prev
         data = b"".join(chain.line(event, at_ms) for at_ms, event in events)
         if self._file is None or self._size + len(data) > FILE_BYTES:
@@ -132,7 +132,7 @@ class AuditLog:
             raise OSError("short write")
         self._file.sync()
         self._size += len(data)
-        self._told += missing
+        self._reported_lost += missing
 
     def _open(self) -> Chain:
         """Resume the chain after the last complete line, truncating any partial line left by a crash."""
@@ -141,15 +141,15 @@ class AuditLog:
         self._chain = Chain()
         while paths:
             path = paths.pop()
-            content = self._fs.read_bytes(path, limit=_MOST_BYTES)
-            whole = content[: content.rfind(b"\n") + 1]
+            content = self._fs.read_bytes(path, limit=_MAX_READ_BYTES)
+            complete = content[: content.rfind(b"\n") + 1]
             self._file = self._fs.open_append(path)
-            if len(whole) < len(content):
-                self._file.truncate(len(whole))
-            self._size = len(whole)
-            verdict = verify([(path, whole)])
-            if verdict.last:
-                self._chain = Chain(verdict.last + 1, verdict.head)
+            if len(complete) < len(content):
+                self._file.truncate(len(complete))
+            self._size = len(complete)
+            result = verify([(path, complete)])
+            if result.last:
+                self._chain = Chain(result.last + 1, result.head)
                 break
             self._close_file()
             self._fs.unlink(path)  # the file has no complete line

@@ -18,7 +18,7 @@ import msgspec
 
 from flyq.security.authn.attempts import source_network
 
-FIRST = "0" * 64
+INITIAL_HASH = "0" * 64
 """The `prev` value of line 1."""
 MAX_TEXT = 1_000
 """Fields are truncated to this many characters. Only a deliberately long name exceeds it."""
@@ -33,7 +33,7 @@ LOGIN, DENIED, CHANGE, DAMAGE, STARTED, STOPPED, LOST = (
     "login", "denied", "change", "damage", "started", "stopped", "lost"
 )  # fmt: skip
 EVENTS = (LOGIN, DENIED, CHANGE, DAMAGE, STARTED, STOPPED, LOST)
-_OTHERS = f"refused, as more than {MOST_REFUSED} different ones within a minute"
+_MERGED_OUTCOME = f"refused, as more than {MOST_REFUSED} different ones within a minute"
 
 
 class Event(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -67,7 +67,7 @@ class Line(msgspec.Struct, frozen=True, omit_defaults=True):
 class Chain:
     """Numbers events and links them by hash. `n` and `prev` are the values for the next line."""
 
-    def __init__(self, n: int = 1, prev: str = FIRST) -> None:
+    def __init__(self, n: int = 1, prev: str = INITIAL_HASH) -> None:
         self.n = n
         self.prev = prev
 
@@ -101,37 +101,37 @@ class EventDeduplicator:
             return
         key = msgspec.structs.replace(event, remote=source_network(event.remote))
         if event.outcome and key not in self._seen:
-            whose = _whose(key)
-            if self._refused[whose] >= MOST_REFUSED:
-                event = key = Event(event.event, whose[1], key.remote, outcome=_OTHERS)
+            source = _refusal_source(key)
+            if self._refused[source] >= MOST_REFUSED:
+                event = key = Event(event.event, source[1], key.remote, outcome=_MERGED_OUTCOME)
             else:
-                self._refused[whose] += 1
+                self._refused[source] += 1
         since, times = self._seen.get(key, (now_ms, 0))
         self._seen[key] = since, times + 1
         if not times:
             yield event
         if len(self._seen) > MAX_REPEATED:
-            yield from self._told(next(iter(self._seen)))
+            yield from self._flush_repeats(next(iter(self._seen)))
 
     def due(self, now_ms: int | None = None) -> Iterator[Event]:
         """Yield the repeat counts of events whose minute has passed, or of all events if `now_ms` is None."""
         for key in list(self._seen):
             if now_ms is not None and 0 <= now_ms - self._seen[key][0] < TOGETHER_MS:
                 break  # the keys are in time order
-            yield from self._told(key)
+            yield from self._flush_repeats(key)
 
-    def _told(self, key: Event) -> Iterator[Event]:
+    def _flush_repeats(self, key: Event) -> Iterator[Event]:
         _, times = self._seen.pop(key)
-        if key.outcome not in ("", _OTHERS):
-            whose = _whose(key)
-            self._refused[whose] -= 1
-            if not self._refused[whose]:
-                del self._refused[whose]
+        if key.outcome not in ("", _MERGED_OUTCOME):
+            source = _refusal_source(key)
+            self._refused[source] -= 1
+            if not self._refused[source]:
+                del self._refused[source]
         if times > 1:
             yield msgspec.structs.replace(key, times=times - 1)
 
 
-def _whose(refusal: Event) -> tuple[str, str]:
+def _refusal_source(refusal: Event) -> tuple[str, str]:
     """Return the address and principal that a refusal counts against. A failed login has no principal."""
     return refusal.remote, refusal.who if refusal.event == DENIED else ""
 
@@ -195,12 +195,12 @@ def verify(files: Iterable[tuple[str, bytes]]) -> VerificationResult:
                 named = name.rpartition("/")[2].partition(".")[0]
                 if named.isdecimal() and int(named) != line.n:
                     faults.append(Fault(name, number, f"the file starts at line {line.n} instead of {int(named)}"))
-                known = FIRST if line.n == 1 else line.prev
+                expected_prev = INITIAL_HASH if line.n == 1 else line.prev
             else:
-                known = head
+                expected_prev = head
                 if line.n != last + 1:
                     faults.append(Fault(name, number, f"line {line.n} follows line {last}"))
-            if line.prev != known:
+            if line.prev != expected_prev:
                 faults.append(Fault(name, number, f"the content before line {line.n} was changed"))
             last, head = line.n, hashlib.sha256(data).hexdigest()
     if not last and not torn:

@@ -20,11 +20,11 @@ FREE_OF_ALL = 50
 name count, so a client that keeps retrying a wrong password cannot lock out others at the same address."""
 INTERVAL = 10.0
 """Seconds between further attempts for one user name from one address."""
-INTERVAL_OF_ALL = 30.0
+ADDRESS_INTERVAL = 30.0
 """Seconds between further attempts from one address, across all names."""
 PENALTY = 25.0
 """Seconds by which a failure response is delayed. Shorter than the 30 s after which clients abandon a login."""
-FORGOTTEN = 600.0
+RESET_SECONDS = 600.0
 """The failure count is reset this many seconds after the debt is repaid."""
 MAX_REMEMBERED = 10_000
 """Entries per table; the oldest is evicted first. An attacker with this many addresses evades the limits anyway."""
@@ -45,28 +45,28 @@ class LoginBackoff:
 
     def wait(self, remote: str, name: str, now: float) -> float:
         """Return the seconds until the next attempt is allowed, or 0 if it is allowed now."""
-        place = source_network(remote)
-        keys = ((place, name),) if (place, name) in self._welcome else ((place, name), (place, None))
+        network = source_network(remote)
+        keys = ((network, name),) if (network, name) in self._welcome else ((network, name), (network, None))
         until = max((self._known[key].until for key in keys if key in self._known), default=now)
         return max(0.0, until - now)
 
     def failed(self, remote: str, name: str, now: float) -> None:
-        place = source_network(remote)
-        if self._add((place, name), FREE, INTERVAL, now) <= FREE:
-            self._add((place, None), FREE_OF_ALL, INTERVAL_OF_ALL, now)
+        network = source_network(remote)
+        if self._add((network, name), FREE, INTERVAL, now) <= FREE:
+            self._add((network, None), FREE_OF_ALL, ADDRESS_INTERVAL, now)
         while len(self._known) > MAX_REMEMBERED:
             del self._known[next(iter(self._known))]
 
     def penalty(self, remote: str, name: str, now: float) -> float:
         """Return the seconds by which to delay a failure response, to slow down a client that retries at once."""
-        known = self._known.get((source_network(remote), name))
-        return PENALTY if known is not None and known.repaid - now > 2 * INTERVAL else 0.0
+        failures = self._known.get((source_network(remote), name))
+        return PENALTY if failures is not None and failures.repaid - now > 2 * INTERVAL else 0.0
 
-    def _add(self, key: tuple[str, str | None], free: int, interval: float, now: float) -> int:
+    def _add(self, key: tuple[str, str | None], burst: int, interval: float, now: float) -> int:
         before = self._known.pop(key, None)
-        times = 1 if before is None or now - before.repaid > FORGOTTEN else before.times + 1
+        times = 1 if before is None or now - before.repaid > RESET_SECONDS else before.times + 1
         repaid = max(now, now if before is None else before.repaid) + interval
-        self._known[key] = _Failures(times, repaid - (free - 1) * interval, repaid)
+        self._known[key] = _Failures(times, repaid - (burst - 1) * interval, repaid)
         return times
 
     def succeeded(self, remote: str, name: str) -> None:

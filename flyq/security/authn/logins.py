@@ -72,11 +72,11 @@ class Logins:
         self._now = now
         self._nonce = nonce
         self._rules = rules
-        self._told = told
+        self._observer = told
         self._starting = starting
         self._private = private
         self._attempts = LoginBackoff()
-        self._asks = False
+        self._requires_login = False
         self._checked_view: SecurityView | None = None
         self.session_ms = session_ms
 
@@ -86,9 +86,9 @@ class Logins:
         """Return whether clients must log in: access control is enabled and no ACL allows anonymous access."""
         view = self._view()
         if view is not self._checked_view:
-            known = any(rule.allow for kind in ResourceKind for rule in view.rules(ANONYMOUS, kind))
-            self._asks, self._checked_view = view.enabled and not known, view
-        return self._asks
+            allows_anonymous = any(rule.allow for kind in ResourceKind for rule in view.rules(ANONYMOUS, kind))
+            self._requires_login, self._checked_view = view.enabled and not allows_anonymous, view
+        return self._requires_login
 
     def sees_cluster(self, session: Session | None) -> bool:
         """Return whether the session has Describe permission on the cluster, for HTTP metrics and health details."""
@@ -101,7 +101,7 @@ class Logins:
 
     def kept_out(self, remote: str, session: Session | None) -> None:
         """Report a denied request for metrics."""
-        self._told("metrics", remote, session.principal if session is not None else ANONYMOUS)
+        self._observer("metrics", remote, session.principal if session is not None else ANONYMOUS)
 
     # -- passwords ----------------------------------------------------------------------------------------
 
@@ -118,17 +118,17 @@ class Logins:
 
     def check_pause(self, remote: str, name: str) -> None:
         """Raise `BrokerBusy` if too many recent attempts have failed."""
-        name = _cut(name)
+        name = _truncate_name(name)
         wait = self._attempts.wait(remote, name, self._now())
         if wait > 0:
-            self._told("paused", remote, name)
+            self._observer("paused", remote, name)
             raise BrokerBusy(f"too many failed logins; retry in {wait:.0f} s")
 
     def failed(self, remote: str, name: str) -> float:
         """Count a wrong password, and return the seconds by which to delay the response (`LoginBackoff.penalty`)."""
-        name = _cut(name)
+        name = _truncate_name(name)
         self._attempts.failed(remote, name, self._now())
-        self._told("refused", remote, name)
+        self._observer("refused", remote, name)
         return self._attempts.penalty(remote, name, self._now())
 
     def by_password(self, remote: str, name: str, shown: ScramCredential | None) -> Session:
@@ -140,7 +140,7 @@ class Logins:
         if user is None or shown is None or shown not in (user.scram, user.scram_sha512):
             raise AuthenticationFailed("the user was deleted or the password changed during login")
         self._attempts.succeeded(remote, name)
-        self._told("ok", remote, name)
+        self._observer("ok", remote, name)
         ends_ms = self._wall_ms() + self.session_ms
         return Session(user_principal(name), Credential.PASSWORD, name, user.changed_index, ends_ms=ends_ms)
 
@@ -164,10 +164,10 @@ class Logins:
         except AuthenticationFailed:
             if self._starting():
                 raise NotReady("the broker is starting and cannot verify the token yet; retry shortly") from None
-            self._told("refused", remote, "a token")
+            self._observer("refused", remote, "a token")
             raise
-        self._told("token", remote, token.principal)
-        return _of_token(token)
+        self._observer("token", remote, token.principal)
+        return _token_session(token)
 
     def by_certificate(self, remote: str, certificate: Mapping[str, Any] | None) -> Session | None:
         """Create a session for a client certificate. Return None if there is none or it maps to no existing user."""
@@ -177,7 +177,7 @@ class Logins:
         user = self._view().user(name)
         if user is None:
             return None
-        self._told("certificate", remote, name)
+        self._observer("certificate", remote, name)
         ends_ms = int(ssl.cert_time_to_seconds(certificate["notAfter"])) * 1000
         return Session(user_principal(name), Credential.CERTIFICATE, name, user.created_ms, ends_ms=ends_ms)
 
@@ -186,32 +186,32 @@ class Logins:
     def cookie(self, session: Session) -> str:
         """Create a signed cookie that a browser sends instead of a password or token. Every broker accepts it."""
         text = f"{session.credential}:{session.name}:{self._wall_ms() + PAGE_SECONDS * 1000}"
-        return f"{text}:{self._seal(text, session)}"
+        return f"{text}:{self._sign(text, session)}"
 
     def by_cookie(self, value: str) -> Session | None:
         """Return a cookie's session, or None if the cookie is invalid or expired or its credential has changed."""
-        text, _, seal = value.rpartition(":")
+        text, _, signature = value.rpartition(":")
         kind, name, ends_ms = (*text.split(":"), "", "", "")[:3]
         view = self._view()
         token, user = view.token(name), view.user(name)
         if kind == Credential.TOKEN and token is not None:
-            session = _of_token(token)
+            session = _token_session(token)
         elif kind == Credential.PASSWORD and user is not None:
             session = Session(user_principal(name), Credential.PASSWORD, name, user.changed_index)
         else:
             return None
-        if not view.secret or not hmac.compare_digest(_bytes(seal), _bytes(self._seal(text, session))):
+        if not view.secret or not hmac.compare_digest(_bytes(signature), _bytes(self._sign(text, session))):
             return None
         session = msgspec.structs.replace(session, ends_ms=int(ends_ms))
         return None if self.over(session) else session
 
-    def _seal(self, text: str, session: Session) -> str:
+    def _sign(self, text: str, session: Session) -> str:
         """Sign a cookie with the cluster secret. A change of the credential invalidates the signature."""
         return hmac.digest(self._view().secret, _bytes(f"page:{text}:{session.proof!r}"), "sha256").hex()
 
     # -- session expiry -----------------------------------------------------------------------------------
 
-    def is_due(self, session: Session) -> bool:
+    def needs_reauthentication(self, session: Session) -> bool:
         """Return whether a session has expired although its password is still valid."""
         if session.credential is not Credential.PASSWORD or not 0 < session.ends_ms <= self._wall_ms():
             return False
@@ -230,11 +230,11 @@ class Logins:
         user = view.user(session.name)
         if user is None:
             return "the user was deleted"
-        held = user.changed_index if session.credential is Credential.PASSWORD else user.created_ms
-        return "" if held == session.proof else "the credential was changed"
+        current = user.changed_index if session.credential is Credential.PASSWORD else user.created_ms
+        return "" if current == session.proof else "the credential was changed"
 
 
-def _cut(name: str) -> str:
+def _truncate_name(name: str) -> str:
     """Truncate an attempted user name, because thousands are stored. A name that was too long stays too long."""
     return name[: MAX_USER_NAME + 1]
 
@@ -244,5 +244,5 @@ def _bytes(text: str) -> bytes:
     return text.encode(errors="surrogatepass")
 
 
-def _of_token(token: Token) -> Session:
+def _token_session(token: Token) -> Session:
     return Session(token.principal, Credential.TOKEN, token.token_id, token.hash, token.scopes, token.expires_ms)

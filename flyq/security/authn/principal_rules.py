@@ -39,8 +39,8 @@ class PrincipalRule(NamedTuple):
 
 def parse_rule(text: str) -> PrincipalRule:
     """Parse one rule. Raises `ConfigError`."""
-    shown, arrow, user = (part.strip() for part in text.partition("->"))
-    found = _RULE.fullmatch(shown)
+    pattern, arrow, user = (part.strip() for part in text.partition("->"))
+    found = _RULE.fullmatch(pattern)
     if found is None or found[1] not in (*SUBJECT, *NAMES) or not (found[2] or found[3]):
         raise ConfigError(
             f"{text[:100]!r} is not a certificate rule; write for example CN=* or DNS=shop.example.com -> shop, with "

@@ -26,7 +26,7 @@ SASLPREP_WARNING = (
     "the password contains characters that SASLprep normalizes; most Kafka clients cannot use it with SCRAM"
 )
 SALT_BYTES = 16
-_LEAST_NONCE = 16
+_MIN_NONCE_LENGTH = 16
 _NONCE = re.compile(r"[!-+\--~]+\Z")
 """Printable ASCII except the comma."""
 _REFUSED = {
@@ -80,12 +80,12 @@ def verify_password(credential: ScramCredential | None, secret: bytes, user: str
 
     An unknown user (`credential` is None) costs the same, so timing does not reveal which users exist.
     """
-    present = credential or _imaginary(secret, user)
+    stored_credential = credential or _fake_credential(secret, user)
     try:
-        shown = make_credential(password, present.salt, present.iterations).stored_key
+        computed_key = make_credential(password, stored_credential.salt, stored_credential.iterations).stored_key
     except UsageError:
         return False  # no stored password can be one that SASLprep forbids
-    return hmac.compare_digest(shown, present.stored_key) and credential is not None
+    return hmac.compare_digest(computed_key, stored_credential.stored_key) and credential is not None
 
 
 class ScramClient:
@@ -119,16 +119,16 @@ class ScramClient:
         salted = _salted(self._password, salt, iterations)
         bound = _encoded(self._header.encode() + (self._binding.data if self._binding else b""))
         without_proof = f"c={bound},r={nonce}"
-        signed = f"{self._bare},{text},{without_proof}".encode()
+        auth_message = f"{self._bare},{text},{without_proof}".encode()
         key = _mac(salted, b"Client Key")
-        proof = _xor(key, _mac(hashlib.sha256(key).digest(), signed))
-        self._server_signature = _mac(_mac(salted, b"Server Key"), signed)
+        proof = _xor(key, _mac(hashlib.sha256(key).digest(), auth_message))
+        self._server_signature = _mac(_mac(salted, b"Server Key"), auth_message)
         return f"{without_proof},p={_encoded(proof)}".encode()
 
     def check(self, server_final: bytes) -> None:
         """Verify the server's signature, which proves that the server has the user's credential."""
-        (shown,) = _fields(_text(server_final), "v")
-        if not self._server_signature or not hmac.compare_digest(_decoded(shown), self._server_signature):
+        (signature,) = _fields(_text(server_final), "v")
+        if not self._server_signature or not hmac.compare_digest(_decoded(signature), self._server_signature):
             raise AuthenticationFailed("the server's SCRAM signature is invalid; it may be an impostor")
 
 
@@ -159,9 +159,9 @@ class ScramServer:
         self._header = b""
         self._client_nonce = ""
         self._bound = False
-        self._signed = ""
-        self._present: ScramCredential | None = None
-        self._known = False
+        self._auth_message = ""
+        self._stored_credential: ScramCredential | None = None
+        self._user_exists = False
         self.user = ""
         """The user name: claimed after `first`, and authenticated only once `final` has returned."""
         self.shown: ScramCredential | None = None
@@ -176,19 +176,24 @@ class ScramServer:
             raise AuthenticationFailed("invalid SCRAM client-first message")
         header, binding, bare, user, nonce = found.groups()
         self._check_binding(header, binding)
-        if len(nonce) < _LEAST_NONCE:
+        if len(nonce) < _MIN_NONCE_LENGTH:
             raise AuthenticationFailed(
-                f"the client's nonce has {len(nonce)} characters; at least {_LEAST_NONCE} are required"
+                f"the client's nonce has {len(nonce)} characters; at least {_MIN_NONCE_LENGTH} are required"
             )
         self._header, self._bound = header.encode(), binding is not None
         self.user = _unescaped(user)
         self._client_nonce, self._nonce = nonce, nonce + self._nonce
-        present, imaginary = self._credential(self.user), _imaginary(self._secret, self.user, self._algorithm)
-        self._known = present is not None
-        self._present = present or imaginary
-        answer = f"r={self._nonce},s={_encoded(self._present.salt)},i={self._present.iterations}"
-        self._signed = f"{bare},{answer}"
-        return answer.encode()
+        stored_credential, fake = (
+            self._credential(self.user),
+            _fake_credential(self._secret, self.user, self._algorithm),
+        )
+        self._user_exists = stored_credential is not None
+        self._stored_credential = stored_credential or fake
+        server_first = (
+            f"r={self._nonce},s={_encoded(self._stored_credential.salt)},i={self._stored_credential.iterations}"
+        )
+        self._auth_message = f"{bare},{server_first}"
+        return server_first.encode()
 
     def _check_binding(self, header: str, binding: str | None) -> None:
         if binding is None:
@@ -203,8 +208,8 @@ class ScramServer:
 
         With `repeated_nonce`, also accept a nonce whose client part is doubled, as librdkafka before 2.6.1 sends it.
         """
-        present, self._present = self._present, None
-        if present is None:
+        stored_credential, self._stored_credential = self._stored_credential, None
+        if stored_credential is None:
             raise AuthenticationFailed("no login is in progress")
         text = _text(client_final)
         bound, nonce, proof_text = _fields(text, "c", "r", "p")
@@ -213,18 +218,18 @@ class ScramServer:
             raise AuthenticationFailed("channel binding mismatch: the TLS connection may be intercepted")
         if nonce != self._nonce and not (repeated_nonce and nonce == self._client_nonce + self._nonce):
             raise AuthenticationFailed("the nonce does not match this login")
-        signed = f"{self._signed},{text.rpartition(',p=')[0]}".encode()
+        auth_message = f"{self._auth_message},{text.rpartition(',p=')[0]}".encode()
         proof = _decoded(proof_text)
-        signature = _mac(present.stored_key, signed, self._algorithm)
+        signature = _mac(stored_credential.stored_key, auth_message, self._algorithm)
         key = _xor(proof, signature) if len(proof) == len(signature) else b""
-        right = hmac.compare_digest(hashlib.new(self._algorithm, key).digest(), present.stored_key)
-        if not right or not self._known:
+        is_valid = hmac.compare_digest(hashlib.new(self._algorithm, key).digest(), stored_credential.stored_key)
+        if not is_valid or not self._user_exists:
             raise AuthenticationFailed(_REFUSED[self._algorithm])
-        self.shown = present
-        return f"v={_encoded(_mac(present.server_key, signed, self._algorithm))}".encode()
+        self.shown = stored_credential
+        return f"v={_encoded(_mac(stored_credential.server_key, auth_message, self._algorithm))}".encode()
 
 
-def _imaginary(secret: bytes, user: str, algorithm: ScramHash = ScramHash.SHA_256) -> ScramCredential:
+def _fake_credential(secret: bytes, user: str, algorithm: ScramHash = ScramHash.SHA_256) -> ScramCredential:
     """Derive a stable fake credential for an unknown user."""
     salt, key = _mac(secret, b"salt " + user.encode(), algorithm), _mac(secret, b"key " + user.encode(), algorithm)
     return ScramCredential(salt[:SALT_BYTES], SCRAM_ITERATIONS, key, key)
@@ -238,8 +243,8 @@ def _mac(key: bytes, data: bytes, algorithm: ScramHash = ScramHash.SHA_256) -> b
     return hmac.digest(key, data, algorithm)
 
 
-def _xor(left: bytes, right: bytes) -> bytes:
-    return bytes(a ^ b for a, b in zip(left, right, strict=True))
+def _xor(left: bytes, is_valid: bytes) -> bytes:
+    return bytes(a ^ b for a, b in zip(left, is_valid, strict=True))
 
 
 def _encoded(data: bytes) -> str:
@@ -277,8 +282,8 @@ def _unescaped(name: str) -> str:
 
 
 def _checked_nonce(nonce: str) -> str:
-    if len(nonce) < _LEAST_NONCE or not _NONCE.match(nonce):
-        raise ValueError(f"a nonce must have at least {_LEAST_NONCE} printable ASCII characters and no comma")
+    if len(nonce) < _MIN_NONCE_LENGTH or not _NONCE.match(nonce):
+        raise ValueError(f"a nonce must have at least {_MIN_NONCE_LENGTH} printable ASCII characters and no comma")
     return nonce
 
 

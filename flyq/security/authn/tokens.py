@@ -38,9 +38,9 @@ def check_token(view: SecurityView, text: str, now_ms: int) -> Token:
     if found is None:
         raise AuthenticationFailed("malformed token; expected flyq_ID_SECRET")
     token = view.token(found[1])
-    shown = secret_hash(base64.urlsafe_b64decode(found[2] + "="))
-    right = hmac.compare_digest(shown, token.hash if token is not None else bytes(32))
-    if token is None or not right or is_expired(token, now_ms):
+    presented_hash = secret_hash(base64.urlsafe_b64decode(found[2] + "="))
+    is_valid = hmac.compare_digest(presented_hash, token.hash if token is not None else bytes(32))
+    if token is None or not is_valid or is_expired(token, now_ms):
         raise AuthenticationFailed(_REFUSED)
     return token
 

@@ -19,7 +19,9 @@ _LINE = re.compile(r"([^:]+):(SCRAM-SHA-[0-9]+)\$([0-9]{1,9}):([^$:\s]+)\$([^$:\
 
 def new_credentials(password: str) -> tuple[ScramCredential, ScramCredential]:
     """The SHA-256 and SHA-512 credentials of a password, with random salts. Raises `UsageError`."""
-    sha256, sha512 = (make_credential(password, secrets.token_bytes(SALT_BYTES), algorithm=one) for one in ScramHash)
+    sha256, sha512 = (
+        make_credential(password, secrets.token_bytes(SALT_BYTES), algorithm=algorithm) for algorithm in ScramHash
+    )
     return sha256, sha512
 
 

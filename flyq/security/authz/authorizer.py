@@ -17,13 +17,13 @@ from flyq.security.authz.permissions import ACL_OPERATIONS, KAFKA_ACL_OPERATIONS
 MAX_REMEMBERED = 50_000
 """The limit on cached decisions, of about 150 bytes each. It is needed because clients choose the resource names."""
 
-_SEEING = (Operation.DESCRIBE,)
+_DESCRIBE = (Operation.DESCRIBE,)
 _IMPLIED: Mapping[Operation, tuple[Operation, ...]] = MappingProxyType(
     {
-        Operation.READ: _SEEING,
-        Operation.WRITE: _SEEING,
-        Operation.DELETE: _SEEING,
-        Operation.ALTER: _SEEING,
+        Operation.READ: _DESCRIBE,
+        Operation.WRITE: _DESCRIBE,
+        Operation.DELETE: _DESCRIBE,
+        Operation.ALTER: _DESCRIBE,
         Operation.ALTER_CONFIGS: (Operation.DESCRIBE_CONFIGS,),
     }
 )
@@ -44,7 +44,7 @@ def decide(view: SecurityView, principal: str, operation: Operation, kind: Resou
         return Decision(True, None, "access control is disabled: every operation is allowed")
     allowing: Acl | None = None
     for rule in view.rules(principal, kind):
-        if not _fits(rule, name):
+        if not _matches(rule, name):
             continue
         if not rule.allow:
             if rule.operation in (operation, Operation.ALL):
@@ -66,7 +66,7 @@ def may_somewhere(view: SecurityView, principal: str, operation: Operation, kind
     if not view.enabled:
         return True
     rules = view.rules(principal, kind)
-    if any(not r.allow and r.operation in (operation, Operation.ALL) and _is_about_all(r) for r in rules):
+    if any(not r.allow and r.operation in (operation, Operation.ALL) and _is_wildcard(r) for r in rules):
         return False
     writes = (operation, kind) == (Operation.WRITE, ResourceKind.TOPIC)
     if writes and _cluster_wide(view, principal, Operation.IDEMPOTENT_WRITE):
@@ -90,7 +90,7 @@ class Authorizer:
     def __init__(self, view: Callable[[], SecurityView]) -> None:
         self._view = view
         self._known: dict[tuple[str, Operation, ResourceKind, str], bool] = {}
-        self._of: SecurityView | None = None
+        self._cached_view: SecurityView | None = None
 
     @property
     def view(self) -> SecurityView:
@@ -102,8 +102,8 @@ class Authorizer:
         view = self._view()
         if not view.enabled:
             return True
-        if view is not self._of:
-            self._known, self._of = {}, view
+        if view is not self._cached_view:
+            self._known, self._cached_view = {}, view
         key = (principal, operation, kind, name)
         found = self._known.get(key)
         if found is None:
@@ -126,13 +126,13 @@ def covers(allowed: Operation, wanted: Operation) -> bool:
     return allowed in (wanted, Operation.ALL) or wanted in _IMPLIED.get(allowed, ())
 
 
-def _fits(rule: Acl, name: str) -> bool:
+def _matches(rule: Acl, name: str) -> bool:
     if rule.prefix:
         return name.startswith(rule.pattern)
     return rule.pattern in ("*", name)
 
 
-def _is_about_all(rule: Acl) -> bool:
+def _is_wildcard(rule: Acl) -> bool:
     return rule.pattern == "*" and not rule.prefix
 
 

@@ -123,23 +123,23 @@ def topic_listing(result: type[m.TopicInfo] | type[m.TopicDescription]) -> Permi
     return Permission(listing=Listing(lambda name, fields: result(name=name, **fields)))
 
 
-def _see_partitions(message: Any) -> Iterable[Need]:
+def _partition_listing_needs(message: Any) -> Iterable[Need]:
     """Require DESCRIBE on each topic that the request names. A request for all topics names none."""
     ids = [ref.topic_id for ref in getattr(message, "partitions", None) or ()]
     return [(Operation.DESCRIBE, ResourceKind.TOPIC, topic) for topic in (*ids, *(message.topics or ()))]
 
 
-PARTITION_LISTING = Permission(_see_partitions, listing=Listing())
+PARTITION_LISTING = Permission(_partition_listing_needs, listing=Listing())
 
 
-def _altered(topic: m.TopicAlteration) -> Iterable[Need]:
+def _alter_topic_needs(topic: m.TopicAlteration) -> Iterable[Need]:
     if topic.set_configs or topic.remove_configs:
         yield Operation.ALTER_CONFIGS, ResourceKind.TOPIC, topic.name
     if topic.partitions or not (topic.set_configs or topic.remove_configs):
         yield Operation.ALTER, ResourceKind.TOPIC, topic.name
 
 
-def _member(message: Any) -> Iterable[Need]:
+def _group_member_needs(message: Any) -> Iterable[Need]:
     """Require READ on the group and subscribed topics. Leaving the group needs no topic permission.
 
     Without READ on a topic, a member would be assigned partitions that neither it nor any other member then consumes.
@@ -149,16 +149,16 @@ def _member(message: Any) -> Iterable[Need]:
     return [(Operation.READ, ResourceKind.GROUP, resource_name(message.group)), *topics]
 
 
-def _resetting(message: o.ResetOffsetsRequest) -> Iterable[Need]:
+def _reset_offsets_needs(message: o.ResetOffsetsRequest) -> Iterable[Need]:
     topics = [(Operation.READ, ResourceKind.TOPIC, ref.topic_id) for ref in message.partitions]
     return [(Operation.ALTER, ResourceKind.GROUP, resource_name(message.group)), *topics]
 
 
-def _changed_user(change: s.UserChange) -> Iterable[Need]:
+def _user_change_needs(change: s.UserChange) -> Iterable[Need]:
     return ((Operation(change.change), ResourceKind.USER, change.name),)
 
 
-def _changed_token(change: s.TokenChange) -> Iterable[Need]:
+def _token_change_needs(change: s.TokenChange) -> Iterable[Need]:
     """Require ALTER on the user: a token, like a password, logs in as that user."""
     return ((Operation.ALTER, ResourceKind.USER, change.user),)
 
@@ -171,7 +171,7 @@ EXPORT_RECORDS = Permission(
 )
 
 
-def _configured(resource: ConfigResource) -> Iterable[Need]:
+def _describe_configs_needs(resource: ConfigResource) -> Iterable[Need]:
     name = resource_name(resource.name.encode()) if resource.kind is ResourceKind.GROUP else resource.name
     return ((Operation.DESCRIBE_CONFIGS, resource.kind, name),)
 
@@ -182,12 +182,12 @@ WRITE_ANY_TOPIC = Permission(somewhere=(Operation.WRITE, ResourceKind.TOPIC))
 DESCRIBE_TOPIC = Permission(_by_id(Operation.DESCRIBE))
 CREATE_TOPICS = per_topic(lambda topic: ((Operation.CREATE, ResourceKind.TOPIC, topic.name),), lambda topic: topic.name)
 DELETE_TOPICS = per_topic(lambda name: ((Operation.DELETE, ResourceKind.TOPIC, name),), str)
-ALTER_TOPICS = per_topic(_altered, lambda topic: topic.name)
-GROUP_MEMBER = Permission(_member)
+ALTER_TOPICS = per_topic(_alter_topic_needs, lambda topic: topic.name)
+GROUP_MEMBER = Permission(_group_member_needs)
 COMMIT_OFFSETS = per_partition(Operation.READ, o.OffsetCommitResult)._replace(whole=on_group(Operation.READ).whole)
-RESET_OFFSETS = Permission(_resetting)
+RESET_OFFSETS = Permission(_reset_offsets_needs)
 DESCRIBE_RESOURCE_CONFIGS = Permission(
-    each=PerItem("resources", "resources", _configured, lambda item, fields: ResourceConfigs(**fields))
+    each=PerItem("resources", "resources", _describe_configs_needs, lambda item, fields: ResourceConfigs(**fields))
 )
 DESCRIBE_PRODUCERS = Permission(
     each=PerItem(
@@ -198,11 +198,11 @@ DESCRIBE_PRODUCERS = Permission(
     )
 )
 ALTER_USERS = Permission(
-    each=PerItem("users", "users", _changed_user, lambda item, fields: s.UserResult(name=item.name, **fields))
+    each=PerItem("users", "users", _user_change_needs, lambda item, fields: s.UserResult(name=item.name, **fields))
 )
 ALTER_TOKENS = Permission(
     each=PerItem(
-        "tokens", "tokens", _changed_token, lambda item, fields: s.TokenResult(token_id=item.token_id, **fields)
+        "tokens", "tokens", _token_change_needs, lambda item, fields: s.TokenResult(token_id=item.token_id, **fields)
     )
 )
 

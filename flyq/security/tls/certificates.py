@@ -147,7 +147,7 @@ def is_trusted(authority: KeyPair, trusted: bytes) -> bool:
     """Return whether a PEM certificate in `trusted` has the CA's public key. The key is unchanged by a renewal."""
     try:
         key = x509.load_pem_x509_certificate(authority.certificate).public_key()
-        return any(each.public_key() == key for each in x509.load_pem_x509_certificates(trusted))
+        return any(certificate.public_key() == key for certificate in x509.load_pem_x509_certificates(trusted))
     except ValueError as error:
         raise ConfigError(f"the CA certificate is not valid PEM: {error}") from error
 

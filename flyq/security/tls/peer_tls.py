@@ -70,7 +70,7 @@ class TlsPipe:
 
     def __init__(self, context: ssl.SSLContext, *, server: bool) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._object = context.wrap_bio(self._incoming, self._outgoing, server_side=server)
+        self._ssl_object = context.wrap_bio(self._incoming, self._outgoing, server_side=server)
         self.established = False
         self.ended = False
         """Whether the peer has closed the TLS session."""
@@ -78,11 +78,11 @@ class TlsPipe:
     @property
     def identity(self) -> Identity | None:
         """The broker identity in the peer's certificate, once the handshake is complete."""
-        return peer_identity(self._object)
+        return peer_identity(self._ssl_object)
 
     def start(self) -> None:
         """Begin the handshake; see `to_network`."""
-        self._shake_hands()
+        self._do_handshake()
 
     def feed(self, data: Buffer) -> None:
         """Add bytes from the network and advance the handshake. Use `read_into` for application data.
@@ -91,7 +91,7 @@ class TlsPipe:
         """
         self._incoming.write(data)
         if not self.established:
-            self._shake_hands()
+            self._do_handshake()
 
     def read_into(self, buffer: memoryview) -> int:
         """Decrypt received data into `buffer`. Return the number of bytes, or 0 if none are available.
@@ -101,7 +101,7 @@ class TlsPipe:
         filled = 0
         try:
             while filled < len(buffer):
-                size = cast(int, self._object.read(len(buffer) - filled, buffer[filled:]))  # typed as bytes
+                size = cast(int, self._ssl_object.read(len(buffer) - filled, buffer[filled:]))  # typed as bytes
                 if not size:  # close_notify; `SSLZeroReturnError` is raised only if this end has closed too
                     self.ended = True
                     break
@@ -114,20 +114,20 @@ class TlsPipe:
 
     def send(self, data: Buffer) -> None:
         """Encrypt data for `to_network`. Call only after the handshake."""
-        self._object.write(data)
+        self._ssl_object.write(data)
 
     def close(self) -> None:
         """Queue a close_notify alert for `to_network`."""
         with contextlib.suppress(ssl.SSLError):
-            self._object.unwrap()
+            self._ssl_object.unwrap()
 
     def to_network(self) -> bytes:
         """Take the bytes that must be sent to the peer."""
         return self._outgoing.read()
 
-    def _shake_hands(self) -> bool:
+    def _do_handshake(self) -> bool:
         try:
-            self._object.do_handshake()
+            self._ssl_object.do_handshake()
         except ssl.SSLWantReadError:
             return False
         self.established = True

@@ -65,10 +65,10 @@ def load_port_tls(files: PortFiles, certificate: bytes) -> PortTls:
         _load_authority(context, files.client_authority)
         context.verify_mode = ssl.CERT_OPTIONAL  # a client without a certificate can still use a password
     try:
-        cost = min(_handshake(context) for _ in range(3))
+        cost = min(_measure_handshake(context) for _ in range(3))
     except ssl.SSLError as error:
         raise ConfigError(f"{files.certificate}: a TLS handshake with this certificate fails: {error}") from error
-    return PortTls(context, endpoint_binding(_first(certificate)), cost, host_names(certificate))
+    return PortTls(context, endpoint_binding(_leaf_certificate(certificate)), cost, host_names(certificate))
 
 
 def client_tls(authority: str = "", certificate: str = "", key: str = "") -> ssl.SSLContext:
@@ -88,23 +88,23 @@ def client_tls(authority: str = "", certificate: str = "", key: str = "") -> ssl
     return context
 
 
-def _handshake(context: ssl.SSLContext) -> float:
+def _measure_handshake(context: ssl.SSLContext) -> float:
     """Measure the broker's CPU seconds for one handshake, which depend on the key and the OpenSSL configuration."""
-    anyone = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    anyone.check_hostname = False
-    anyone.verify_mode = ssl.CERT_NONE
-    broker, client, taken = TlsPipe(context, server=True), TlsPipe(anyone, server=False), 0.0
+    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified.check_hostname = False
+    unverified.verify_mode = ssl.CERT_NONE
+    broker, client, cpu_seconds = TlsPipe(context, server=True), TlsPipe(unverified, server=False), 0.0
     client.start()
     while not broker.established:
         flight = client.to_network()
         began = time.thread_time()
         broker.feed(flight)
-        taken += time.thread_time() - began
+        cpu_seconds += time.thread_time() - began
         client.feed(broker.to_network())
-    return taken
+    return cpu_seconds
 
 
-def _first(certificates: bytes) -> bytes:
+def _leaf_certificate(certificates: bytes) -> bytes:
     """Return the first certificate of a PEM chain, the server's own, in DER."""
     begin, end = b"-----BEGIN CERTIFICATE-----", b"-----END CERTIFICATE-----"
     text = begin + certificates.partition(begin)[2].partition(end)[0] + end
@@ -133,23 +133,23 @@ def endpoint_binding(certificate: bytes) -> ChannelBinding:
     binding type is used because Python does not offer `tls-exporter`, the one defined for TLS 1.3.
     """
     return ChannelBinding(
-        _CHANNEL_BINDING, hashlib.new(_HASHES.get(_signed_with(certificate), "sha256"), certificate).digest()
+        _CHANNEL_BINDING, hashlib.new(_HASHES.get(_signature_algorithm(certificate), "sha256"), certificate).digest()
     )
 
 
-def _signed_with(certificate: bytes) -> bytes:
+def _signature_algorithm(certificate: bytes) -> bytes:
     """Return the OID of a DER certificate's signature algorithm, or meaningless bytes for malformed input."""
-    whole, _ = _item(certificate, 0)
-    _, signed = _item(certificate, whole)
-    algorithm, _ = _item(certificate, signed)
-    start, end = _item(certificate, algorithm)
+    content, _ = _der_item(certificate, 0)
+    _, signed = _der_item(certificate, content)
+    algorithm, _ = _der_item(certificate, signed)
+    start, end = _der_item(certificate, algorithm)
     return certificate[start:end]
 
 
-def _item(data: bytes, at: int) -> tuple[int, int]:
-    """Return the start and end offsets of the content of the DER item at `at`."""
-    size = data[at + 1] if at + 1 < len(data) else 0
-    start = at + 2
+def _der_item(data: bytes, position: int) -> tuple[int, int]:
+    """Return the start and end offsets of the content of the DER item at `position`."""
+    size = data[position + 1] if position + 1 < len(data) else 0
+    start = position + 2
     if size > 127:
         count = size - 128
         size = int.from_bytes(data[start : start + count], "big")

@@ -22,14 +22,14 @@ class FairThreads:
 
     def __init__(self, threads: int, name: str) -> None:
         self._pool = ThreadPoolExecutor(threads, thread_name_prefix=name)
-        self._most = threads - 1
+        self._max_per_owner = threads - 1
         self._lock = threading.Lock()
         self._lines: dict[str, deque[_Work]] = {}
         """The non-empty queues by owner, in the order in which they are served."""
         self._busy: Counter[str] = Counter()
 
     def of(self, owner: str) -> Executor:
-        return _Share(self, owner)
+        return _OwnerExecutor(self, owner)
 
     def add(self, owner: str, call: Callable[[], _T]) -> Future[_T]:
         """Queue `call` for the owner's next turn. Raises `RuntimeError` after `close`."""
@@ -42,8 +42,8 @@ class FairThreads:
     def close(self) -> None:
         """Cancel the queued calls, without waiting for the running ones."""
         with self._lock:
-            lines, self._lines = self._lines, {}
-        for work in (work for line in lines.values() for work in line):
+            queues, self._lines = self._lines, {}
+        for work in (work for queue in queues.values() for work in queue):
             work.future.cancel()
         self._pool.shutdown(wait=False, cancel_futures=True)
 
@@ -72,18 +72,18 @@ class FairThreads:
 
     def _next(self) -> tuple[str, _Work] | None:
         with self._lock:
-            for owner, line in self._lines.items():
-                if self._busy[owner] < self._most:
+            for owner, queue in self._lines.items():
+                if self._busy[owner] < self._max_per_owner:
                     self._busy[owner] += 1
-                    work = line.popleft()
+                    work = queue.popleft()
                     del self._lines[owner]
-                    if line:
-                        self._lines[owner] = line
+                    if queue:
+                        self._lines[owner] = queue
                     return owner, work
         return None
 
 
-class _Share(Executor):
+class _OwnerExecutor(Executor):
     def __init__(self, threads: FairThreads, owner: str) -> None:
         self._threads = threads
         self._owner = owner

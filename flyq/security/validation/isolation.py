@@ -48,7 +48,7 @@ class Isolation:
 
     def check(self, topic: str, rules: Sequence[str], data: Buffer) -> None:
         """Validate batches in a worker process. Blocks. Raises `RejectedByValidator`."""
-        question = msgspec.msgpack.encode(ValidationRequest(topic, list(rules), bytes(data)))
+        request = msgspec.msgpack.encode(ValidationRequest(topic, list(rules), bytes(data)))
         seconds = self._settings.timeout_ms / 1000
         helper: Helper | None = None
         try:
@@ -57,22 +57,22 @@ class Isolation:
             if helper is None:
                 helper = self._start()
                 seconds += START_SECONDS
-            answer = msgspec.msgpack.decode(helper.ask(question, seconds), type=ValidationResponse)
+            response = msgspec.msgpack.decode(helper.ask(request, seconds), type=ValidationResponse)
         except TimeoutError:
-            self._end(helper)
-            raise _failed(rules, f"took longer than {self._settings.timeout_ms} ms") from None
+            self._terminate(helper)
+            raise _rejection(rules, f"took longer than {self._settings.timeout_ms} ms") from None
         except (OSError, EOFError, msgspec.MsgspecError) as error:
-            self._end(helper)
-            raise _failed(rules, f"exited without a result ({type(error).__name__})") from None
+            self._terminate(helper)
+            raise _rejection(rules, f"exited without a result ({type(error).__name__})") from None
         except BaseException:
-            self._end(helper)
+            self._terminate(helper)
             raise
-        if "MemoryError" in answer.message:
-            self._end(helper)  # the process's state is unknown after it ran out of memory
+        if "MemoryError" in response.message:
+            self._terminate(helper)  # the process's state is unknown after it ran out of memory
         else:
-            self._keep(helper)
-        if answer.message:
-            raise RejectedByValidator(answer.message, answer.details)
+            self._return_to_pool(helper)
+        if response.message:
+            raise RejectedByValidator(response.message, response.details)
 
     def close(self) -> None:
         """End the idle processes now, and the busy ones when they finish their validation."""
@@ -92,7 +92,7 @@ class Isolation:
         limits = (str(settings.timeout_ms / 1000 + START_SECONDS), str(settings.memory))
         return Helper("flyq.security.validation.worker", (settings.directory, *limits))
 
-    def _keep(self, helper: Helper) -> None:
+    def _return_to_pool(self, helper: Helper) -> None:
         with self._lock:
             if not self._closed:
                 self._idle.append(helper)
@@ -100,11 +100,11 @@ class Isolation:
         helper.end()
 
     @staticmethod
-    def _end(helper: Helper | None) -> None:
+    def _terminate(helper: Helper | None) -> None:
         if helper is not None:
             helper.end()
 
 
-def _failed(rules: Sequence[str], what: str) -> RejectedByValidator:
+def _rejection(rules: Sequence[str], reason: str) -> RejectedByValidator:
     names = ",".join(rules)
-    return RejectedByValidator(f"{names}: {what}; the batch was not accepted", {"validator": names[:200]})
+    return RejectedByValidator(f"{names}: {reason}; the batch was not accepted", {"validator": names[:200]})

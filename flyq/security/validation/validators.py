@@ -50,10 +50,10 @@ Find: TypeAlias = Callable[[str], Validator]
 """Returns the validator for a rule. Raises `InvalidConfig`."""
 
 
-def rejected(rule: str, topic: str, record: int, what: str) -> RejectedByValidator:
+def rejected(rule: str, topic: str, record: int, problem: str) -> RejectedByValidator:
     """Build the error that rejects a batch because of one of its records."""
     return RejectedByValidator(
-        f"{rule}: record {record} of the batch for topic {topic} {what}", {"validator": rule, "record": record}
+        f"{rule}: record {record} of the batch for topic {topic} {problem}", {"validator": rule, "record": record}
     )
 
 
@@ -98,7 +98,7 @@ def require_header(name: str) -> Validator:
 def limit_records(size: str) -> Validator:
     """`record-size:SIZE`: a record's key, value and headers total at most SIZE bytes."""
     try:
-        most = parse_stored_size(size)
+        limit = parse_stored_size(size)
     except ConfigError as error:
         raise InvalidConfig(f"record-size needs a size, like record-size:64KiB: {error.message}") from None
     rule = f"record-size:{size}"
@@ -110,13 +110,13 @@ def limit_records(size: str) -> Validator:
                 found += sum(len(name) + len(value or b"") for name, value in headers.raw())
             else:
                 found += sum(len(name.encode()) + len(value or b"") for name, value in record.headers)
-            if found > most:
-                raise rejected(rule, topic, record.offset, f"has {found} bytes, {most} are allowed")
+            if found > limit:
+                raise rejected(rule, topic, record.offset, f"has {found} bytes, {limit} are allowed")
 
     return check
 
 
-def _plain(name: str, validator: Validator) -> Find:
+def _without_argument(name: str, validator: Validator) -> Find:
     def make(argument: str) -> Validator:
         if argument:
             raise InvalidConfig(f"{name} takes no argument, got {argument[:100]!r}")
@@ -126,9 +126,9 @@ def _plain(name: str, validator: Validator) -> Find:
 
 
 RULES: dict[str, Find] = {
-    "key-required": _plain("key-required", require_keys),
-    "utf8-keys": _plain("utf8-keys", require_utf8_keys),
-    "record-count": _plain("record-count", check_record_count),
+    "key-required": _without_argument("key-required", require_keys),
+    "utf8-keys": _without_argument("utf8-keys", require_utf8_keys),
+    "record-count": _without_argument("record-count", check_record_count),
     "header-required": require_header,
     "record-size": limit_records,
 }
@@ -165,8 +165,8 @@ def check_validator_names(validators: str) -> None:
         else:
             known = {point.name for point in entry_points(group=PLUG_INS)}
             if rule not in known:
-                near = did_you_mean(name, [*RULES, *FILES, *known])
-                raise InvalidConfig(f"there is no validator {name[:100]!r}{near}")
+                suggestion = did_you_mean(name, [*RULES, *FILES, *known])
+                raise InvalidConfig(f"there is no validator {name[:100]!r}{suggestion}")
 
 
 # -- chains -----------------------------------------------------------------------------------------------
@@ -186,8 +186,8 @@ class ValidatorChain:
         CPU-intensive: do not call it on the event loop.
         """
         view = memoryview(data)
-        for at, header in batches:
-            batch = ProducedBatch(view[at : at + header.size], header)
+        for position, header in batches:
+            batch = ProducedBatch(view[position : position + header.size], header)
             if self.isolated:  # in a process with its own memory limit
                 for rule in self.rules:
                     self._run(rule, topic, batch)

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from flyq.host.filesystem import FileSystem
-from flyq.host.helper import answer
+from flyq.host.helper import serve_requests
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import FlyqError, InvalidConfig, RejectedByValidator
 from flyq.model.limits import MIB
@@ -56,7 +56,7 @@ class Library:
         """See `validators.Find`. Errors from loading the validator also propagate."""
         name, _, argument = rule.partition(":")
         if name in FILES:
-            return self._file(rule, argument + FILES[name], _schema if name == JSON_SCHEMA else _function)
+            return self._file(rule, argument + FILES[name], _load_schema if name == JSON_SCHEMA else _load_function)
         if name in RULES:
             return built_in(rule)
         if rule not in self._plug_ins:
@@ -73,16 +73,16 @@ class Library:
         path = f"{self._directory}/{file}"
         try:
             version = self._fs.file_times(path).modified_ms, self._fs.file_size(path)
-            known = self._files.get(rule)
-            if known is None or known.version != version:
+            cached = self._files.get(rule)
+            if cached is None or cached.version != version:
                 content = self._fs.read_bytes(path, limit=MAX_FILE_BYTES)
-                known = self._files[rule] = _Loaded(version, load(rule, path, content))
+                cached = self._files[rule] = _Loaded(version, load(rule, path, content))
         except OSError as error:
             raise InvalidConfig(f"{file} cannot be read on this broker: {error.strerror or error}") from None
-        return known.validator
+        return cached.validator
 
 
-def _function(rule: str, path: str, content: bytes) -> Validator:
+def _load_function(rule: str, path: str, content: bytes) -> Validator:
     names: dict[str, Any] = {"__name__": rule, "__file__": path}
     exec(compile(content, path, "exec"), names)  # trusted: the operator installed this file
     validate = names.get("validate")
@@ -103,14 +103,14 @@ def _function(rule: str, path: str, content: bytes) -> Validator:
     return check
 
 
-def _schema(rule: str, path: str, content: bytes) -> Validator:
+def _load_schema(rule: str, path: str, content: bytes) -> Validator:
     import jsonschema_rs
 
-    def nothing_else(uri: str) -> Any:
+    def reject_external_reference(uri: str) -> Any:
         raise ValueError(f"external schema reference {uri} is not allowed")
 
     try:
-        schema = jsonschema_rs.validator_for(json.loads(content), retriever=nothing_else, mask="the value")
+        schema = jsonschema_rs.validator_for(json.loads(content), retriever=reject_external_reference, mask="the value")
     except ValueError as error:  # includes the errors of jsonschema_rs
         pointer = "".join(f"/{part}" for part in getattr(error, "instance_path", ()))
         location = f" (at {pointer})" if pointer else ""
@@ -148,11 +148,11 @@ class ValidationResponse(msgspec.Struct, array_like=True):
     details: dict[str, Any] = {}
 
 
-def judge(library: Library, data: bytes) -> bytes:
+def handle_request(library: Library, data: bytes) -> bytes:
     """Handle an encoded `ValidationRequest` and return the encoded `ValidationResponse`."""
-    question = msgspec.msgpack.decode(data, type=ValidationRequest)
+    request = msgspec.msgpack.decode(data, type=ValidationRequest)
     try:
-        ValidatorChain(question.rules, library.find).check(question.topic, question.data, iter_headers(question.data))
+        ValidatorChain(request.rules, library.find).check(request.topic, request.data, iter_headers(request.data))
     except RejectedByValidator as error:
         return msgspec.msgpack.encode(ValidationResponse(error.message[:2000], error.details))
     except FlyqError as error:
@@ -161,7 +161,7 @@ def judge(library: Library, data: bytes) -> bytes:
 
 
 def main(directory: str, seconds: str, memory: str) -> None:
-    answer(partial(judge, Library(directory)), float(seconds), int(memory))
+    serve_requests(partial(handle_request, Library(directory)), float(seconds), int(memory))
 
 
 if __name__ == "__main__":
