@@ -138,12 +138,12 @@ def decode_hello(body: bytes | memoryview, protocol: int = PROTOCOL_VERSION) -> 
     if any(type(voter) is not int for voter in voters):
         raise InvalidRequest("a hello's voters must be node ids")
     if [type(field) for field in fields[1:]] != [str, int, int, bytes, bool]:
-        raise InvalidRequest("a hello must contain cluster id, node id, incarnation, process instance and rejoin flag")
+        raise InvalidRequest("a hello must contain cluster id, node id, incarnation, process id and rejoin flag")
     hello = msgspec.structs.replace(Hello(*fields[1:]), voters=tuple(voters))
     if len(hello.cluster_id.encode()) > MAX_CLUSTER_ID or not 0 <= hello.node_id <= MAX_NODE_ID:
         raise InvalidRequest("a hello's cluster id or node id is out of range")
     if not 0 <= hello.incarnation < 2**63 or len(hello.life) != LIFE_SIZE:
-        raise InvalidRequest("a hello's incarnation or process instance is out of range")
+        raise InvalidRequest("a hello's incarnation or process id is out of range")
     return hello
 
 
