@@ -58,7 +58,7 @@ class PatternProcess:
             raise
 
     def end(self) -> None:
-        """End the helper, if it is running."""
+        """Terminate the helper, if it is running."""
         helper, self._helper = self._helper, None
         if helper is not None:
             helper.end()

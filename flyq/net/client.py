@@ -362,7 +362,7 @@ class ClientConnection(FrameConnection):
             self._heartbeat_timer.cancel()
         if not self._upgraded.done():
             self._upgraded.set_exception(self._close_error)
-            self._upgraded.exception()  # `open` may have given up waiting for it
+            self._upgraded.exception()  # `open` may no longer be waiting for the upgrade
         self._wake_writers()
         calls, self._calls = self._calls, {}
         for _, future in calls.values():

@@ -127,7 +127,7 @@ class FrameConnection(asyncio.BufferedProtocol):
             self._paced.resume()
 
     def close(self) -> None:
-        """Send what is queued, then close."""
+        """Send the queued data, then close."""
         if self._transport is not None:
             self._transport.close()
 

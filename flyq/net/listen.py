@@ -72,6 +72,6 @@ async def close_port(server: asyncio.Server) -> None:
     loop = asyncio.get_running_loop()
     for listening in server.sockets:
         loop.remove_reader(listening.fileno())
-    await asyncio.sleep(0)  # transports are made
+    await asyncio.sleep(0)  # the loop creates the transports
     server.close()
-    await asyncio.sleep(0)  # protocols are connected
+    await asyncio.sleep(0)  # the loop calls `connection_made`

@@ -34,7 +34,7 @@ class PacedTls(asyncio.Transport):
         self._waiting: deque[memoryview] = deque()
         self._size = 0
         self.is_full = False
-        """Whether the transport has asked to pause writing."""
+        """Whether the transport has requested a pause in writing."""
         self._closing = False
         transport.set_write_buffer_limits(high=PIECE)
 

@@ -241,7 +241,7 @@ class BaseServerConnection(FrameConnection):
         """Return whether a frame is a write with acks=0."""
 
     def _report(self, error: FlyqError) -> None:
-        """Tell the client why the connection is closing, if the protocol can."""
+        """Send the client the reason for closing, if the protocol supports that."""
 
     def _is_held(self, frame: Frame) -> bool:
         """Return whether a quota keeps the next frame from starting. Call it only while there are quotas."""

@@ -2,7 +2,7 @@
 
 As in Kafka, a request is charged when it starts, and its connection is then muted for the throttle time: later requests
 are held (queued but not started). Other connections of the same user do not extend that time, so no connection starves,
-and a client that waits out its throttle time is not delayed any further.
+and a client that waits out its throttle time is not delayed any further. A client's debt is its usage beyond the quota.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from flyq.model.limits import CONNECTION_BYTE_BUDGET, KIB
 
 RECEIVE_BUFFER = 256 * KIB
-"""The size of the shared buffer for small frames, and so the maximum of one socket read into it."""
+"""The size of the shared buffer for small frames, which also limits one socket read into that buffer."""
 
 
 class _Waiter(NamedTuple):

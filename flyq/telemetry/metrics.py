@@ -104,7 +104,7 @@ class Histogram:
 
 
 Source: TypeAlias = Callable[[], Iterable[Snapshot | None]]
-"""Yields snapshots, or None to offer the event loop a turn. Other tasks may change the state at any yield."""
+"""Yields snapshots, or None to let the event loop run. Other tasks may change the state at any yield."""
 
 
 class Metrics:
@@ -144,7 +144,7 @@ class Metrics:
         self._preparations.append(prepare)
 
     async def prepare(self) -> None:
-        """Run the preparations before a `snapshot`. After `PREPARE_SECONDS` it gives up, leaving the older values."""
+        """Run the preparations before a `snapshot`. A timeout (`PREPARE_SECONDS`) leaves the older values."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(PREPARE_SECONDS):
                 for prepare in self._preparations:

@@ -1,6 +1,6 @@
 """Interfaces and settings of inter-broker transports.
 
-A transport carries opaque messages on one event loop. It never invents messages or reorders them within a link.
+A transport carries opaque messages on one event loop. It delivers only messages that were sent, in order on each link.
 Messages that it has queued are lost only if the link breaks, and then only the last ones sent on that link.
 """
 

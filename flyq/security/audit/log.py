@@ -23,7 +23,9 @@ INITIAL_HASH = "0" * 64
 MAX_TEXT = 1_000
 """Fields are truncated to this many characters. Only a deliberately long name exceeds it."""
 TOGETHER_MS = 60_000
+"""Repeats of an event within this window are logged as one count."""
 MAX_REPEATED = 5_000
+"""The most events tracked for repeats. Beyond that, the count of the oldest is logged early."""
 MOST_REFUSED = 100
 """The most distinct refusals per minute that get their own lines, counted per address for failed logins and per address
 and principal for denials. Further ones are merged. Otherwise an attacker could try new names until file rotation
@@ -140,7 +142,7 @@ def _refusal_source(refusal: Event) -> tuple[str, str]:
 
 
 class Fault(NamedTuple):
-    """A break in the chain. `file` is empty if the fault concerns the whole log."""
+    """A break in the chain. `file` is empty if the fault concerns the whole log. `what` describes the fault."""
 
     file: str
     line: int

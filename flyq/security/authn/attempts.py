@@ -32,12 +32,12 @@ MAX_REMEMBERED = 10_000
 
 class _Failures(NamedTuple):
     times: int
-    until: float  # the end of the pause
+    until: float  # attempts are refused until then
     repaid: float  # when the debt will have drained to zero
 
 
 class LoginBackoff:
-    """Tracks failed logins and the pauses that they cause. All times are seconds on one monotonic clock."""
+    """Tracks failed logins and the lockouts that they cause. All times are seconds on one monotonic clock."""
 
     def __init__(self) -> None:
         self._known: dict[tuple[str, str | None], _Failures] = {}  # None stands for all names

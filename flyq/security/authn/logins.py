@@ -49,7 +49,7 @@ class Logins:
         rules: Map client certificates to users.
         session_ms: How long a password login lasts before the connection must reauthenticate.
         told: Called with the outcome, remote address and name of each login. The outcome is `ok` (password), `token`,
-            `certificate`, `refused` or `paused`; `metrics` reports a denied request for metrics.
+            `certificate`, `refused` or `paused` (rate-limited); `metrics` reports a denied request for metrics.
         starting: Returns whether the security metadata may not be loaded yet.
         private: Hide metrics and health details from all clients while the broker is starting and has no ACLs yet.
     """

@@ -92,7 +92,7 @@ class ScramClient:
     """The client side of a login. Raises `AuthenticationFailed` on an invalid server message or signature."""
 
     def __init__(self, user: str, password: str, nonce: str, binding: ChannelBinding | None = None) -> None:
-        """With a `binding`, log in by SCRAM-SHA-256-PLUS."""
+        """With a `binding`, log in with SCRAM-SHA-256-PLUS."""
         self._password = password
         self._nonce = _checked_nonce(nonce)
         self._binding = binding

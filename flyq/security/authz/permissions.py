@@ -55,6 +55,7 @@ class Permission(NamedTuple):
 
     Attributes:
         whole: Permissions that are all required; otherwise the whole request is denied.
+        each: A separate check for each item of the request.
         somewhere: An operation that must be allowed on at least one resource of the kind.
         operators: A field of a listing's response that is emptied for principals without DESCRIBE on the cluster.
     """

@@ -113,7 +113,7 @@ def _leaf_certificate(certificates: bytes) -> bytes:
 
 def _load_pair(context: ssl.SSLContext, certificate: str, key: str) -> None:
     try:
-        # a key that needs a password would make OpenSSL ask on the terminal
+        # Without `password`, OpenSSL would prompt on the terminal for an encrypted key.
         context.load_cert_chain(certificate, key, password=lambda: "")
     except (OSError, ValueError) as error:
         raise ConfigError(f"{certificate} and {key}: certificate and key cannot be used: {error}") from error

@@ -75,7 +75,7 @@ class Isolation:
             raise RejectedByValidator(response.message, response.details)
 
     def close(self) -> None:
-        """End the idle processes now, and the busy ones when they finish their validation."""
+        """Terminate the idle processes now, and the busy ones when they finish their validation."""
         with self._lock:
             self._closed = True
             idle, self._idle = self._idle, []
