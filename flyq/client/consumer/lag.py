@@ -70,8 +70,8 @@ def _lag(measured: OffsetLag, position: int, now_ms: int) -> Lag:
 class OffsetLag(msgspec.Struct, frozen=True):
     """The lag of an offset in a partition whose log spans `start` to `end` (exclusive).
 
-    `lag` counts offsets. `waiting_ms` is the timestamp of the first record at or after the offset, or None at the end
-    of the log or if it is unknown.
+    `lag` counts offsets. `waiting_ms` is the timestamp of the first record at or after the offset, or None
+    at the end of the log or if it is unknown.
     """
 
     start: int
