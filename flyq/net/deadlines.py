@@ -45,8 +45,8 @@ class Deadlines:
     ) -> FlyqError | None:
         """Return the timeout error to send before closing the connection, or None.
 
-        `is_read` says whether the broker is reading the socket. Only then does a partly received frame time out: after
-        `patience` seconds without data, or when it has taken too long in total.
+        `is_read` says whether the broker is reading the socket. Only then does a partly received frame time out:
+        after `patience` seconds without data, or when it has taken too long in total.
 
         A frame that waits for memory has a separate timeout, because the client is not at fault. That timeout does not
         apply if the client sends acks=0 writes (`unacknowledged`), since closing would lose them.

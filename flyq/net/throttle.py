@@ -80,7 +80,7 @@ def bounded_throttle_time(seconds: float, rates: Sequence[str]) -> float:
 
 
 class ConnectionThrottle:
-    """The quota state of one connection. Call `holds`, `enter` and `leave` only while there are quotas.
+    """One connection's quota state. Call `holds`, `enter` and `leave` only if quotas are set.
 
     Attributes:
         reads_paused: The socket must not be read now.
@@ -142,7 +142,7 @@ class ConnectionThrottle:
         return self._timer is not None or now - self._held_at < BACKLOG_SECONDS
 
     def holds(self, frame: Frame, is_unacknowledged: Callable[[Frame], bool]) -> bool:
-        """Return whether the next frame must wait. If it need not and is a request, the caller must call `enter`."""
+        """Return whether the next frame must wait. For a request that need not, call `enter` next."""
         key, policy, now = frame.header.api_key, self._policy, self._loop.time()
         rates, self._refuse = policy.rates.get(key), False
         if frame.header.kind != Kind.REQUEST or not rates:

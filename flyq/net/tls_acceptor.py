@@ -56,7 +56,7 @@ class HandshakeRateLimiter:
 
 
 class TlsAcceptor:
-    """Created by `start_tls_acceptor`. `done`, `failed` and `cut` count completed, failed and evicted handshakes."""
+    """Created by `start_tls_acceptor`. `done`, `failed` and `cut` count handshakes by outcome."""
 
     def __init__(self, listening: Sequence[socket.socket], get_options: OptionsFactory) -> None:
         self.done = 0

@@ -40,7 +40,7 @@ class Frame(msgspec.Struct, frozen=True, gc=False):
 
 
 class FrameAssembler:
-    """Assembles the incoming frames of one connection. Subclasses for other formats override `_cut` and `_frame`."""
+    """Assembles one connection's incoming frames. Other formats override `_cut` and `_frame`."""
 
     def __init__(
         self,

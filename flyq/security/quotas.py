@@ -99,7 +99,7 @@ class ClientQuota:
 
 
 class Quotas:
-    """All quota accounts of a broker. `told` is called with a limit's name and the seconds of throttling it added."""
+    """A broker's quota accounts. `told` is called with a limit's name and the seconds of throttling it added."""
 
     def __init__(self, told: Callable[[str, float], None] = lambda limit, seconds: None) -> None:
         self.told = told
@@ -142,7 +142,7 @@ class Quotas:
     # -- count limits -------------------------------------------------------------------------------------
 
     def check(self, peer: Peer, limit: str, amount: int, now: float) -> None:
-        """Raise `QuotaExceeded` if `amount` more would exceed `limit`, a key of `HOURLY`. Call `took` to charge it."""
+        """Raise `QuotaExceeded` if `amount` more would exceed `limit`, a key of `HOURLY`. Call `took` afterwards."""
         for account in self.accounts(peer, now):
             bucket = account.counted.get(limit)
             if bucket is not None and not bucket.has(amount, now):

@@ -132,7 +132,7 @@ class Logins:
         return self._attempts.penalty(remote, name, self._now())
 
     def by_password(self, remote: str, name: str, shown: ScramCredential | None) -> Session:
-        """Create a session for a client that has proved its password against the stored credential `shown`.
+        """Create a session for a client that has proved its password against the stored `shown`.
 
         Raises `AuthenticationFailed` if the user was deleted or the password changed during the login.
         """
