@@ -12,7 +12,7 @@ from flyq.app.config import BrokerConfig
 from flyq.app.config_values import is_loopback
 from flyq.app.password_reset import signing_key_file
 from flyq.app.peers import PeerCertificateCheck, PeerSetup, join, peer_setup
-from flyq.app.tls import ClientPortTls, reload_certificates
+from flyq.app.tls import ClientListenerTls, reload_certificates
 from flyq.broker.lifecycle import BrokerCore
 from flyq.broker.settings import BrokerSettings
 from flyq.gateway.app import Gateway
@@ -57,8 +57,8 @@ class Broker:
         self.kafka_address = ""
         """`host:port` for Kafka clients; empty unless the Kafka listener was started."""
         self._peer_check = PeerCertificateCheck(config, self._fs, self._clock)
-        self._tls: ClientPortTls | None = None
-        self._watching: asyncio.Task[None] | None = None
+        self._tls: ClientListenerTls | None = None
+        self._reload_task: asyncio.Task[None] | None = None
 
     # -- addresses ----------------------------------------------------------------------------------------
 
@@ -94,9 +94,11 @@ class Broker:
         if problem := await asyncio.to_thread(self._peer_check.problem):
             _log.error("%s", problem)
         if config.listen.certificate:
-            self._tls = await asyncio.to_thread(ClientPortTls, config.listen, self._fs, self._clock, self._peer_check)
+            self._tls = await asyncio.to_thread(
+                ClientListenerTls, config.listen, self._fs, self._clock, self._peer_check
+            )
         if self._tls is not None or self._peer_check.paths:
-            self._watching = asyncio.create_task(
+            self._reload_task = asyncio.create_task(
                 reload_certificates(self._peer_check, self._tls), name="flyq-certificate"
             )
         cluster = None if setup is None else join(config, setup)
@@ -106,9 +108,11 @@ class Broker:
             await core.lock()
             self._gateway = self._make_gateway(core)
             await self._gateway.listen(config.listen.host, config.listen.port)
-            host, port = self._advertised or (self._dialed_host(), 0)
-            others = await self._listen_for_kafka(core, self._gateway.counts, host) if config.kafka.enabled else None
-            await core.start(host, port or self.port, others)
+            host, port = self._advertised or (self._default_advertised_host(), 0)
+            extra_endpoints = (
+                await self._listen_for_kafka(core, self._gateway.counts, host) if config.kafka.enabled else None
+            )
+            await core.start(host, port or self.port, extra_endpoints)
         except BaseException:
             await self.stop(clean=False)
             raise
@@ -117,8 +121,8 @@ class Broker:
         """Shut down cleanly (B4), or as fast as is safe if `clean` is false. Idempotent."""
         core, gateway, kafka = self._core, self._gateway, self._kafka
         self._core = self._gateway = self._kafka = None
-        if self._watching is not None:
-            self._watching.cancel()
+        if self._reload_task is not None:
+            self._reload_task.cancel()
         if core is None:
             return
         core.stopping = True
@@ -203,12 +207,12 @@ class Broker:
         names = [self._config.listen.host] if self._config.listen.host not in _ANY_ADDRESS else []
         if self._advertised is not None:
             names.append(self._advertised[0])
-        allowed = descriptor_budget(self._config.storage.open_segment_files).connections
-        if allowed < limits.max_connections:
+        connection_limit = descriptor_budget(self._config.storage.open_segment_files).connections
+        if connection_limit < limits.max_connections:
             _log.warning(
                 "the limit on open files allows only %d connections; raise it (ulimit -n, LimitNOFILE=) or lower "
                 "limits.max_connections",
-                allowed,
+                connection_limit,
             )
         topic_defaults = self._config.topic_defaults()
         return Gateway(
@@ -216,7 +220,7 @@ class Broker:
             core.facts,
             core.metrics,
             names=[*names, *self._config.listen.names],
-            counts=GatewayCounts(min(limits.max_connections, allowed)),
+            counts=GatewayCounts(min(limits.max_connections, connection_limit)),
             request_timeout=limits.hello_timeout_ms / 1000,
             clock=self._clock,
             logins=core.logins,
@@ -239,12 +243,12 @@ class Broker:
         self.kafka_address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         return {ENDPOINT: BrokerEndpoint(host, port)}
 
-    def _dialed_host(self) -> str:
+    def _default_advertised_host(self) -> str:
         host = self._config.listen.host
         return "127.0.0.1" if host in _ANY_ADDRESS else host
 
 
-def _certificates(peer: PeerCertificateCheck, tls: ClientPortTls | None) -> list[CertificateInfo]:
+def _certificates(peer: PeerCertificateCheck, tls: ClientListenerTls | None) -> list[CertificateInfo]:
     return peer.describe() if tls is None else [*peer.describe(), tls.describe()]
 
 

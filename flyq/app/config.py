@@ -52,9 +52,9 @@ DEFAULT_PORT = 7171
 KAFKA_PORT = 9092
 _DAY = 86_400_000
 
-_PREFIX = "FLYQ_"
-_MAX_FILE = MIB
-_SHORT = {"FLYQ_BOOTSTRAP_SERVERS": "client.bootstrap_servers"}
+_ENV_PREFIX = "FLYQ_"
+_MAX_FILE_BYTES = MIB
+_ENV_ALIASES = {"FLYQ_BOOTSTRAP_SERVERS": "client.bootstrap_servers"}
 """Aliases for common settings; they take precedence over the full names."""
 
 
@@ -295,7 +295,7 @@ _SECTIONS: dict[str, type[msgspec.Struct]] = {
 }
 
 
-_PATHS = frozenset(
+_PATH_KEYS = frozenset(
     ("broker.data_dir", "broker.first_user", "peer.authority", "peer.certificate", "peer.key",
      "listen.certificate", "listen.key", "listen.client_authority", "validation.folder",
      "client.authority", "client.certificate", "client.key"),
@@ -331,14 +331,14 @@ def load_settings(file: str | None, env: Mapping[str, str], flags: Mapping[str, 
         for field in section.__struct_fields__:
             values[f"{name}.{field}"] = getattr(default, field)
     origins = dict.fromkeys(values, "default")
-    given = []
+    overrides = []
     if file is not None:
-        given += [(f"file {file}", key, value) for key, value in read_toml(file)]
-    given += [(f"environment {name}", key, value) for name, key, value in read_environment(env)]
-    given += [(f"flag --{_flag(key)}", key, value) for key, value in flags.items() if value is not None]
-    for origin, key, value in given:
+        overrides += [(f"file {file}", key, value) for key, value in read_toml(file)]
+    overrides += [(f"environment {name}", key, value) for name, key, value in read_environment(env)]
+    overrides += [(f"flag --{_flag(key)}", key, value) for key, value in flags.items() if value is not None]
+    for origin, key, value in overrides:
         values[key] = parse_value(origin, key, value)
-        if key in _PATHS and values[key] and origin.startswith("file "):
+        if key in _PATH_KEYS and values[key] and origin.startswith("file "):
             values[key] = os.path.join(os.path.dirname(str(file)), values[key])
         origins[key] = origin
     return Settings(values, origins)
@@ -346,11 +346,11 @@ def load_settings(file: str | None, env: Mapping[str, str], flags: Mapping[str, 
 
 def parse_value(origin: str, key: str, value: object) -> Any:
     """Parse and validate the value of `section.key`. Raises `ConfigError`."""
-    known = KEYS.get(key)
-    if known is None:
-        raise ConfigError(f"{origin}: unknown setting {key!r}{_nearest(key)}")
+    definition = KEYS.get(key)
+    if definition is None:
+        raise ConfigError(f"{origin}: unknown setting {key!r}{_suggest_key(key)}")
     try:
-        return known.parse(value)
+        return definition.parse(value)
     except ConfigError as error:
         raise ConfigError(f"{origin}: {key}: {error.message}") from None
 
@@ -371,19 +371,19 @@ def _flag(key: str) -> str:
     return key.partition(".")[2].replace("_", "-").removesuffix("-ms")
 
 
-def _nearest(key: str) -> str:
+def _suggest_key(key: str) -> str:
     """Suggest the closest key, because there are too many to list."""
     section, _, name = key.partition(".")
     if section not in _SECTIONS:
         return f"; sections are {', '.join(_SECTIONS)}"
-    inside = [known.partition(".")[2] for known in KEYS if known.startswith(section + ".")]
-    return did_you_mean(name, inside)
+    section_keys = [known.partition(".")[2] for known in KEYS if known.startswith(section + ".")]
+    return did_you_mean(name, section_keys)
 
 
 def read_toml(path: str) -> list[tuple[str, object]]:
     """Read a file's settings. Raises `ConfigError` if it is unreadable, invalid TOML, or has keys outside sections."""
     try:
-        data = OsFileSystem().read_bytes(path, limit=_MAX_FILE)
+        data = OsFileSystem().read_bytes(path, limit=_MAX_FILE_BYTES)
     except OSError as error:
         raise ConfigError(f"configuration file {path} cannot be read: {error.strerror or error}") from None
     return parse_toml(data, path)
@@ -398,19 +398,19 @@ def parse_toml(data: bytes, path: str) -> list[tuple[str, object]]:
     except UsageError as error:
         raise ConfigError(error.message) from None
     except (tomllib.TOMLDecodeError, RecursionError) as error:
-        cause = f"{error}{_lookalike(content, str(error))}"
+        cause = f"{error}{_lookalike_hint(content, str(error))}"
         raise ConfigError(f"configuration file {path} is not valid TOML: {cause}") from None
     except ValueError:
         raise ConfigError(f"configuration file {path} is not valid TOML: an integer has too many digits") from None
     return list(_flatten(path, document))
 
 
-def _lookalike(content: str, error: str) -> str:
+def _lookalike_hint(content: str, error: str) -> str:
     """Name the character at a TOML error if it only looks like valid syntax, as text pasted from a web page can."""
-    place = re.search(r"\(at line (\d+), column (\d+)\)\Z", error)
-    if place is None:
+    location = re.search(r"\(at line (\d+), column (\d+)\)\Z", error)
+    if location is None:
         return ""
-    line, column = map(int, place.groups())
+    line, column = map(int, location.groups())
     character = content.split("\n")[line - 1].removesuffix("\r")[column - 1 : column]
     if character == "\r":
         return "; lines must end with LF or CRLF, not with CR alone"
@@ -438,7 +438,7 @@ def read_environment(env: Mapping[str, str]) -> list[tuple[str, str, str]]:
     """Return (variable, section.key, value) for every `FLYQ_SECTION__KEY` and alias. Later entries take precedence."""
     found = []
     for name in sorted(env):
-        section, separator, key = name.removeprefix(_PREFIX).partition("__")
-        if name.startswith(_PREFIX) and separator and section:
+        section, separator, key = name.removeprefix(_ENV_PREFIX).partition("__")
+        if name.startswith(_ENV_PREFIX) and separator and section:
             found.append((name, f"{section.lower()}.{key.lower()}", env[name]))
-    return found + [(name, key, env[name]) for name, key in _SHORT.items() if name in env]
+    return found + [(name, key, env[name]) for name, key in _ENV_ALIASES.items() if name in env]

@@ -74,17 +74,17 @@ class Member(NamedTuple):
 
 def parse_member(text: str) -> Member:
     """Parse `id@host:peer_port:raft_port`, with an IPv6 address in brackets. Raises `ConfigError`."""
-    found = _MEMBER.fullmatch(text.strip())
-    if found is None:
+    match = _MEMBER.fullmatch(text.strip())
+    if match is None:
         raise ConfigError(
             f"{text[:100]!r} is not a valid broker; use id@host:peer_port:raft_port, for example "
             f"1@127.0.0.1:{PEER_PORT}:{RAFT_PORT}"
         )
     try:
-        host, _ = parse_address(found[2])
+        host, _ = parse_address(match[2])
     except UsageError as error:
-        raise ConfigError(f"broker {found[1]}: {error.message}") from None
-    broker_id, port, raft_port = int(found[1]), int(found[3]), int(found[4])
+        raise ConfigError(f"broker {match[1]}: {error.message}") from None
+    broker_id, port, raft_port = int(match[1]), int(match[3]), int(match[4])
     if broker_id > MAX_NODE_ID:
         raise ConfigError(f"{text!r}: the broker ID must be from 0 to {MAX_NODE_ID}")
     for number in (port, raft_port):
@@ -100,7 +100,7 @@ def members(value: object) -> tuple[str, ...]:
     if not isinstance(value, list | tuple) or not all(isinstance(entry, str) for entry in value):
         raise ConfigError(f"must be a list of brokers, id@host:peer_port:raft_port each, not {str(value)[:100]!r}")
     if len(value) > MAX_MEMBERS:
-        raise ConfigError(f"a cluster must have {_sizes()} brokers, not {len(value)}")
+        raise ConfigError(f"a cluster must have {_allowed_sizes()} brokers, not {len(value)}")
     return tuple(str(parse_member(entry)) for entry in value)
 
 
@@ -128,26 +128,28 @@ def check_cluster(broker_id: int, cluster_id: str, cluster: ClusterSection, peer
         )
 
 
-def check_membership(broker_id: int, cluster_id: str, known: dict[int, Member], observer: Member | None = None) -> None:
+def check_membership(
+    broker_id: int, cluster_id: str, brokers: dict[int, Member], observer: Member | None = None
+) -> None:
     """Raise `ConfigError` unless these brokers form a valid cluster that includes `broker_id`."""
-    if len(known) not in SIZES:
+    if len(brokers) not in SIZES:
         raise ConfigError(
-            f"a cluster must have {_sizes()} brokers, but cluster.brokers names {len(known)}; add further "
+            f"a cluster must have {_allowed_sizes()} brokers, but cluster.brokers names {len(brokers)}; add further "
             "brokers with `flyq admin brokers add`"
         )
     if observer is not None:
-        if observer.broker_id != broker_id or broker_id in known:
+        if observer.broker_id != broker_id or broker_id in brokers:
             raise ConfigError(f"cluster.observer must name this broker, {broker_id}, and cluster.brokers must not")
-        known = {**known, broker_id: observer}
-    if broker_id not in known:
-        raise ConfigError(f"cluster.brokers names {sorted(known)}, but not this broker: broker.id is {broker_id}")
-    taken: dict[tuple[str, int], str] = {}
-    for member in known.values():
-        for port, what in ((member.port, "peer port"), (member.raft_port, "Raft port")):
-            mine = f"the {what} of broker {member.broker_id}"
-            other = taken.setdefault((member.host, port), mine)
-            if other is not mine:
-                raise ConfigError(f"cluster.brokers: {member.host}:{port} is both {other} and {mine}")
+        brokers = {**brokers, broker_id: observer}
+    if broker_id not in brokers:
+        raise ConfigError(f"cluster.brokers names {sorted(brokers)}, but not this broker: broker.id is {broker_id}")
+    used_addresses: dict[tuple[str, int], str] = {}
+    for member in brokers.values():
+        for port, port_name in ((member.port, "peer port"), (member.raft_port, "Raft port")):
+            usage = f"the {port_name} of broker {member.broker_id}"
+            first_usage = used_addresses.setdefault((member.host, port), usage)
+            if first_usage is not usage:
+                raise ConfigError(f"cluster.brokers: {member.host}:{port} is both {first_usage} and {usage}")
     if not cluster_id:
         raise ConfigError(
             "broker.cluster_id must be set to the same value on all brokers; flyq admin cluster init generates it, "
@@ -160,5 +162,5 @@ def check_membership(broker_id: int, cluster_id: str, known: dict[int, Member], 
         )
 
 
-def _sizes() -> str:
+def _allowed_sizes() -> str:
     return ", ".join(map(str, SIZES[:-1])) + f" or {SIZES[-1]}"

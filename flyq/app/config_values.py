@@ -30,10 +30,10 @@ class Key(NamedTuple):
     meaning: str
 
 
-def _text_of(value: object, wanted: str) -> str:
+def _text_of(value: object, expected: str) -> str:
     """Convert a string or integer to text. Reject other types, such as booleans and tables, as mistakes."""
     if isinstance(value, bool) or not isinstance(value, str | int):
-        raise ConfigError(f"must be {wanted}, not {value!r}")
+        raise ConfigError(f"must be {expected}, not {value!r}")
     return str(value)
 
 
@@ -73,11 +73,11 @@ def text(max_length: int = 4096) -> Parser:
         if not isinstance(value, str):
             raise ConfigError(f"must be text, not {value!r}")
         value = value.rstrip("\r\n")
-        wanted = f"must be printable text of at most {max_length} characters"
+        expected = f"must be printable text of at most {max_length} characters"
         if len(value) > max_length:
-            raise ConfigError(f"{wanted}; it has {len(value)}")
+            raise ConfigError(f"{expected}; it has {len(value)}")
         if unprintable := next((c for c in value if not c.isprintable()), None):
-            raise ConfigError(f"{wanted}; it contains {unprintable!r}")
+            raise ConfigError(f"{expected}; it contains {unprintable!r}")
         return value
 
     return parse
@@ -85,38 +85,38 @@ def text(max_length: int = 4096) -> Parser:
 
 def address(value: object) -> str:
     """Parse `host` or `host:port`, which may be empty."""
-    given = text(300)(value)
-    if not given:
+    raw = text(300)(value)
+    if not raw:
         return ""
-    host, port = _split_address(given)
+    host, port = _split_address(raw)
     return (f"[{host}]" if ":" in host else host) + (f":{port}" if port else "")
 
 
 def bind_host(value: object) -> str:
     """Parse a host name or IP address without a port, which may be empty."""
-    given: str = text(255)(value)
+    raw: str = text(255)(value)
     with contextlib.suppress(ValueError):
-        ipaddress.ip_address(given.strip("[]"))
-        return given
-    host, port = _split_address(given) if given else ("", None)
+        ipaddress.ip_address(raw.strip("[]"))
+        return raw
+    host, port = _split_address(raw) if raw else ("", None)
     if port is not None:
-        raise ConfigError(f"must be a host without a port, not {given!r}; the port is a separate setting")
+        raise ConfigError(f"must be a host without a port, not {raw!r}; the port is a separate setting")
     return host
 
 
-def _split_address(given: str) -> tuple[str, int | None]:
+def _split_address(raw: str) -> tuple[str, int | None]:
     try:
-        return parse_address(given)
+        return parse_address(raw)
     except UsageError as error:
         raise ConfigError(error.message) from None
 
 
 def text_list(value: object) -> str:
     """Parse comma-separated text or a TOML array of strings."""
-    return str(text()(_joined(value)))
+    return str(text()(_join_if_list(value)))
 
 
-def _joined(value: object) -> object:
+def _join_if_list(value: object) -> object:
     return ",".join(value) if isinstance(value, list) and all(isinstance(item, str) for item in value) else value
 
 
@@ -164,23 +164,23 @@ def host_names(value: object) -> tuple[str, ...]:
     return tuple(_host_name(name.strip()) for name in ",".join(entries).split(",") if name.strip())
 
 
-def _host_name(given: str) -> str:
+def _host_name(raw: str) -> str:
     with contextlib.suppress(ValueError):
-        return str(ipaddress.ip_address(given.strip("[]")))
-    name = given.lower().removesuffix(".")
+        return str(ipaddress.ip_address(raw.strip("[]")))
+    name = raw.lower().removesuffix(".")
     if len(name) > 253 or not _HOST_NAME.fullmatch(name):
-        raise ConfigError(f"{given[:100]!r} is not a host name or IP address; use ASCII, without a scheme or port")
+        raise ConfigError(f"{raw[:100]!r} is not a host name or IP address; use ASCII, without a scheme or port")
     return name
 
 
 def topic_default(key: str) -> Parser:
     """Return a parser for the default value of the topic configuration `key`."""
-    known = TOPIC_CONFIG_KEYS[key]
+    definition = TOPIC_CONFIG_KEYS[key]
 
     def parse(value: object) -> int | float | str:
-        given = str(value) if type(value) is float else _text_of(_joined(value), "text or a number")
+        raw = str(value) if type(value) is float else _text_of(_join_if_list(value), "text or a number")
         try:
-            return known.parse(rewrite_value(key, given))
+            return definition.parse(rewrite_value(key, raw))
         except ValueError as error:
             raise ConfigError(str(error)) from None
 
@@ -190,8 +190,8 @@ def topic_default(key: str) -> Parser:
 def topic_default_keys() -> dict[str, Key]:
     """Return one `log.*` key, such as `log.segment_bytes`, for each topic configuration."""
     return {
-        f"log.{field_name(key)}": Key(topic_default(key), f"default for {key}: {known.meaning}")
-        for key, known in TOPIC_CONFIG_KEYS.items()
+        f"log.{field_name(key)}": Key(topic_default(key), f"default for {key}: {definition.meaning}")
+        for key, definition in TOPIC_CONFIG_KEYS.items()
     }
 
 

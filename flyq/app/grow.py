@@ -87,8 +87,8 @@ class Growth:
         names: Sequence[str] = (),
     ) -> None:
         self._fs, self._directory, self._now, self._names = fs, directory, now, names
-        self._given = {broker.member.broker_id: broker for broker in brokers}
-        if len(self._given) != len(brokers):
+        self._requested = {broker.member.broker_id: broker for broker in brokers}
+        if len(self._requested) != len(brokers):
             raise UsageError("a broker ID is given twice")
         self._brokers: list[_Broker] = []
         self._voters: dict[int, Member] = {}
@@ -100,17 +100,17 @@ class Growth:
             raise UsageError("no broker was found; pass the flyq.toml of each broker on this machine")
         with contextlib.ExitStack() as locks, translated("growing the cluster", "a broker's directory"):
             self._brokers = [self._open(path, locks) for path in dict.fromkeys(map(os.path.abspath, paths))]
-            if len({each.cluster_id for each in self._brokers}) > 1:
+            if len({existing.cluster_id for existing in self._brokers}) > 1:
                 raise UsageError("the brokers belong to different clusters")
-            registered = self._registered()
+            registered = self._registered_broker_ids()
             new = self._plan_new_brokers(registered)
             peer_files = self._plan_peer_files()
             if not dry_run:
                 self._convert(new, peer_files)
-        found = dict.fromkeys({*self._voters, *registered}, ("elsewhere", ""))
-        found |= {b.broker_id: ("converted" if b.previous else "unchanged", b.after.path) for b in self._brokers}
-        found |= {broker_id: ("created", files.file.path) for broker_id, files in new.items()}
-        return [GrowthResult(key, key in self._voters, *value) for key, value in sorted(found.items())]
+        actions = dict.fromkeys({*self._voters, *registered}, ("elsewhere", ""))
+        actions |= {b.broker_id: ("converted" if b.previous else "unchanged", b.after.path) for b in self._brokers}
+        actions |= {broker_id: ("created", files.file.path) for broker_id, files in new.items()}
+        return [GrowthResult(key, key in self._voters, *value) for key, value in sorted(actions.items())]
 
     # -- checks -----------------------------------------------------------------------------------------------
 
@@ -146,7 +146,7 @@ class Growth:
             if broker_id in previous and not (meta and offline.is_full_member(fs, f"{data_dir}/raft")):
                 raise UsageError(f"{data_dir} has not joined its cluster; start the broker and wait until it is ready")
         return _Broker(
-            broker_id, cluster_id, data_dir, before, self._reconfigured(before, cluster_id), previous, resumed
+            broker_id, cluster_id, data_dir, before, self._updated_config(before, cluster_id), previous, resumed
         )
 
     def _default_config(self, data_dir: str) -> ConfigFile:
@@ -159,17 +159,17 @@ class Growth:
             return ConfigFile.read(path)
         check_free(self._fs, path)
         values: dict[str, object] = {"broker.id": meta.broker_id, "broker.data_dir": data_dir}
-        if own := self._given.get(meta.broker_id):
-            values |= {"listen.host": own.member.host, "listen.port": own.client_port}
+        if addresses := self._requested.get(meta.broker_id):
+            values |= {"listen.host": addresses.member.host, "listen.port": addresses.client_port}
         return ConfigFile(path, values)
 
     def _merge_voters(self, file: ConfigFile) -> tuple[int, ...]:
         config = file.config()
         voters, broker_id = config.cluster.members(), config.broker.id
-        if not voters and broker_id not in self._given:
+        if not voters and broker_id not in self._requested:
             raise UsageError(f"--brokers must also give the addresses of the standalone broker, {broker_id}")
         known = voters | ({broker_id: config.cluster.entry(broker_id)} if voters else {})
-        for key, broker in self._given.items():
+        for key, broker in self._requested.items():
             if known.get(key, broker.member) != broker.member:
                 raise UsageError(f"--brokers gives {broker.member}, but {file.path} has {known[key]}")
             voters[key] = broker.member
@@ -178,28 +178,32 @@ class Growth:
         self._voters = voters
         return tuple(sorted(voters))
 
-    def _reconfigured(self, file: ConfigFile, cluster_id: str) -> ConfigFile:
+    def _updated_config(self, file: ConfigFile, cluster_id: str) -> ConfigFile:
         config = file.config()
         voters = list(map(str, sorted(self._voters.values())))
         values = file.values | {"broker.cluster_id": cluster_id, "cluster.brokers": voters, "cluster.grown": True}
         if config.broker.id in self._voters:
             values.pop("cluster.observer", None)
         if not config.cluster.brokers:
-            own = self._given[config.broker.id]._replace(client_port=config.listen.port)
-            host = own.member.host
-            values |= {"peer.host": host, "peer.port": own.member.port, "peer.raft_port": own.member.raft_port}
+            addresses = self._requested[config.broker.id]._replace(client_port=config.listen.port)
+            host = addresses.member.host
+            values |= {
+                "peer.host": host,
+                "peer.port": addresses.member.port,
+                "peer.raft_port": addresses.member.raft_port,
+            }
             values |= _PEER_FILES if config.peer.tls else {}
             if not config.listen.advertise and not is_loopback(host):
                 if is_loopback(config.listen.host):
                     raise UsageError(f"{file.path}: clients could not reach this broker at {host}; set listen.host")
                 if config.listen.host in ("0.0.0.0", "::", ""):  # other brokers now tell clients where this one is
-                    values["listen.advertise"] = own.client
+                    values["listen.advertise"] = addresses.client
         return ConfigFile(file.path, values)
 
-    def _registered(self) -> set[int]:
-        images = [stored_image(self._fs, each.raft_dir, each.cluster_id) for each in self._brokers]
-        image = max(images, key=lambda each: each.index)
-        for broker_id in self._given:
+    def _registered_broker_ids(self) -> set[int]:
+        images = [stored_image(self._fs, existing.raft_dir, existing.cluster_id) for existing in self._brokers]
+        image = max(images, key=lambda existing: existing.index)
+        for broker_id in self._requested:
             check_not_removed(image, broker_id)
             if broker_id in image.roster.draining:
                 raise UsageError(f"broker {broker_id} is being decommissioned and cannot become a voter")
@@ -207,33 +211,38 @@ class Growth:
 
     @cached_property
     def _sole_voter(self) -> _Broker | None:
-        return next((each for each in self._brokers if len(each.previous) == 1), None)
+        return next((existing for existing in self._brokers if len(existing.previous) == 1), None)
 
     def _plan_new_brokers(self, registered: set[int]) -> dict[int, BrokerFiles]:
         fs, sole = self._fs, self._sole_voter
-        taken: dict[tuple[str, int], int] = {}
-        for each in self._brokers:
-            if each.broker_id in registered or each.broker_id in self._voters:
-                claim_ports(taken, each.after)
+        used_ports: dict[tuple[str, int], int] = {}
+        for existing in self._brokers:
+            if existing.broker_id in registered or existing.broker_id in self._voters:
+                claim_ports(used_ports, existing.after)
         if sole is not None and not self._directory:
             raise UsageError("--dir is required: the new brokers get a copy of this broker's metadata")
         # Once the single voter is converted, do not copy its Raft log again: the copies would forget their votes.
         if not self._directory or (sole is None and len(self._voters) == SIZES[1]):
             return {}
         template, new = (sole or self._brokers[0]).after, {}
-        for broker_id in sorted(self._given.keys() - registered - set((sole or self._brokers[0]).previous)):
+        for broker_id in sorted(self._requested.keys() - registered - set((sole or self._brokers[0]).previous)):
             path = f"{self._directory}/{broker_id}"
             written = read_voters(fs, f"{path}/data") == VoterSet(tuple(sorted(self._voters)))
-            present = written or any(each.broker_id == broker_id for each in self._brokers)
+            present = written or any(existing.broker_id == broker_id for existing in self._brokers)
             if present and (sole is None or sole.resumed):
-                if broker_id not in taken.values():
-                    claim_ports(taken, ConfigFile.read(f"{path}/flyq.toml"))
+                if broker_id not in used_ports.values():
+                    claim_ports(used_ports, ConfigFile.read(f"{path}/flyq.toml"))
                 continue
             check_free(fs, path)
             file = derive_config(
-                template, self._directory, self._given[broker_id], self._voters.values(), taken, names=self._names
+                template,
+                self._directory,
+                self._requested[broker_id],
+                self._voters.values(),
+                used_ports,
+                names=self._names,
             )
-            claim_ports(taken, file)
+            claim_ports(used_ports, file)
             new[broker_id] = with_certificates(fs, file, template, lambda: self._authority, self._now)
         return new
 
@@ -270,29 +279,31 @@ class Growth:
 
     def _convert(self, new: dict[int, BrokerFiles], peer_files: dict[str, bytes]) -> None:
         fs, voters, sole = self._fs, tuple(sorted(self._voters)), self._sole_voter
-        pending = [each for each in self._brokers if each.previous]
-        for each in pending:
-            if each.broker_id in each.previous:
-                offline.recover(fs, each.raft_dir, each.cluster_id, each.broker_id)
+        pending = [existing for existing in self._brokers if existing.previous]
+        for existing in pending:
+            if existing.broker_id in existing.previous:
+                offline.recover(fs, existing.raft_dir, existing.cluster_id, existing.broker_id)
         if new:
             fs.make_dirs(self._directory)
-        for each in pending:
-            write_voters(fs, each.data_dir, VoterSet(voters, each.previous))
-            if each.broker_id in each.previous:
-                write_directory_meta(fs, each.data_dir, each.cluster_id, each.broker_id, GROWN_FORMAT_VERSION)
-            elif each.broker_id in voters:
-                offline.require_rejoin(fs, each.raft_dir)
+        for existing in pending:
+            write_voters(fs, existing.data_dir, VoterSet(voters, existing.previous))
+            if existing.broker_id in existing.previous:
+                write_directory_meta(
+                    fs, existing.data_dir, existing.cluster_id, existing.broker_id, GROWN_FORMAT_VERSION
+                )
+            elif existing.broker_id in voters:
+                offline.require_rejoin(fs, existing.raft_dir)
         if sole is not None:
             self._convert_sole_voter(sole, peer_files)
         for broker_id, files in new.items():
-            copy = sole and partial(
+            copy_raft_log = sole and partial(
                 offline.copy_member, fs, sole.raft_dir, Marker(sole.cluster_id, sole.broker_id), node_id=broker_id
             )
-            write_broker(fs, files, copy)
-        for each in self._brokers:
-            self._write_config(each)
-        for each in pending:
-            write_voters(fs, each.data_dir, VoterSet(voters))
+            write_broker(fs, files, copy_raft_log)
+        for existing in self._brokers:
+            self._write_config(existing)
+        for existing in pending:
+            write_voters(fs, existing.data_dir, VoterSet(voters))
 
     def _convert_sole_voter(self, sole: _Broker, peer_files: dict[str, bytes]) -> None:
         offline.make_member(self._fs, sole.data_dir, sole.cluster_id, sole.broker_id)

@@ -70,7 +70,7 @@ class BrokerFiles(NamedTuple):
     """A new broker's configuration, and the other files of its directory by name."""
 
     file: ConfigFile
-    others: dict[str, bytes]
+    extra_files: dict[str, bytes]
 
 
 def find_configs(fs: FileSystem, directory: str) -> list[str]:
@@ -107,7 +107,7 @@ def plan_join(
         raise UsageError(f"{directory} contains no ID/flyq.toml; pass an existing broker's configuration with --like")
     template = ConfigFile.read(like)
     voters = _current_voters(template, cluster)
-    old = next((each for each in cluster.brokers if each.broker_id == broker_id), None)
+    old = next((info for info in cluster.brokers if info.broker_id == broker_id), None)
     if replace and old is None and broker_id not in voters:
         raise UnknownBroker(f"there is no broker {broker_id}; use `flyq admin brokers add`")
     if replace and old is not None and not old.fenced:
@@ -116,14 +116,14 @@ def plan_join(
     if broker_id in voters:
         voters[broker_id] = broker.member
     rack = rack or (old.rack if old else "")
-    taken = {
-        (at.host, at.port): each.broker_id
-        for each in cluster.brokers
-        if each is not old
-        for at in each.endpoints.values()
+    used_ports = {
+        (endpoint.host, endpoint.port): info.broker_id
+        for info in cluster.brokers
+        if info is not old
+        for endpoint in info.endpoints.values()
     }
-    file = derive_config(template, directory, broker, voters.values(), taken, rack=rack, names=names)
-    claim_ports(taken, file)
+    file = derive_config(template, directory, broker, voters.values(), used_ports, rack=rack, names=names)
+    claim_ports(used_ports, file)
     return with_certificates(fs, file, template, lambda: read_authority(fs, directory), now)
 
 
@@ -133,12 +133,12 @@ def _current_voters(template: ConfigFile, cluster: DescribeClusterResponse) -> d
     voters = config.cluster.members()
     if config.broker.cluster_id != cluster.cluster_id:
         raise UsageError(f"{template.path} does not belong to cluster {cluster.cluster_id}")
-    for each in cluster.brokers:
-        if each.voter != (each.broker_id in voters):
+    for info in cluster.brokers:
+        if info.voter != (info.broker_id in voters):
             raise UsageError(f"{template.path} has an outdated voter list; pass a current configuration with --like")
-        peer, raft = each.endpoints.get("peer"), each.endpoints.get("raft")
-        if each.voter and peer and raft:
-            voters[each.broker_id] = Member(each.broker_id, peer.host, peer.port, raft.port)
+        peer, raft = info.endpoints.get("peer"), info.endpoints.get("raft")
+        if info.voter and peer and raft:
+            voters[info.broker_id] = Member(info.broker_id, peer.host, peer.port, raft.port)
     return voters
 
 
@@ -148,19 +148,19 @@ def check_free(fs: FileSystem, path: str) -> None:
         raise UsageError(f"{path} already exists and may hold records or keys; move it away first")
 
 
-def claim_ports(taken: dict[tuple[str, int], int], file: ConfigFile) -> None:
-    """Add a broker's addresses to `taken`, which maps them to broker ids. Raises `UsageError` for a duplicate."""
+def claim_ports(used_ports: dict[tuple[str, int], int], file: ConfigFile) -> None:
+    """Add a broker's addresses to `used_ports`, which maps them to broker ids. Raises `UsageError` for a duplicate."""
     config = file.config()
     member = config.cluster.entry(config.broker.id)
     for port in filter(
         None, (config.listen.port, member.port, member.raft_port, config.kafka.enabled and config.kafka.port)
     ):
-        if (member.host, port) in taken:
+        if (member.host, port) in used_ports:
             raise UsageError(
-                f"{member.host}:{port} is already used by broker {taken[member.host, port]}; brokers on the same host "
-                "need different ports"
+                f"{member.host}:{port} is already used by broker {used_ports[member.host, port]}; brokers on the same "
+                "host need different ports"
             )
-        taken[member.host, port] = member.broker_id
+        used_ports[member.host, port] = member.broker_id
 
 
 def derive_config(
@@ -168,14 +168,14 @@ def derive_config(
     directory: str,
     broker: NewBroker,
     voters: Iterable[Member],
-    taken: Container[tuple[str, int]],
+    used_ports: Container[tuple[str, int]],
     *,
     rack: str = "",
     names: Sequence[str] = (),
 ) -> ConfigFile:
     """Return the template's settings with the identity and addresses of `broker`.
 
-    If `broker` needs a Kafka port and has none, it gets the first one, from the template's on, that is not in `taken`.
+    If `broker` needs a Kafka port and has none, it gets the first unused one, counting up from the template's.
     """
     config, member, voters = template.config(), broker.member, sorted(voters)
     if not is_loopback(member.host) and any(is_loopback(voter.host) for voter in voters):
@@ -202,9 +202,11 @@ def derive_config(
     }
     values |= {key: value for key, value in optional.items() if value}
     if broker.kafka_port or config.kafka.enabled:
-        own = (broker.client_port, member.port, member.raft_port)
+        own_ports = (broker.client_port, member.port, member.raft_port)
         free = (
-            port for port in itertools.count(config.kafka.port) if (member.host, port) not in taken and port not in own
+            port
+            for port in itertools.count(config.kafka.port)
+            if (member.host, port) not in used_ports and port not in own_ports
         )
         values |= {"kafka.enabled": True, "kafka.port": broker.kafka_port or next(free)}
     if config.listen.certificate:
@@ -218,7 +220,7 @@ def with_certificates(
     fs: FileSystem, file: ConfigFile, template: ConfigFile, authority: Callable[[], KeyPair], now: datetime.datetime
 ) -> BrokerFiles:
     """Issue the certificate that the configuration needs, if any."""
-    config, original, others = file.config(), template.config(), {}
+    config, original, extra_files = file.config(), template.config(), {}
     if config.peer.tls or config.listen.certificate:
         issuer = authority()
         trusted = template.resolve(original.peer.authority)
@@ -226,10 +228,12 @@ def with_certificates(
             raise UsageError(f"the CA in --dir is not the cluster's CA, {trusted}")
         hosts = dict.fromkeys((config.listen.host, "localhost", "127.0.0.1", "::1", *config.listen.names))
         pair = issue_node(issuer, Identity(config.broker.cluster_id, config.broker.id), now, hosts)
-        others = {"authority.pem": issuer.certificate, "node.pem": pair.certificate, "node.key": pair.key}
+        extra_files = {"authority.pem": issuer.certificate, "node.pem": pair.certificate, "node.key": pair.key}
     if original.listen.client_authority:
-        (others["client-authority.pem"],) = read_tls_files(fs, [template.resolve(original.listen.client_authority)])
-    return BrokerFiles(file, others)
+        (extra_files["client-authority.pem"],) = read_tls_files(
+            fs, [template.resolve(original.listen.client_authority)]
+        )
+    return BrokerFiles(file, extra_files)
 
 
 def write_files(fs: FileSystem, directory: str, files: Mapping[str, bytes]) -> None:
@@ -251,13 +255,13 @@ def write_broker(fs: FileSystem, broker: BrokerFiles, write_raft: Callable[[str]
     `write_raft` fills `data/raft`. Without it, the broker fetches the metadata from the cluster when it starts.
     """
     parent, name = os.path.split(os.path.dirname(broker.file.path))
-    stage = f"{parent}/.new-broker-{name}"
+    staging_dir = f"{parent}/.new-broker-{name}"
     with translated(f"writing {parent}/{name}", parent):
-        fs.remove_tree(stage)
-        fs.make_dirs(f"{stage}/data")
-        write_voters(fs, f"{stage}/data", VoterSet(tuple(sorted(broker.file.config().cluster.members()))))
+        fs.remove_tree(staging_dir)
+        fs.make_dirs(f"{staging_dir}/data")
+        write_voters(fs, f"{staging_dir}/data", VoterSet(tuple(sorted(broker.file.config().cluster.members()))))
         if write_raft is not None:
-            write_raft(f"{stage}/data/raft")
-        write_files(fs, stage, {**broker.others, "flyq.toml": broker.file.encode()})
-        fs.rename(stage, f"{parent}/{name}")
+            write_raft(f"{staging_dir}/data/raft")
+        write_files(fs, staging_dir, {**broker.extra_files, "flyq.toml": broker.file.encode()})
+        fs.rename(staging_dir, f"{parent}/{name}")
         fs.sync_dir(parent)

@@ -31,7 +31,7 @@ from flyq.security.tls.identity import Identity
 from flyq.storage.datadir.voters import VoterSet, write_voters
 
 FIRST_USER = "admin"
-_STAGE = ".new-cluster"
+_STAGING_DIR = ".new-cluster"
 """Staging directory, so that the files left by a crash cannot be mistaken for a cluster."""
 _BROKER = re.compile(r"([0-9]{1,10})@((?:\w+://)?(?:\[[^\]]*\]|[^:]*))(?::([0-9]+))?(?::([0-9]+))?(?::([0-9]+))?")
 
@@ -79,17 +79,17 @@ class Plan(NamedTuple):
 
 def parse_broker(text: str) -> NewBroker:
     """Parse `id@host[:client_port[:peer_port[:raft_port]]]`. Raises `UsageError`."""
-    found = _BROKER.fullmatch(text)
-    if found is None or not found[2]:
+    match = _BROKER.fullmatch(text)
+    if match is None or not match[2]:
         raise UsageError(f"a broker must be id@host or id@host:client_port:peer_port:raft_port, not {text[:100]!r}")
     client, peer, raft = (
         int(given[:6]) if given else default
-        for given, default in zip(found.groups()[2:], (DEFAULT_PORT, PEER_PORT, RAFT_PORT), strict=True)
+        for given, default in zip(match.groups()[2:], (DEFAULT_PORT, PEER_PORT, RAFT_PORT), strict=True)
     )
     if not 0 < client <= 65_535:
         raise UsageError(f"{text!r}: the port must be from 1 to 65535, not {client}")
     try:
-        return NewBroker(parse_member(f"{int(found[1])}@{found[2]}:{peer}:{raft}"), client)
+        return NewBroker(parse_member(f"{int(match[1])}@{match[2]}:{peer}:{raft}"), client)
     except FlyqError as error:
         raise UsageError(error.message) from None
 
@@ -105,27 +105,27 @@ def make_plan(
     kafka_ports: Sequence[int] = (),
 ) -> Plan:
     """Validate the arguments and plan a cluster. Raises `UsageError` or `ConfigError`."""
-    found = tuple(parse_broker(text) for text in brokers)
+    parsed = tuple(parse_broker(text) for text in brokers)
     if kafka_ports:
-        found = with_kafka_ports(found, kafka_ports)
-    by_id = {broker.member.broker_id: broker.member for broker in found}
-    if len(by_id) != len(found):
+        parsed = with_kafka_ports(parsed, kafka_ports)
+    by_id = {broker.member.broker_id: broker.member for broker in parsed}
+    if len(by_id) != len(parsed):
         raise UsageError("a broker ID is given twice")
     try:
         names = host_names(list(names))
     except FlyqError as error:
         raise UsageError(f"--name: {error.message}") from None
-    plan = Plan(cluster_id or secrets.token_hex(8), found, peer_tls, security, names)
-    if found:
-        check_membership(found[0].member.broker_id, plan.cluster_id, by_id)
+    plan = Plan(cluster_id or secrets.token_hex(8), parsed, peer_tls, security, names)
+    if parsed:
+        check_membership(parsed[0].member.broker_id, plan.cluster_id, by_id)
     else:
         raise UsageError("no brokers are given")
-    taken: set[tuple[str, int]] = {(m.host, port) for m in by_id.values() for port in (m.port, m.raft_port)}
-    for broker in found:
+    used_ports: set[tuple[str, int]] = {(m.host, port) for m in by_id.values() for port in (m.port, m.raft_port)}
+    for broker in parsed:
         for port, address in ((broker.client_port, broker.client), (broker.kafka_port, broker.kafka)):
-            if port and (broker.member.host, port) in taken:
+            if port and (broker.member.host, port) in used_ports:
                 raise UsageError(f"{address} is given twice; brokers on the same host need different ports")
-            taken.add((broker.member.host, port))
+            used_ports.add((broker.member.host, port))
     if plan.reachable and not (security or insecure):
         raise UsageError(
             "without security, anyone on the network has full access to the brokers; pass --insecure if the network "
@@ -147,10 +147,10 @@ def with_kafka_ports(brokers: Sequence[NewBroker], ports: Sequence[int]) -> tupl
 def check_free(fs: FileSystem, directory: str, plan: Plan) -> None:
     """Raise `UsageError` if any file or directory of the plan already exists."""
     names = ["authority.pem", "authority.key", "client.toml", *(str(b.member.broker_id) for b in plan.brokers)]
-    there = [name for name in names if fs.exists(f"{directory}/{name}")]
-    if there:
+    existing = [name for name in names if fs.exists(f"{directory}/{name}")]
+    if existing:
         raise UsageError(
-            f"{directory} already contains {', '.join(there)}; nothing was changed: choose another directory. These "
+            f"{directory} already contains {', '.join(existing)}; nothing was changed: choose another directory. These "
             "entries may hold the records and keys of an existing cluster"
         )
 
@@ -162,27 +162,27 @@ def write_cluster(fs: FileSystem, directory: str, plan: Plan, now: datetime.date
     already exists, and `StorageFailed` if a write fails.
     """
     check_free(fs, directory, plan)
-    stage = f"{directory}/{_STAGE}"
+    staging_dir = f"{directory}/{_STAGING_DIR}"
     try:
-        fs.remove_tree(stage)
-        fs.make_dirs(stage)
+        fs.remove_tree(staging_dir)
+        fs.make_dirs(staging_dir)
         authority = create_authority(plan.cluster_id, now)
-        _write_pair(fs, f"{stage}/authority.pem", f"{stage}/authority.key", authority)
+        _write_pair(fs, f"{staging_dir}/authority.pem", f"{staging_dir}/authority.key", authority)
         password = secrets.token_urlsafe(24)
         first_user = write_verifier(FIRST_USER, *new_credentials(password))
         for broker in plan.brokers:
-            _write_broker(fs, f"{stage}/{broker.member.broker_id}", plan, broker, authority, now)
+            _write_broker(fs, f"{staging_dir}/{broker.member.broker_id}", plan, broker, authority, now)
             if plan.security:
-                write_private(f"{stage}/{broker.member.broker_id}/first-user", first_user.encode())
+                write_private(f"{staging_dir}/{broker.member.broker_id}/first-user", first_user.encode())
         client = {"bootstrap_servers": plan.bootstrap_servers}
         if plan.security:
             client |= {"authority": "authority.pem", "user": FIRST_USER, "password": password}
-        write_private(f"{stage}/client.toml", encode_toml({"client": client}))
-        fs.sync_dir(stage)
-        for name in sorted(fs.list_dir(stage), key=lambda name: name == "client.toml"):
-            fs.rename(f"{stage}/{name}", f"{directory}/{name}")
+        write_private(f"{staging_dir}/client.toml", encode_toml({"client": client}))
+        fs.sync_dir(staging_dir)
+        for name in sorted(fs.list_dir(staging_dir), key=lambda name: name == "client.toml"):
+            fs.rename(f"{staging_dir}/{name}", f"{directory}/{name}")
             fs.sync_dir(directory)
-        fs.remove_tree(stage)
+        fs.remove_tree(staging_dir)
     except OSError as error:
         raise StorageFailed(f"{directory}: {error.strerror or error}; the cluster was not created") from error
     except StorageFailed as error:
@@ -206,24 +206,24 @@ def _write_broker(
 
 def configuration(plan: Plan, broker: NewBroker) -> bytes:
     """Return the content of one broker's `flyq.toml`."""
-    member, open_to_others = broker.member, plan.reachable
+    member, reachable = broker.member, plan.reachable
     peer: dict[str, object] = {"host": member.host, "port": member.port, "raft_port": member.raft_port}
     if plan.peer_tls:
         peer |= {"authority": "authority.pem", "certificate": "node.pem", "key": "node.key"}
     else:
-        peer |= {"tls": False} | ({"insecure": True} if open_to_others else {})
-    me: dict[str, object] = {"id": member.broker_id, "cluster_id": plan.cluster_id, "data_dir": "data"}
+        peer |= {"tls": False} | ({"insecure": True} if reachable else {})
+    broker_section: dict[str, object] = {"id": member.broker_id, "cluster_id": plan.cluster_id, "data_dir": "data"}
     listen: dict[str, object] = {"host": member.host, "port": broker.client_port}
     if plan.security:
-        me["first_user"] = "first-user"
+        broker_section["first_user"] = "first-user"
         listen |= {"certificate": "node.pem", "key": "node.key"}
-    elif open_to_others:
+    elif reachable:
         listen["insecure"] = True
     if plan.names and not plan.security:  # otherwise the certificate lists them
         listen["names"] = plan.names
     return encode_toml(
         {
-            "broker": me,
+            "broker": broker_section,
             "listen": listen,
             **({"kafka": {"enabled": True, "port": broker.kafka_port}} if broker.kafka_port else {}),
             "cluster": {"brokers": [str(other.member) for other in plan.brokers]},

@@ -43,7 +43,7 @@ async def reset_password(config: BrokerConfig, user: str, password: str, *, vali
         ) from None
     try:
         async with asyncio.timeout(WAIT_SECONDS):
-            result = await _result(f"{directory}/{reset.RESULT_FILE}", reset.signature_of(request))
+            result = await _wait_for_result(f"{directory}/{reset.RESULT_FILE}", reset.signature_of(request))
     except TimeoutError:
         if _FS.exists(path):
             raise NotAvailable(
@@ -56,7 +56,7 @@ async def reset_password(config: BrokerConfig, user: str, password: str, *, vali
         raise error_from_code(result.error, result.message)
 
 
-async def _result(path: str, signature: bytes) -> reset.ResetResult:
+async def _wait_for_result(path: str, signature: bytes) -> reset.ResetResult:
     while True:
         with contextlib.suppress(FileNotFoundError, msgspec.MsgspecError):
             result = msgspec.json.decode(_FS.read_bytes(path), type=reset.ResetResult)

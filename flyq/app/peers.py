@@ -47,12 +47,12 @@ def peer_setup(config: BrokerConfig, fs: FileSystem, clock: Clock) -> PeerSetup 
 
     Raises `ConfigError` if they are unusable, have expired or belong to another broker.
     """
-    known = config.cluster.members()
-    if not known:
+    voters_by_id = config.cluster.members()
+    if not voters_by_id:
         return None
     peer = config.peer
     identity = Identity(config.broker.cluster_id, config.broker.id)
-    others = [member for member in known.values() if member.broker_id != identity.node_id]
+    others = [member for member in voters_by_id.values() if member.broker_id != identity.node_id]
     return PeerSetup(
         identity=identity,
         listen=Address(peer.host, peer.port),
@@ -60,7 +60,7 @@ def peer_setup(config: BrokerConfig, fs: FileSystem, clock: Clock) -> PeerSetup 
         peers={member.broker_id: Address(member.host, member.port) for member in others},
         raft_peers={member.broker_id: Address(member.host, member.raft_port) for member in others},
         tls=_tls(config, identity, fs, clock) if peer.tls else None,
-        voters=tuple(sorted(known)),
+        voters=tuple(sorted(voters_by_id)),
     )
 
 
@@ -145,8 +145,8 @@ def read_tls_files(fs: FileSystem, paths: Iterable[str]) -> tuple[bytes, ...]:
 
 def join(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
     """Create the transports for the peer port and the Raft port."""
-    me, insecure = setup.identity.node_id, config.peer.insecure
-    mine = config.cluster.entry(me)
+    broker_id, insecure = setup.identity.node_id, config.peer.insecure
+    own_member = config.cluster.entry(broker_id)
     voters = setup.voters if config.cluster.grown else ()
     return ClusterParts(
         voters=setup.voters,
@@ -160,9 +160,12 @@ def join(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
             voters=voters,
         ),
         network=PeerNetwork(
-            me, setup.identity.cluster_id, setup.listen, setup.peers, setup.tls, insecure=insecure, announce=True
+            broker_id, setup.identity.cluster_id, setup.listen, setup.peers, setup.tls, insecure=insecure, announce=True
         ),
-        endpoints={"peer": BrokerEndpoint(mine.host, mine.port), "raft": BrokerEndpoint(mine.host, mine.raft_port)},
+        endpoints={
+            "peer": BrokerEndpoint(own_member.host, own_member.port),
+            "raft": BrokerEndpoint(own_member.host, own_member.raft_port),
+        },
     )
 
 
@@ -184,9 +187,9 @@ def _tls(config: BrokerConfig, identity: Identity, fs: FileSystem, clock: Clock)
     tls = load_peer_tls(PeerTlsFiles(peer.authority, peer.certificate, peer.key))
     now = datetime.datetime.fromtimestamp(clock.wall_ms() / 1000, datetime.UTC)
     try:
-        left = check_certificate(read_tls_files(fs, [peer.certificate])[0], identity, now)
+        remaining = check_certificate(read_tls_files(fs, [peer.certificate])[0], identity, now)
     except ConfigError as error:
         raise ConfigError(f"{peer.certificate}: {error.message}") from None
-    if left < datetime.timedelta(days=WARN_DAYS):
-        _log.warning("%s expires in %d days; renew it", peer.certificate, left.days)
+    if remaining < datetime.timedelta(days=WARN_DAYS):
+        _log.warning("%s expires in %d days; renew it", peer.certificate, remaining.days)
     return tls

@@ -29,7 +29,7 @@ LOOK_SECONDS = 5.0
 """Interval between checks for changed files."""
 
 
-class ClientPortTls:
+class ClientListenerTls:
     """The client listener's reloadable TLS state. The constructor raises `ConfigError` if the files are unusable."""
 
     def __init__(self, listen: ListenSection, fs: FileSystem, clock: Clock, peer: PeerCertificateCheck) -> None:
@@ -76,8 +76,8 @@ class ClientPortTls:
             subject, end = validity(certificate)
         except ConfigError as error:
             raise ConfigError(f"{self._files.certificate}: {error.message}") from None
-        left = end - datetime.datetime.fromtimestamp(self._clock.wall_ms() / 1000, datetime.UTC)
-        if left < datetime.timedelta():
+        remaining = end - datetime.datetime.fromtimestamp(self._clock.wall_ms() / 1000, datetime.UTC)
+        if remaining < datetime.timedelta():
             _log.error("%s has expired and clients will reject it; replace it", self._files.certificate)
         return (
             load_port_tls(self._files, certificate),
@@ -85,7 +85,7 @@ class ClientPortTls:
         )
 
 
-async def reload_certificates(peer: PeerCertificateCheck, listener: ClientPortTls | None) -> None:
+async def reload_certificates(peer: PeerCertificateCheck, listener: ClientListenerTls | None) -> None:
     """Load changed TLS files until cancelled."""
     reported = ""
     while True:
@@ -116,4 +116,4 @@ def check_tls_files(config: BrokerConfig, warn: Callable[[str], None]) -> None:
         return
     peer.check()
     if listen.certificate:
-        ClientPortTls(listen, fs, clock, peer)
+        ClientListenerTls(listen, fs, clock, peer)

@@ -18,7 +18,9 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
 
 
-def lock_with_room(fs: FileSystem, clock: Clock, settings: BrokerSettings, room: DiskReserve) -> tuple[str, LogManager]:
+def lock_data_directory(
+    fs: FileSystem, clock: Clock, settings: BrokerSettings, disk_reserve: DiskReserve
+) -> tuple[str, LogManager]:
     """Lock the data directory, and return the cluster id and the log manager. Blocks.
 
     On a full disk, release the disk reserve and retry: a broker that cannot start cannot delete anything (S7).
@@ -26,11 +28,11 @@ def lock_with_room(fs: FileSystem, clock: Clock, settings: BrokerSettings, room:
     try:
         opened = _lock(fs, clock, settings)
     except StorageFull:
-        if not room.make_room():
+        if not disk_reserve.make_room():
             raise
         opened = _lock(fs, clock, settings)
     with contextlib.suppress(OSError):  # the periodic disk check reports the error
-        room.look()
+        disk_reserve.look()
     return opened
 
 

@@ -18,14 +18,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 from flyq.broker.cluster.clustered import ClusterControlPlane, ClusterParts
 from flyq.broker.cluster.control_plane import ControlPlane, ControlPlaneContext, StandaloneControlPlane
-from flyq.broker.cluster.first_user import admit_first_user
+from flyq.broker.cluster.first_user import create_first_user
 from flyq.broker.cluster.rollback_check import rollback_check
-from flyq.broker.directory_lock import lock_with_room
+from flyq.broker.directory_lock import lock_data_directory
 from flyq.broker.groups.manager import Groups
 from flyq.broker.monitoring.describe_broker import BrokerDescriber
 from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
-from flyq.broker.monitoring.monitoring import observe
+from flyq.broker.monitoring.monitoring import start_monitoring
 from flyq.broker.monitoring.observation import ProcessMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, RecentEvents
 from flyq.broker.native.pipeline import Pipeline
@@ -63,7 +63,7 @@ _WORKERS = 2
 _RESIGN_SECONDS = 5.0
 _LEAVE_SECONDS = 2.0
 """How long a clean shutdown waits for new partition leaders, and then for this broker to be fenced (B4)."""
-_LOOK_SECONDS = 0.1
+_POLL_SECONDS = 0.1
 
 
 class BrokerCore:
@@ -77,12 +77,12 @@ class BrokerCore:
         self._settings = settings
         self._cluster = cluster
         self.metrics = Metrics()
-        self._counts = BrokerMetrics(self.metrics)
+        self._broker_metrics = BrokerMetrics(self.metrics)
         self._security = SecurityServices(
-            fs, clock, settings, self._counts, lambda: self.image.security, lambda: not self.started
+            fs, clock, settings, self._broker_metrics, lambda: self.image.security, lambda: not self.started
         )
         self.logins = self._security.logins
-        self.registry = ConnectionRegistry(self.handle, observe=self._finished, gate=self.logins)
+        self.registry = ConnectionRegistry(self.handle, observe=self._on_request_finished, gate=self.logins)
         self.started = False
         self.stopping = False
         self.failure: FlyqError | None = None
@@ -94,7 +94,7 @@ class BrokerCore:
         self._control_plane: ControlPlane | None = None
         self._partitions: PartitionManager | None = None
         self._groups: Groups | None = None
-        self._observation: ProcessMonitor | None = None
+        self._process_monitor: ProcessMonitor | None = None
         self._events = RecentEvents(clock.wall_ms)
         self._rewinder: OffsetRewinder | None = None
         self._history: History | None = None
@@ -118,11 +118,11 @@ class BrokerCore:
     def _unavailable(self) -> FlyqError:
         if self._services is not None and self.failure is not None:
             return BrokerShuttingDown(f"the broker is stopping: {self.failure.message}")
-        why = self._control_plane.not_ready() if self._control_plane is not None else ()
-        return NotReady(f"the broker is starting: {(*why, 'its logs are being recovered')[0]}; retry shortly")
+        reasons = self._control_plane.not_ready() if self._control_plane is not None else ()
+        return NotReady(f"the broker is starting: {(*reasons, 'its logs are being recovered')[0]}; retry shortly")
 
-    def _finished(self, api: NamedApi, seconds: float, error: int, stages: Stages | None) -> None:
-        self._counts.request(api.name, seconds, error, stages)
+    def _on_request_finished(self, api: NamedApi, seconds: float, error: int, stages: Stages | None) -> None:
+        self._broker_metrics.request(api.name, seconds, error, stages)
         self._events.request(api, seconds, error)
 
     # -- start --------------------------------------------------------------------------------------------
@@ -138,15 +138,15 @@ class BrokerCore:
             await asyncio.to_thread(check_not_growing, self._fs, data_dir)
             await asyncio.to_thread(check_mode, self._fs, data_dir, standalone=self._cluster is None)
         self.cluster_id, self._logs = await asyncio.to_thread(
-            lock_with_room, self._fs, self._clock, self._settings, self._room
+            lock_data_directory, self._fs, self._clock, self._settings, self._room
         )
 
-    async def start(self, host: str, port: int, others: Mapping[str, BrokerEndpoint] | None = None) -> None:
+    async def start(self, host: str, port: int, extra_endpoints: Mapping[str, BrokerEndpoint] | None = None) -> None:
         """Start the broker, and return once it serves requests (B1). If this raises, call `stop(clean=False)`.
 
-        `host` and `port` are registered in the metadata as the client endpoint, and `others` as further listeners.
+        `host` and `port` are registered in the metadata as the client endpoint, along with `extra_endpoints`.
         """
-        endpoints = {"client": BrokerEndpoint(host, port), **(others or {})}
+        endpoints = {"client": BrokerEndpoint(host, port), **(extra_endpoints or {})}
         work = asyncio.get_running_loop().create_task(self._start(endpoints), name="flyq-start")
         try:
             await asyncio.wait((work, self._failed), return_when=asyncio.FIRST_COMPLETED)
@@ -160,7 +160,7 @@ class BrokerCore:
     async def _start(self, endpoints: Mapping[str, BrokerEndpoint]) -> None:
         assert self._logs is not None, "lock comes first"
         loop = asyncio.get_running_loop()
-        began = loop.time()
+        started_at = loop.time()
         settings = self._settings
         control_plane = self._control_plane = self._make_control_plane(self._logs)
         await control_plane.start()
@@ -173,7 +173,7 @@ class BrokerCore:
             self.fail,
             topic_defaults=settings.topic_defaults,
             flush_threads=settings.flush_threads,
-            on_sync=self._flushed,
+            on_sync=self._on_flush,
             room=self._room,
             housekeeping_seconds=settings.housekeeping_seconds,
             peers=control_plane.frames,
@@ -192,23 +192,25 @@ class BrokerCore:
             lease = await control_plane.join(endpoints, settings.rack, report)
         # Subscribe only now: the changes replayed while joining are old, and would be recorded with the wrong time.
         control_plane.tell(self._events.changed)
-        self._security.admitted(await admit_first_user(settings.first_user, control_plane, self._fs, self._clock))
+        self._security.audit_first_user(
+            await create_first_user(settings.first_user, control_plane, self._fs, self._clock)
+        )
         await self._partitions.settle(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
         await self._partitions.context.run(self._logs.clear_lossy)
         self._groups = Groups(control_plane, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
         await self._groups.start()
-        self._serve(self._groups)
+        self._start_services(self._groups)
         self.started = True
         _log.info(
             "broker %d of cluster %s serves %d partitions after %.0f ms",
             settings.broker_id,
             self.cluster_id,
             len(self._partitions.partitions),
-            (loop.time() - began) * 1000,
+            (loop.time() - started_at) * 1000,
         )
 
-    def _flushed(self, seconds: float) -> None:
-        self._counts.fsync.observe(seconds)
+    def _on_flush(self, seconds: float) -> None:
+        self._broker_metrics.fsync.observe(seconds)
         if self._control_plane is not None:
             self._control_plane.flushed(seconds)
 
@@ -223,7 +225,7 @@ class BrokerCore:
             logs=logs,
             on_failure=self.fail,
             make_room=self._room.make_room,
-            on_journal_sync=self._counts.journal_fsync.observe,
+            on_journal_sync=self._broker_metrics.journal_fsync.observe,
         )
         return StandaloneControlPlane(context) if self._cluster is None else ClusterControlPlane(context, self._cluster)
 
@@ -231,7 +233,7 @@ class BrokerCore:
         self, control_plane: ControlPlane, partitions: PartitionManager, groups: Groups
     ) -> tuple[ClusterContext, LogContext]:
         settings = self._settings
-        common = (settings.broker_id, lambda: control_plane.machine.image, self._counts, self._clock.wall_ms)
+        common = (settings.broker_id, lambda: control_plane.machine.image, self._broker_metrics, self._clock.wall_ms)
         cluster = ClusterContext(
             *common,
             cluster_id=self.cluster_id,
@@ -259,12 +261,12 @@ class BrokerCore:
         )
         return cluster, logs
 
-    def _serve(self, groups: Groups) -> None:
+    def _start_services(self, groups: Groups) -> None:
         control_plane, partitions = self._control_plane, self._partitions
         assert control_plane is not None and partitions is not None
         settings = self._settings
         cluster, logs = self._contexts(control_plane, partitions, groups)
-        self._observation, lag = observe(
+        self._process_monitor, lag = start_monitoring(
             logs,
             groups.driver,
             self.registry,
@@ -275,7 +277,7 @@ class BrokerCore:
             settings.certificates,
             by_topic=settings.metrics_by_topic,
         )
-        about = BrokerDescriber(logs, self.cluster_id, settings, self.registry, self.facts, self.metrics.text)
+        describer = BrokerDescriber(logs, self.cluster_id, settings, self.registry, self.facts, self.metrics.text)
         self._history = History(
             settings.broker_id, self.metrics, self._events, lag, self._clock.wall_ms, partitions.directory.led_starts
         )
@@ -283,7 +285,7 @@ class BrokerCore:
         self._rewinder = OffsetRewinder(cluster, logs.partitions)
         auditor = Auditor(cluster.image, self._security.audit, lambda text, who: self._events.add(ADMIN, text, who=who))
         self._services = BrokerServices(
-            cluster, logs, self._security.quotas, auditor, groups.driver, about.describe, self._history.describe
+            cluster, logs, self._security.quotas, auditor, groups.driver, describer.describe, self._history.describe
         )
         self._pipeline = Pipeline(self._services, cluster, logs.answer_allowance, self.logins)
         waits = ServingWait(settings.broker_id, partitions, cluster.image)
@@ -309,14 +311,14 @@ class BrokerCore:
         """Hand over partition leadership, refuse new requests, finish those in flight, and close connections (B4)."""
         self.stopping = True
         if self.started and self.failure is None and self._control_plane is not None and self._partitions is not None:
-            await self._hand_over(self._control_plane, self._partitions)
+            await self._transfer_leadership(self._control_plane, self._partitions)
         if self._pipeline is not None:
             self._pipeline.stop()
         if self._groups is not None:
             await self._groups.stop_requests()
         await self.registry.close(self._settings.shutdown_seconds)
 
-    async def _hand_over(self, control_plane: ControlPlane, partitions: PartitionManager) -> None:
+    async def _transfer_leadership(self, control_plane: ControlPlane, partitions: PartitionManager) -> None:
         """Resign all partitions and fence this broker (B4). Give up as soon as no other broker can take over."""
 
         async def work() -> None:
@@ -325,8 +327,8 @@ class BrokerCore:
 
         task = asyncio.get_running_loop().create_task(work(), name="flyq-hand-over")
         try:
-            while control_plane.has_heirs() and not task.done():
-                await asyncio.wait((task,), timeout=_LOOK_SECONDS)
+            while control_plane.has_successors() and not task.done():
+                await asyncio.wait((task,), timeout=_POLL_SECONDS)
             if task.done():
                 task.result()
         finally:
@@ -338,8 +340,8 @@ class BrokerCore:
         self.stopping = True
         services = self._services
         self._services = self._pipeline = None
-        if self._observation is not None:
-            self._observation.stop()
+        if self._process_monitor is not None:
+            self._process_monitor.stop()
         if self._history is not None:
             self._history.stop()
         clean = clean and self.failure is None
@@ -390,7 +392,7 @@ class BrokerCore:
         return self._control_plane.consensus.leader() if self._control_plane is not None else None
 
     def facts(self) -> HealthFacts:
-        free, total = (self._observation.disk if self._observation is not None else None) or (None, None)
+        free, total = (self._process_monitor.disk if self._process_monitor is not None else None) or (None, None)
         return HealthFacts(
             started=self.started,
             stopping=self.stopping,

@@ -107,7 +107,7 @@ class PasswordResets:
             await asyncio.sleep(POLL_SECONDS)
             try:
                 if self._control_plane.machine.image.security.enabled and (
-                    found := await asyncio.to_thread(self._take, f"{directory}/{REQUEST_FILE}")
+                    found := await asyncio.to_thread(self._consume_request, f"{directory}/{REQUEST_FILE}")
                 ):
                     result = msgspec.json.encode(await self._serve(*found))
                     await asyncio.to_thread(write_durably, self._fs, f"{directory}/{RESULT_FILE}", result)
@@ -117,7 +117,7 @@ class PasswordResets:
                     _log.error("cannot process a password reset request: %s", error)
                 reported = str(error)
 
-    def _take(self, path: str) -> tuple[bytes, bytes] | None:
+    def _consume_request(self, path: str) -> tuple[bytes, bytes] | None:
         if not self._fs.exists(path):
             return None
         key = self._fs.read_bytes(self._settings.key_file, limit=MIB) if self._settings.key_file else b""

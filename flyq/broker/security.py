@@ -23,8 +23,8 @@ from flyq.security.quotas import Quotas
 from flyq.security.validation.isolation import Isolation
 from flyq.version import __version__
 
-_LOOK_SECONDS = 10.0
-_WAYS = {"ok": "by password", "token": "by token", "certificate": "by certificate"}
+_DAMAGE_POLL_SECONDS = 10.0
+_LOGIN_METHODS = {"ok": "by password", "token": "by token", "certificate": "by certificate"}
 
 
 class SecurityServices:
@@ -46,7 +46,7 @@ class SecurityServices:
             clock.monotonic,
             rules=settings.principals,
             session_ms=settings.session_ms,
-            told=self._login,
+            told=self._on_login,
             starting=starting,
             private=settings.reachable or bool(settings.first_user),
         )
@@ -59,7 +59,7 @@ class SecurityServices:
         self._registry: ConnectionRegistry | None = None
         self._audit: AuditLog | None = None
         self._facts: Callable[[], HealthFacts] = HealthFacts
-        self._known: set[str] = set()
+        self._audited_damage: set[str] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._resets: asyncio.Task[None] | None = None
 
@@ -73,7 +73,7 @@ class SecurityServices:
         settings = self._settings
         self._audit = AuditLog(self._fs, settings.data_dir, self._clock.wall_ms, self._metrics.audit_lost)
         self._audit.start(f"broker {settings.broker_id}, FlyQ {__version__}")
-        self._use(control_plane.machine.image)
+        self._apply_quotas(control_plane.machine.image)
         control_plane.tell(self._changed)
         self._look()
         resets = PasswordResets(self._fs, self._clock, settings, control_plane, self.audit)
@@ -93,17 +93,17 @@ class SecurityServices:
 
     # -- event handlers -----------------------------------------------------------------------------------
 
-    def _login(self, outcome: str, remote: str, name: str) -> None:
+    def _on_login(self, outcome: str, remote: str, name: str) -> None:
         """Count and audit an outcome reported by `Logins`."""
         if outcome == "metrics":
             self.audit(Event(DENIED, name, remote, "metrics", "metrics require the describe permission on the cluster"))
             return
         if outcome in ("ok", "refused", "paused"):
             self._metrics.login(outcome, remote, name)
-        failed = outcome not in _WAYS
-        self.audit(Event(LOGIN, name, remote, _WAYS.get(outcome, ""), outcome if failed else ""))
+        failed = outcome not in _LOGIN_METHODS
+        self.audit(Event(LOGIN, name, remote, _LOGIN_METHODS.get(outcome, ""), outcome if failed else ""))
 
-    def admitted(self, name: str) -> None:
+    def audit_first_user(self, name: str) -> None:
         """Audit the creation of the cluster's first user. `name` is empty if there was nothing to create."""
         if name:
             self.audit(Event(CHANGE, about=f"cluster init: create user {name}, who may do everything"))
@@ -115,9 +115,9 @@ class SecurityServices:
 
     def _changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
         if after.security is not before.security:
-            self._use(after)
+            self._apply_quotas(after)
 
-    def _use(self, image: MetadataImage) -> None:
+    def _apply_quotas(self, image: MetadataImage) -> None:
         """Apply the quotas. If there are none, remove the meter so that connections skip quota checks."""
         assert self._registry is not None
         self.quotas.use(image.security.quotas)
@@ -126,8 +126,11 @@ class SecurityServices:
     def _look(self) -> None:
         """Audit each damaged or offline partition once. This polls, because many components can find damage."""
         facts = self._facts()
-        found = {*facts.damaged, *(f"{partition} is not served: {why}" for partition, why in facts.offline.items())}
-        for text in sorted(found - self._known):
+        found = {
+            *facts.damaged,
+            *(f"{partition} is not served: {reason}" for partition, reason in facts.offline.items()),
+        }
+        for text in sorted(found - self._audited_damage):
             self.audit(Event(DAMAGE, about=text))
-        self._known = found
-        self._timer = asyncio.get_running_loop().call_later(_LOOK_SECONDS, self._look)
+        self._audited_damage = found
+        self._timer = asyncio.get_running_loop().call_later(_DAMAGE_POLL_SECONDS, self._look)

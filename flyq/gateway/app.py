@@ -54,7 +54,7 @@ HOME = "/ui/"
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-_HANDSHAKES = (("done",), ("failed",), ("cut",))
+_HANDSHAKE_LABELS = (("done",), ("failed",), ("cut",))
 
 
 class Gateway:
@@ -83,14 +83,18 @@ class Gateway:
         self.counts = counts or GatewayCounts()
         self._request_timeout = request_timeout
         self._logins = logins
-        self._who = HttpAuthenticator(logins) if logins is not None else None
+        self._authenticator = HttpAuthenticator(logins) if logins is not None else None
         self._tls = tls
         self._expiry_ms = expiry_ms
-        self.live = LiveStreams(registry, self._who.known) if self._who is not None else LiveStreams(registry)
+        self.live = (
+            LiveStreams(registry, self._authenticator.require_session)
+            if self._authenticator is not None
+            else LiveStreams(registry)
+        )
         self._runner: web.AppRunner | None = None
         self._server: asyncio.Server | TlsAcceptor | None = None
         self.port = 0
-        metrics.source(self._numbers)
+        metrics.source(self._snapshots)
 
     async def listen(self, host: str, port: int) -> None:
         """Start serving. Raises `BrokerUnreachable` if the address cannot be bound."""
@@ -100,9 +104,9 @@ class Gateway:
         assert http is not None
 
         def connection(binding: tuple[str, bytes] | None = None) -> GatewayProtocol:
-            made = GatewayProtocol(http, self.counts, self._registry, timeout=self._request_timeout)
-            made.binding = binding
-            return made
+            protocol = GatewayProtocol(http, self.counts, self._registry, timeout=self._request_timeout)
+            protocol.binding = binding
+            return protocol
 
         try:
             if self._tls is not None:
@@ -136,7 +140,7 @@ class Gateway:
             await self._runner.server.shutdown(1.0)
             await self._runner.cleanup()
             self._runner = None
-            _forget_applications()
+            _clear_middleware_cache()
         self._server = None
 
     # -- the application ----------------------------------------------------------------------------------
@@ -166,12 +170,12 @@ class Gateway:
         local = transport.get_extra_info("sockname") if transport is not None else None
         headers = request.headers
         # Following a link to the dashboard is a cross-site request. It is allowed, because the page holds no data.
-        visits = request.method == "GET" and headers.get("Sec-Fetch-Dest") == "document"
-        visits = visits and request.path in (*PAGES, "/login")
+        is_navigation = request.method == "GET" and headers.get("Sec-Fetch-Dest") == "document"
+        is_navigation = is_navigation and request.path in (*PAGES, "/login")
         reason = refusal(
             headers.get("Host"),
             headers.get("Origin"),
-            None if visits else headers.get("Sec-Fetch-Site"),
+            None if is_navigation else headers.get("Sec-Fetch-Site"),
             self._allowed if self._tls is None else self._allowed | self._tls().names,
             local[0] if local else "",
         )
@@ -180,12 +184,16 @@ class Gateway:
             _log.warning("request from %s refused: %s", request.remote, reason)
             return error_response(NotAuthorized(reason), 403)
         try:
-            if self._who is not None:
-                (self._who.known if request.path in (*PAGES, "/v1/live") else self._who.note)(request)
+            if self._authenticator is not None:
+                (
+                    self._authenticator.require_session
+                    if request.path in (*PAGES, "/v1/live")
+                    else self._authenticator.authenticate
+                )(request)
             result = await metered(self._registry, request, handler)
             return result if request.method == "POST" else check_response_budget(self._registry, result)
         except FlyqError as error:
-            return error_response(error) if self._who is None else _refused(request, error)
+            return error_response(error) if self._authenticator is None else _auth_error_response(request, error)
         except web.HTTPNotFound:
             return error_response(UnknownApi(f"path not found: {request.path[:200]}"), 404)
         except web.HTTPMethodNotAllowed as error:
@@ -196,43 +204,43 @@ class Gateway:
             return error_response(InvalidRequest(error.reason), error.status)
 
     async def _livez(self, request: web.Request) -> web.Response:
-        facts = self._told(request)
+        facts = self._visible_facts(request)
         return _health_response(facts, health.not_alive(facts))
 
     async def _readyz(self, request: web.Request) -> web.Response:
-        facts = self._told(request)
+        facts = self._visible_facts(request)
         return _health_response(facts, health.not_ready(facts))
 
-    def _told(self, request: web.Request) -> health.HealthFacts:
+    def _visible_facts(self, request: web.Request) -> health.HealthFacts:
         """Return the health facts. The failure text can name topics, so it needs Describe permission on the cluster."""
         facts = self._facts()
-        if not facts.failure or self._sees_cluster(request):
+        if not facts.failure or self._can_describe_cluster(request):
             return facts
         return msgspec.structs.replace(facts, failure="see the broker's log")
 
     async def _healthz(self, request: web.Request) -> web.Response:
         """Report health. Reasons can name topics, so clients without Describe on the cluster get only their codes."""
         facts = self._facts()
-        return _health_response(facts, health.not_healthy(facts), in_words=self._sees_cluster(request))
+        return _health_response(facts, health.not_healthy(facts), include_text=self._can_describe_cluster(request))
 
-    def _sees_cluster(self, request: web.Request) -> bool:
+    def _can_describe_cluster(self, request: web.Request) -> bool:
         return self._logins is None or self._logins.sees_cluster(session_of(request))
 
     async def _read_metrics(self, request: web.Request) -> web.Response:
-        if self._logins is not None and not self._sees_cluster(request):
+        if self._logins is not None and not self._can_describe_cluster(request):
             self._logins.kept_out(address_of(request), session_of(request))
             raise NotAuthorized("reading metrics requires the describe permission on the cluster")
         text = await self._metrics.text()
         return web.Response(body=text, headers={"Content-Type": CONTENT_TYPE, "Cache-Control": "no-store"})
 
-    def _numbers(self) -> list[Snapshot]:
+    def _snapshots(self) -> list[Snapshot]:
         """Return the port's metrics. Upgraded connections are excluded, because the broker reports them."""
         counts = self.counts
         http = max(0, counts.open - len(self._registry.connections))
         acceptor = self._server if isinstance(self._server, TlsAcceptor) else None
         handshakes = (acceptor.done, acceptor.failed, acceptor.cut) if acceptor else (0, 0, 0)
         return [
-            reading("flyq_tls_handshakes_total", list(zip(_HANDSHAKES, handshakes, strict=True))),
+            reading("flyq_tls_handshakes_total", list(zip(_HANDSHAKE_LABELS, handshakes, strict=True))),
             reading("flyq_connections", [(("http",), http)]),
             reading("flyq_limit_refusals_total", [(("connections",), counts.refused)]),
             reading("flyq_auth_failures_total", [(("http",), counts.turned_away)]),
@@ -240,14 +248,14 @@ class Gateway:
         ]
 
 
-def _forget_applications() -> None:
+def _clear_middleware_cache() -> None:
     """Clear aiohttp's process-wide cache of middleware chains, which would keep a stopped broker in memory.
 
     Other brokers in the process rebuild their entries on the next request.
     """
-    kept = getattr(web_app, "_cached_build_middleware", None)
-    if kept is not None:
-        kept.cache_clear()
+    cached = getattr(web_app, "_cached_build_middleware", None)
+    if cached is not None:
+        cached.cache_clear()
 
 
 def _over_tls(
@@ -258,22 +266,24 @@ def _over_tls(
     return HandshakeOptions(current.context, partial(connection, current.binding), current.handshake)
 
 
-def _refused(request: web.Request, error: FlyqError) -> web.Response:
+def _auth_error_response(request: web.Request, error: FlyqError) -> web.Response:
     """Convert an error to a response. An unauthenticated client gets 401, or a redirect to the login page."""
-    stranger = isinstance(error, NotAuthorized) and session_of(request) is None
-    if not stranger and not isinstance(error, AuthenticationFailed):
+    unauthenticated = isinstance(error, NotAuthorized) and session_of(request) is None
+    if not unauthenticated and not isinstance(error, AuthenticationFailed):
         return error_response(error)
     if wants_page(request):
         return web.Response(status=303, headers={"Location": "/login", "Cache-Control": "no-store"})
-    answer = error_response(error, 401)
-    answer.headers["WWW-Authenticate"] = "Bearer"
-    return answer
+    response = error_response(error, 401)
+    response.headers["WWW-Authenticate"] = "Bearer"
+    return response
 
 
-def _health_response(facts: health.HealthFacts, reasons: list[health.Reason], *, in_words: bool = True) -> web.Response:
+def _health_response(
+    facts: health.HealthFacts, reasons: list[health.Reason], *, include_text: bool = True
+) -> web.Response:
     body = {
         "status": "unhealthy" if reasons else "ok",
-        "reasons": [reason.text for reason in reasons] if in_words else [],
+        "reasons": [reason.text for reason in reasons] if include_text else [],
         "codes": [reason.code for reason in reasons],
         "warnings": list(facts.warnings),
         "brokers": list(facts.brokers),

@@ -21,7 +21,7 @@ _TYPES = {
     ".json": "application/json",
     ".svg": "image/svg+xml",
 }
-SECURITY = {
+SECURITY_HEADERS = {
     # No external resources, no inline scripts or styles, and no conversion of strings to markup.
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
     "object-src 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
@@ -37,8 +37,8 @@ PAGES = ("/", "/ui", "/ui/")
 
 class _File(NamedTuple):
     data: bytes
-    tag: str
-    kind: str
+    etag: str
+    content_type: str
 
 
 class Assets:
@@ -49,14 +49,14 @@ class Assets:
 
     def routes(self) -> list[web.RouteDef]:
         return [
-            web.get("/", self._to_page),
-            web.get("/ui", self._to_page),
+            web.get("/", self._redirect_to_ui),
+            web.get("/ui", self._redirect_to_ui),
             web.get("/ui/", self.file),
             web.get("/ui/{name:.+}", self.file),
         ]
 
-    async def _to_page(self, _: web.Request) -> web.Response:
-        return web.Response(status=302, headers={"Location": "/ui/", **SECURITY})
+    async def _redirect_to_ui(self, _: web.Request) -> web.Response:
+        return web.Response(status=302, headers={"Location": "/ui/", **SECURITY_HEADERS})
 
     async def file(self, request: web.Request) -> web.Response:
         """Serve a file. Browsers must revalidate it every time, so that a broker upgrade also updates the page."""
@@ -65,25 +65,25 @@ class Assets:
         found = self._files.get(request.match_info.get("name") or "index.html")
         if found is None:
             raise UnknownApi(f"path not found: {request.path[:200]}")
-        headers = {**SECURITY, "Cache-Control": "no-cache", "ETag": found.tag}
-        if request.headers.get("If-None-Match") == found.tag:
+        headers = {**SECURITY_HEADERS, "Cache-Control": "no-cache", "ETag": found.etag}
+        if request.headers.get("If-None-Match") == found.etag:
             return web.Response(status=304, headers=headers)
-        return web.Response(body=found.data, headers={**headers, "Content-Type": found.kind})
+        return web.Response(body=found.data, headers={**headers, "Content-Type": found.content_type})
 
 
 def read_files(directory: str) -> dict[str, _File]:
     """Read all servable files, keyed by their path relative to `directory`."""
     fs = OsFileSystem()
     found: dict[str, _File] = {}
-    below = [""]
-    while below:
-        where = below.pop()
-        for name in fs.list_dir(os.path.join(directory, where)):
-            path = f"{where}{name}"
-            kind = _TYPES.get(os.path.splitext(name)[1])
-            if kind is not None:
+    pending_dirs = [""]
+    while pending_dirs:
+        prefix = pending_dirs.pop()
+        for name in fs.list_dir(os.path.join(directory, prefix)):
+            path = f"{prefix}{name}"
+            content_type = _TYPES.get(os.path.splitext(name)[1])
+            if content_type is not None:
                 data = fs.read_bytes(os.path.join(directory, path), limit=MIB)
-                found[path] = _File(data, f'"{blake2b(data, digest_size=12).hexdigest()}"', kind)
+                found[path] = _File(data, f'"{blake2b(data, digest_size=12).hexdigest()}"', content_type)
             elif fs.is_dir(os.path.join(directory, path)):
-                below.append(f"{path}/")
+                pending_dirs.append(f"{path}/")
     return found

@@ -21,7 +21,7 @@ class HttpAuthenticator:
     def __init__(self, logins: Logins) -> None:
         self._logins = logins
 
-    def note(self, request: web.Request) -> Session | None:
+    def authenticate(self, request: web.Request) -> Session | None:
         """Authenticate the request, and store its session on the connection. Return None if it is anonymous.
 
         Raises `AuthenticationFailed` for an invalid token. An invalid cookie is ignored, so that the browser can still
@@ -32,17 +32,17 @@ class HttpAuthenticator:
         protocol.session = session = self._session(request)
         return session
 
-    def known(self, request: web.Request) -> Session | None:
-        """Like `note`, but raise `NotAuthorized` for an anonymous request if authentication is required."""
-        session = self.note(request)
+    def require_session(self, request: web.Request) -> Session | None:
+        """Like `authenticate`, but raise `NotAuthorized` for an anonymous request if authentication is required."""
+        session = self.authenticate(request)
         if session is None and self._logins.asks():
             raise NotAuthorized("authentication required: log in at /login or send a bearer token")
         return session
 
     def _session(self, request: web.Request) -> Session | None:
-        shown = request.headers.get("Authorization")
-        if shown is not None:
-            scheme, _, token = shown.partition(" ")
+        authorization = request.headers.get("Authorization")
+        if authorization is not None:
+            scheme, _, token = authorization.partition(" ")
             if scheme.lower() != "bearer":
                 raise AuthenticationFailed("the Authorization header must be Bearer flyq_ID_SECRET")
             return self._logins.by_token(address_of(request), token.strip())

@@ -26,8 +26,8 @@ class RequestDispatcher:
         self, request: web.Request, api: Api[Q, R], message: Q, *, broker: int | None = None
     ) -> tuple[R, Buffer]:
         """Return the response and its payload. Without `broker`, this broker or the partition leader responds."""
-        asked = Request(api, api.max_version, 0, message, memoryview(b""), peer_of(request), broker=broker)
-        result = self._handler(asked)
+        native_request = Request(api, api.max_version, 0, message, memoryview(b""), peer_of(request), broker=broker)
+        result = self._handler(native_request)
         if inspect.isawaitable(result):
             result = await result
         if not isinstance(result, Reply) or not isinstance(result.message, api.response):
@@ -36,22 +36,22 @@ class RequestDispatcher:
 
     async def brokers(self, request: web.Request) -> list[int]:
         """Return the ids of all registered brokers, including those that are down."""
-        found, _ = await self(request, apis.METADATA, m.MetadataRequest(topics=[]))
-        return sorted(broker.broker_id for broker in found.brokers)
+        metadata, _ = await self(request, apis.METADATA, m.MetadataRequest(topics=[]))
+        return sorted(broker.broker_id for broker in metadata.brokers)
 
-    async def each(
+    async def broadcast(
         self, request: web.Request, api: Api[Q, R], message: Q, brokers: list[int] | None = None
     ) -> dict[int, R | FlyqError]:
         """Send a request to `brokers` (by default all) concurrently, and return each one's response or error."""
 
-        async def one(broker: int) -> R | FlyqError:
+        async def call_broker(broker: int) -> R | FlyqError:
             try:
                 return (await self(request, api, message, broker=broker))[0]
             except FlyqError as error:
                 return error
 
-        wanted = await self.brokers(request) if brokers is None else brokers
-        return dict(zip(wanted, await asyncio.gather(*map(one, wanted)), strict=True))
+        broker_ids = await self.brokers(request) if brokers is None else brokers
+        return dict(zip(broker_ids, await asyncio.gather(*map(call_broker, broker_ids)), strict=True))
 
 
 def broker_of(request: web.Request) -> int | None:

@@ -49,15 +49,15 @@ class LoginPage:
     def __init__(self, logins: Logins, home: str) -> None:
         self._logins = logins
         self._home = home
-        self._one = asyncio.Semaphore()
+        self._password_check = asyncio.Semaphore()
 
     def routes(self) -> list[web.RouteDef]:
-        return [web.get("/login", self.form), web.post("/login", self.enter)]
+        return [web.get("/login", self.form), web.post("/login", self.submit)]
 
     async def form(self, _: web.Request) -> web.Response:
         return _page("")
 
-    async def enter(self, request: web.Request) -> web.Response:
+    async def submit(self, request: web.Request) -> web.Response:
         """Set the cookie and redirect to `home`, or show the form again with the error."""
         # Other charsets can be slow to decode, which would block the event loop.
         charset = (request.charset or "utf-8").lower()
@@ -72,22 +72,24 @@ class LoginPage:
             cookie = await self._cookie(address_of(request), user.strip(), password)
         except (AuthenticationFailed, BrokerBusy) as error:
             return _page(error.message, 401)
-        answer = web.Response(status=303, headers={**_HEADERS, "Location": self._home})
+        response = web.Response(status=303, headers={**_HEADERS, "Location": self._home})
         secure = request.transport is not None and request.transport.get_extra_info("sslcontext") is not None
-        answer.set_cookie(COOKIE, cookie, max_age=PAGE_SECONDS, httponly=True, samesite="Strict", secure=secure)
-        return answer
+        response.set_cookie(COOKIE, cookie, max_age=PAGE_SECONDS, httponly=True, samesite="Strict", secure=secure)
+        return response
 
     async def _cookie(self, remote: str, user: str, password: str) -> str:
         logins = self._logins
         if not user:
             return logins.cookie(logins.by_token(remote, password.strip()))
-        async with self._one:  # one check at a time limits CPU use, and stops concurrent guesses evading the backoff
+        async with (
+            self._password_check
+        ):  # one check at a time limits CPU use, and stops concurrent guesses evading the backoff
             logins.check_pause(remote, user)
-            shown = await asyncio.to_thread(logins.fitting, user, password)
-            if shown is None:
+            credential = await asyncio.to_thread(logins.fitting, user, password)
+            if credential is None:
                 logins.failed(remote, user)
                 raise AuthenticationFailed("the user name or the password is wrong")
-            return logins.cookie(logins.by_password(remote, user, shown))
+            return logins.cookie(logins.by_password(remote, user, credential))
 
 
 def _page(message: str, status: int = 200) -> web.Response:

@@ -71,8 +71,19 @@ class GatewayProtocol(RequestHandler):
     """Handles one connection until it is closed or upgraded."""
 
     __slots__ = (
-        "_counted", "_counts", "_kept", "_last", "_paced", "_produce_body", "_registry", "_seen_requests", "_state",
-        "_unparsed", "_unread", "binding", "session",
+        "_buffered",
+        "_counted",
+        "_counts",
+        "_paced",
+        "_previous_tail",
+        "_produce_body",
+        "_registry",
+        "_seen_requests",
+        "_state",
+        "_unparsed",
+        "_unread",
+        "binding",
+        "session",
     )  # fmt: skip
 
     def __init__(
@@ -105,17 +116,17 @@ class GatewayProtocol(RequestHandler):
         self._unread: UnreadResponse | None = None
         self._counted = False
         self._state = _State.START
-        self._kept = bytearray()
-        self._last = b""
+        self._buffered = bytearray()
+        self._previous_tail = b""
         self._unparsed = 0
         self._seen_requests = 0
         self._produce_body: StreamReader | None = None
         """The body of the latest produce request, until its response is sent."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        made = cast(asyncio.Transport, transport)
-        self._paced = paced(made)
-        super().connection_made(self._paced or made)
+        raw_transport = cast(asyncio.Transport, transport)
+        self._paced = paced(raw_transport)
+        super().connection_made(self._paced or raw_transport)
         self._counts.open += 1
         self._counted = True
         if self._counts.open > self._counts.limit:
@@ -126,7 +137,7 @@ class GatewayProtocol(RequestHandler):
         if self._counted:
             self._counted = False
             self._counts.open -= 1
-        self._taken()
+        self._on_drained()
         self._paced = None
         super().connection_lost(exc)
 
@@ -143,12 +154,12 @@ class GatewayProtocol(RequestHandler):
             self._paced.resume()
             if self._paced.is_full:
                 return
-        self._taken()
+        self._on_drained()
         super().resume_writing()
 
-    def _taken(self) -> None:
+    def _on_drained(self) -> None:
         if self._unread is not None:
-            self._unread.over()
+            self._unread.release()
             self._unread = None
 
     def data_received(self, data: bytes) -> None:
@@ -156,17 +167,17 @@ class GatewayProtocol(RequestHandler):
         if self._state is _State.HTTP:
             self._find_upgrade(data)
         elif self._state is _State.EARLY:
-            self._keep(data)
+            self._buffer_early_bytes(data)
         elif self._state is _State.HEAD:
             self._pass_head(data)
         else:
             self._check_start(data)
 
-    def hand_over(self) -> bytes | None:
+    def take_early_bytes(self) -> bytes | None:
         """Return the bytes received after the upgrade request, or None if the connection cannot be upgraded."""
         if self._state is not _State.EARLY or self._unread is not None:
             return None
-        early, self._kept = bytes(self._kept), bytearray()
+        early, self._buffered = bytes(self._buffered), bytearray()
         self.keep_alive(False)
         return early
 
@@ -186,13 +197,13 @@ class GatewayProtocol(RequestHandler):
 
     def _check_start(self, data: bytes) -> None:
         """Identify the protocol from the first bytes, waiting for more while they are ambiguous."""
-        self._kept += data
-        start = bytes(self._kept)
+        self._buffered += data
+        start = bytes(self._buffered)
         if len(start) < len(MAGIC) and MAGIC.startswith(start):
             return
         if len(start) == 4 and start.startswith(b"\0\0"):  # some Kafka clients send the size separately
             return
-        self._kept.clear()
+        self._buffered.clear()
         if start.startswith(MAGIC):
             self._refuse_frames()
         elif _KAFKA_START.match(start):
@@ -203,32 +214,32 @@ class GatewayProtocol(RequestHandler):
 
     def _find_upgrade(self, data: bytes) -> None:
         """Look for the request line of an upgrade, which may be split between reads."""
-        seen = self._last + data
+        seen = self._previous_tail + data
         start = seen.find(_UPGRADE_START)
         if start < 0:
-            self._last = seen[1 - len(_UPGRADE_START) :]
+            self._previous_tail = seen[1 - len(_UPGRADE_START) :]
             self._pass_http(data)
             return
-        length = start + len(_UPGRADE_START) - len(self._last)
-        self._state, self._last = _State.HEAD, b""
+        length = start + len(_UPGRADE_START) - len(self._previous_tail)
+        self._state, self._previous_tail = _State.HEAD, b""
         self._pass_http(data[:length])
         self._pass_head(data[length:])
 
     def _pass_head(self, data: bytes) -> None:
-        """Pass the request head to aiohttp. Its terminator may span reads, so `_last` keeps the last three bytes."""
-        seen = self._last + data
+        """Pass the request head to aiohttp. Its terminator may span reads, so the last three bytes are kept."""
+        seen = self._previous_tail + data
         end = seen.find(_HEAD_END)
         if end < 0:
-            self._last = seen[-3:]
+            self._previous_tail = seen[-3:]
             self._pass_http(data)
             return
-        length = end + len(_HEAD_END) - len(self._last)
-        self._last = b""
+        length = end + len(_HEAD_END) - len(self._previous_tail)
+        self._previous_tail = b""
         self._pass_http(data[:length])
         # Ask the parser: the same text can occur in a header or body of another request.
         if self._messages and getattr(self._messages[-1][0], "path", "") == _UPGRADE_PATH:
             self._state = _State.EARLY
-            self._keep(data[length:])
+            self._buffer_early_bytes(data[length:])
         else:
             self._state = _State.HTTP
             self._pass_http(data[length:])
@@ -243,8 +254,8 @@ class GatewayProtocol(RequestHandler):
             if self._seen_requests != self._request_count:
                 self._seen_requests = self._request_count
                 self._unparsed = 0
-            room = MAX_REQUEST_BYTES - self._unparsed
-            allowed, data = data[:room], data[room:]
+            remaining = MAX_REQUEST_BYTES - self._unparsed
+            allowed, data = data[:remaining], data[remaining:]
             self._unparsed += len(allowed)
             self._feed(allowed)
             if not data:
@@ -261,9 +272,9 @@ class GatewayProtocol(RequestHandler):
             if getattr(message, "method", "") == "POST" and _PRODUCE_PATH.match(getattr(message, "path", "")):
                 self._produce_body = body
 
-    def _keep(self, data: bytes) -> None:
-        self._kept += data
-        if len(self._kept) >= MAX_EARLY_BYTES and self.transport is not None:
+    def _buffer_early_bytes(self, data: bytes) -> None:
+        self._buffered += data
+        if len(self._buffered) >= MAX_EARLY_BYTES and self.transport is not None:
             self.transport.pause_reading()
 
     def handle_error(
@@ -272,13 +283,13 @@ class GatewayProtocol(RequestHandler):
         """Respond to a request that is not valid HTTP (400), or to an internal error (500)."""
         if status < 500:
             self._counts.bad_requests += 1
-            said = (message or "it cannot be parsed").strip().splitlines()
-            answer = error_response(InvalidRequest(f"this is not an HTTP request: {said[0][:200]}"), status)
+            lines = (message or "it cannot be parsed").strip().splitlines()
+            response = error_response(InvalidRequest(f"this is not an HTTP request: {lines[0][:200]}"), status)
         else:
             _log.error("an HTTP request failed", exc_info=exc)
-            answer = error_response(FlyqError("the broker's log has the details"), status)
-        answer.force_close()
-        return answer
+            response = error_response(FlyqError("the broker's log has the details"), status)
+        response.force_close()
+        return response
 
     def _refuse_frames(self) -> None:
         """Send an error frame to a client that sent native frames without upgrading."""

@@ -13,7 +13,7 @@ from flyq.gateway.upgrade import peer_of
 from flyq.model.errors import BrokerBusy
 from flyq.net.registry import ConnectionRegistry
 
-FREE = frozenset(("/livez", "/readyz", "/healthz", "/login", "/v1/binary"))
+UNMETERED_PATHS = frozenset(("/livez", "/readyz", "/healthz", "/login", "/v1/binary"))
 """Paths exempt from quotas. Health checks and logins must always work, and the native protocol meters itself."""
 
 
@@ -22,15 +22,15 @@ async def metered(
 ) -> web.StreamResponse:
     """Call `handler`, and charge the request and response to the client's quotas."""
     meter = registry.meter
-    if meter is None or request.path in FREE:
+    if meter is None or request.path in UNMETERED_PATHS:
         return await handler(request)
     clock = asyncio.get_running_loop().time
     payer = meter.payer(peer_of(request))
     if (wait := payer.wait(clock())) > 0:
         seconds = math.ceil(wait)
-        answer = error_response(BrokerBusy(f"quota exceeded; retry in {seconds} s"), 429)
-        answer.headers["Retry-After"] = str(seconds)
-        return answer
+        rejection = error_response(BrokerBusy(f"quota exceeded; retry in {seconds} s"), 429)
+        rejection.headers["Retry-After"] = str(seconds)
+        return rejection
     payer.received(len(request.path_qs) + sum(len(name) + len(value) for name, value in request.raw_headers), clock())
     response = await handler(request)
     if isinstance(response, web.Response) and isinstance(response.body, bytes):

@@ -76,7 +76,7 @@ class BodyReader:
             return
         if self._waiting < MAX_WAITING:
             granted, started = asyncio.Event(), clock()
-            leave = budget.wait(cost, granted.set)
+            cancel_wait = budget.wait(cost, granted.set)
             self._waiting += 1
             try:
                 with suppress(TimeoutError):
@@ -87,7 +87,7 @@ class BodyReader:
                 raise
             finally:
                 self._waiting -= 1
-                leave()
+                cancel_wait()
             if granted.is_set():
                 self._registry.waited(clock() - started)
                 return
@@ -116,11 +116,13 @@ async def defer_continue(request: web.Request) -> None:
 
 async def discard_body(request: web.BaseRequest) -> None:
     """Drain a refused request. Closing with unread data resets the connection, which can hide the response."""
-    left = MIB if "Content-Encoding" in request.headers else 4 * MAX_BODY_BYTES
+    remaining = MIB if "Content-Encoding" in request.headers else 4 * MAX_BODY_BYTES
     with suppress(TimeoutError, ConnectionError, web.RequestPayloadError, HttpProcessingError):
         async with asyncio.timeout(_DISCARD_SECONDS):
-            while left > 0 and request.transport is not None and (chunk := await request.content.read(_SMALL_BODY)):
-                left -= len(chunk)
+            while (
+                remaining > 0 and request.transport is not None and (chunk := await request.content.read(_SMALL_BODY))
+            ):
+                remaining -= len(chunk)
 
 
 def _check_size(size: int) -> None:

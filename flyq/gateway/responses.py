@@ -66,7 +66,7 @@ def status_of(error: FlyqError) -> int:
     return _STATUS.get(type(error), 503 if error.retriable else 500)
 
 
-def whole(message: Message, without: tuple[str, ...] = ()) -> dict[str, Any]:
+def message_to_dict(message: Message, without: tuple[str, ...] = ()) -> dict[str, Any]:
     """Convert a message to a dict. Default values are included, so that JSON clients need not know the defaults."""
     found: dict[str, Any] = {}
     for field in message.__struct_fields__:
@@ -74,10 +74,10 @@ def whole(message: Message, without: tuple[str, ...] = ()) -> dict[str, Any]:
             continue
         value = getattr(message, field)
         if isinstance(value, Message):
-            value = whole(value)
+            value = message_to_dict(value)
         elif isinstance(value, list):
-            value = [whole(item) if isinstance(item, Message) else item for item in value]
+            value = [message_to_dict(item) if isinstance(item, Message) else item for item in value]
         elif isinstance(value, dict):
-            value = {k: whole(v) if isinstance(v, Message) else v for k, v in value.items()}
+            value = {k: message_to_dict(v) if isinstance(v, Message) else v for k, v in value.items()}
         found[field] = value
     return found

@@ -14,12 +14,12 @@ from flyq.protocol.request import Peer
 
 _log = logging.getLogger("flyq.gateway")
 
-_SMALL = 64 * KIB
+_ALWAYS_ALLOWED_BYTES = 64 * KIB
 """The minimum response allowance: responses up to this size are never refused."""
 
 
 class UnreadResponse:
-    """Tracks a connection whose write buffer is full. Call `over` when writing resumes or the connection closes."""
+    """Tracks a connection whose write buffer is full. Call `release` when writing resumes or the connection closes."""
 
     def __init__(self, registry: ConnectionRegistry, transport: asyncio.Transport, now: float) -> None:
         self.peer = Peer(remote=str(transport.get_extra_info("peername")))
@@ -48,7 +48,7 @@ class UnreadResponse:
     def abort(self) -> None:
         self._transport.abort()
 
-    def over(self) -> None:
+    def release(self) -> None:
         """Stop tracking the connection, and release its share of the budget."""
         self._registry.unsent -= self._counted
         self._counted = 0
@@ -58,6 +58,6 @@ class UnreadResponse:
 def check_response_budget(registry: ConnectionRegistry, response: web.StreamResponse) -> web.StreamResponse:
     """Return `response`, or raise `BrokerBusy` if it is large and slow clients have exhausted the response memory."""
     body = response.body if isinstance(response, web.Response) else None
-    if isinstance(body, bytes) and len(body) > _SMALL >= registry.answer_allowance():
+    if isinstance(body, bytes) and len(body) > _ALWAYS_ALLOWED_BYTES >= registry.answer_allowance():
         raise BrokerBusy("too many responses are buffered for slow clients; retry with backoff")
     return response

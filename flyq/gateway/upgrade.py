@@ -47,14 +47,14 @@ class Upgrade:
 
     async def serve(self, request: web.Request) -> web.StreamResponse:
         """Upgrade the connection and wait until it closes. Respond with 426 unless the upgrade is supported."""
-        wanted = request.headers.get("Upgrade", "")
-        if UPGRADE_PROTOCOL not in [token.strip().lower() for token in wanted.split(",")]:
-            return _declined(f"send `Connection: Upgrade` and `Upgrade: {UPGRADE_PROTOCOL}`, not {wanted[:100]!r}")
+        requested = request.headers.get("Upgrade", "")
+        if UPGRADE_PROTOCOL not in [token.strip().lower() for token in requested.split(",")]:
+            return _declined(f"send `Connection: Upgrade` and `Upgrade: {UPGRADE_PROTOCOL}`, not {requested[:100]!r}")
         transport = request.transport
         if transport is None:
             return _NoResponse()
         protocol = cast(GatewayProtocol, request.protocol)
-        early = protocol.hand_over()
+        early = protocol.take_early_bytes()
         if early is None:
             return _declined("read all earlier responses, then send `GET /v1/binary` without a query")
         connection = ServerConnection(self._registry, peer_of(request))

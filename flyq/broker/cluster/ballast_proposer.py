@@ -29,7 +29,7 @@ from flyq.metadata.commands.commands import (
 from flyq.model.errors import FlyqError, StorageFull
 from flyq.raft.interfaces import Applied, Consensus
 
-_GOES_ON = (
+_ESSENTIAL_COMMANDS = (
     AlterBrokerConfigs,
     AlterClusterConfigs,
     AlterIsr,
@@ -60,14 +60,14 @@ class BallastProposer:
         try:
             return await self._node.propose(command)
         except StorageFull:
-            if not _goes_on(command):
+            if not _is_essential(command):
                 raise
         await asyncio.to_thread(self._make_room)  # retry regardless: another command may have just released the reserve
         return await self._node.propose(command)
 
 
-def _goes_on(command: bytes) -> bool:
+def _is_essential(command: bytes) -> bool:
     try:
-        return isinstance(decode_command(command), _GOES_ON)
+        return isinstance(decode_command(command), _ESSENTIAL_COMMANDS)
     except FlyqError:
         return False

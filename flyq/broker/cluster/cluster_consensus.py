@@ -46,48 +46,48 @@ DEADLINE_SECONDS = 30.0
 """The default for callers that pass no deadline."""
 PATIENCE_SECONDS = 6.0
 """How long to wait for a leader before raising `NotAvailable`. It allows for an election and its first retries."""
-FIRST_PAUSE, LONGEST_PAUSE = 0.02, 0.25
+INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.02, 0.25
 
-_NOTHING_DONE = (NotLeader, NotReady, BrokerShuttingDown, BrokerUnreachable)
-_NOT_KNOWN = (RequestTimedOut, ConnectionLost, OutcomeUnknown)
+_NOT_PROPOSED_ERRORS = (NotLeader, NotReady, BrokerShuttingDown, BrokerUnreachable)
+_UNKNOWN_OUTCOME_ERRORS = (RequestTimedOut, ConnectionLost, OutcomeUnknown)
 
 
-class AppliedWait:
+class AppliedIndexWaiter:
     """Waits for Raft indexes to be applied locally. It subscribes to `node`, so create it before the node starts."""
 
     def __init__(self, node: Consensus) -> None:
         self._node = node
-        self._numbers = itertools.count()
+        self._sequence = itertools.count()
         self._waiting: list[tuple[int, int, asyncio.Future[None]]] = []
-        self._ended: FlyqError | None = None
-        node.subscribe(self._applied, self._passed)
+        self._error: FlyqError | None = None
+        node.subscribe(self._on_applied, self._wake_up_to)
 
     async def until(self, index: int, deadline: float) -> None:
-        """Wait until `index` is applied. Raises `RequestTimedOut`, or the error passed to `give_up`."""
+        """Wait until `index` is applied. Raises `RequestTimedOut`, or the error passed to `fail_all`."""
         if self._node.applied_index() >= index:
             return
-        if self._ended is not None:
-            raise self._ended
+        if self._error is not None:
+            raise self._error
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        heapq.heappush(self._waiting, (index, next(self._numbers), future))
+        heapq.heappush(self._waiting, (index, next(self._sequence), future))
         try:
             async with asyncio.timeout_at(deadline):
                 await future
         except TimeoutError:
             raise RequestTimedOut("the change is committed, but not applied on this broker yet") from None
 
-    def give_up(self, error: FlyqError) -> None:
+    def fail_all(self, error: FlyqError) -> None:
         """Fail current and future waits with `error`, because no more entries will be applied."""
-        self._ended = error
+        self._error = error
         waiting, self._waiting = self._waiting, []
         for _, _, future in waiting:
             if not future.done():
                 future.set_exception(error)
 
-    def _applied(self, index: int, _: Any) -> None:
-        self._passed(index)
+    def _on_applied(self, index: int, _: Any) -> None:
+        self._wake_up_to(index)
 
-    def _passed(self, index: int) -> None:
+    def _wake_up_to(self, index: int) -> None:
         while self._waiting and (self._waiting[0][0] <= index or self._waiting[0][2].done()):
             future = heapq.heappop(self._waiting)[2]
             if not future.done():
@@ -131,12 +131,12 @@ class ClusterConsensus:
         make_room: Callable[[], bool] = lambda: False,
     ) -> None:
         self.node_id = node.node_id
-        self.propose_here = BallastProposer(node, make_room)
+        self.propose_locally = BallastProposer(node, make_room)
         """Proposes without forwarding, so it fails unless this node is the leader."""
         self._node = node
         self._peers = peers
         self._image = image
-        self._wait = AppliedWait(node)
+        self._waiter = AppliedIndexWaiter(node)
 
     # -- delegated to the node ------------------------------------------------------------------------------
 
@@ -144,7 +144,7 @@ class ClusterConsensus:
         await self._node.start()
 
     async def stop(self) -> None:
-        self._wait.give_up(BrokerShuttingDown("the broker is stopping; the change was committed"))
+        self._waiter.fail_all(BrokerShuttingDown("the broker is stopping; the change was committed"))
         await self._node.stop()
 
     def leader(self) -> int | None:
@@ -178,23 +178,25 @@ class ClusterConsensus:
             raise InvalidRequest(f"a command can have at most {MAX_COMMAND_BYTES} bytes, not {len(command)}")
         deadline = _deadline(deadline)
 
-        async def here() -> Applied:
+        async def run_locally() -> Applied:
             async with asyncio.timeout_at(deadline):
-                return await self.propose_here(command)
+                return await self.propose_locally(command)
 
-        async def there(leader: int) -> Applied:
-            body, _ = await self._peers.call(leader, Method.PROPOSE, _ASK, [command], timeout=_left(deadline))
+        async def forward(leader: int) -> Applied:
+            body, _ = await self._peers.call(
+                leader, Method.PROPOSE, _REQUEST_BODY, [command], timeout=_time_left(deadline)
+            )
             return _decode_proposed(body)
 
         try:
-            applied = await self._ask(here, there, deadline, _NOTHING_DONE)
-        except (*_NOT_KNOWN, TimeoutError) as error:
+            applied = await self._call_leader(run_locally, forward, deadline, _NOT_PROPOSED_ERRORS)
+        except (*_UNKNOWN_OUTCOME_ERRORS, TimeoutError) as error:
             raise OutcomeUnknown(
                 f"the controller did not respond ({str(error) or 'timed out'}); it is not known whether the command "
                 "took effect: check the current state"
             ) from error
         if isinstance(applied.result, Reply):
-            await self._wait.until(applied.index, deadline)
+            await self._waiter.until(applied.index, deadline)
             image = self._image()
             return Applied(applied.index, Outcome(applied.result, (), image, image))
         return applied
@@ -203,65 +205,69 @@ class ClusterConsensus:
         """See `Consensus.barrier`. A barrier changes nothing, so it is retried even if its outcome is unknown."""
         deadline = _deadline(deadline)
 
-        async def here() -> int:
+        async def run_locally() -> int:
             async with asyncio.timeout_at(deadline):
                 return await self._node.barrier()
 
-        async def there(leader: int) -> int:
-            body, _ = await self._peers.call(leader, Method.BARRIER, _ASK, timeout=_left(deadline))
-            return _index_of(_decode(body, 1)[0])
+        async def forward(leader: int) -> int:
+            body, _ = await self._peers.call(leader, Method.BARRIER, _REQUEST_BODY, timeout=_time_left(deadline))
+            return _check_index(_decode(body, 1)[0])
 
         try:
-            index = await self._ask(here, there, deadline, (*_NOTHING_DONE, *_NOT_KNOWN))
+            index = await self._call_leader(
+                run_locally, forward, deadline, (*_NOT_PROPOSED_ERRORS, *_UNKNOWN_OUTCOME_ERRORS)
+            )
         except TimeoutError:
             raise NotAvailable("the controller did not respond in time; nothing was done") from None
-        await self._wait.until(index, deadline)
+        await self._waiter.until(index, deadline)
         return self.applied_index()
 
     async def query(self, method: Method, respond: Callable[[], bytes]) -> bytes:
         """Make a read-only call to the leader, which may be this broker. Raises `NotAvailable` without a leader."""
         deadline = _deadline(None)
 
-        async def here() -> bytes:
+        async def run_locally() -> bytes:
             return respond()
 
-        async def there(leader: int) -> bytes:
+        async def forward(leader: int) -> bytes:
             try:
-                return (await self._peers.call(leader, method, _ASK, timeout=PATIENCE_SECONDS))[0]
+                return (await self._peers.call(leader, method, _REQUEST_BODY, timeout=PATIENCE_SECONDS))[0]
             except UnsupportedVersion:
                 raise UnsupportedVersion(f"the controller, broker {leader}, must be upgraded first") from None
 
-        return await self._ask(here, there, deadline, (*_NOTHING_DONE, *_NOT_KNOWN))
+        return await self._call_leader(
+            run_locally, forward, deadline, (*_NOT_PROPOSED_ERRORS, *_UNKNOWN_OUTCOME_ERRORS)
+        )
 
-    async def _ask(
+    async def _call_leader(
         self,
-        here: Callable[[], Awaitable[T]],
-        there: Callable[[int], Awaitable[T]],
+        run_locally: Callable[[], Awaitable[T]],
+        forward: Callable[[int], Awaitable[T]],
         deadline: float,
-        again: tuple[type[FlyqError], ...],
+        retriable_errors: tuple[type[FlyqError], ...],
     ) -> T:
-        """Call `here` if this node leads, or else `there`. After an error in `again`, retry with the current leader."""
+        """Call `run_locally` if this node leads, or else `forward`. Retries look up the leader again."""
         loop = asyncio.get_running_loop()
-        gives_up = min(deadline, loop.time() + PATIENCE_SECONDS)
-        pause, reason = FIRST_PAUSE, "none has been elected"
+        leader_deadline = min(deadline, loop.time() + PATIENCE_SECONDS)
+        backoff, reason = INITIAL_BACKOFF_SECONDS, "none has been elected"
         while True:
-            leader = await self._led(gives_up)
+            leader = await self._wait_for_leader(leader_deadline)
             if leader is not None:
                 try:
-                    return await (here() if leader == self.node_id else there(leader))
-                except again as error:
+                    return await (run_locally() if leader == self.node_id else forward(leader))
+                except retriable_errors as error:
                     if isinstance(error, BrokerShuttingDown) and leader == self.node_id:
                         raise
                     reason = f"broker {leader}: {error.message}"
-            if loop.time() + pause >= gives_up:
+            if loop.time() + backoff >= leader_deadline:
                 raise NotAvailable(
                     f"the cluster's metadata cannot be changed now: no controller is available ({reason}); nothing "
                     "was done"
                 )
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, LONGEST_PAUSE)
+            await asyncio.sleep(backoff)
+            backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
 
-    async def _led(self, until: float) -> int | None:
+    async def _wait_for_leader(self, until: float) -> int | None:
         try:
             async with asyncio.timeout_at(until):
                 leader = await self._node.led()
@@ -279,7 +285,7 @@ class ClusterConsensus:
         if len(payload) > MAX_COMMAND_BYTES:
             raise InvalidRequest(f"a command can have at most {MAX_COMMAND_BYTES} bytes, not {len(payload)}")
         try:
-            applied = await self.propose_here(bytes(payload))
+            applied = await self.propose_locally(bytes(payload))
         except asyncio.CancelledError:  # the network is stopping, but the command may still commit
             raise OutcomeUnknown(
                 "the broker stopped before the command was confirmed; check the current state"
@@ -309,14 +315,14 @@ class DeadlineConsensus:
         return await self._consensus.barrier(self._deadline)
 
 
-_ASK = cbor.encode([VERSION])
+_REQUEST_BODY = cbor.encode([VERSION])
 
 
 def _deadline(deadline: float | None) -> float:
     return asyncio.get_running_loop().time() + DEADLINE_SECONDS if deadline is None else deadline
 
 
-def _left(deadline: float) -> float:
+def _time_left(deadline: float) -> float:
     return max(0.001, deadline - asyncio.get_running_loop().time())
 
 
@@ -328,7 +334,7 @@ def _decode(body: bytes, size: int) -> list[Any]:
     return fields
 
 
-def _index_of(value: object) -> int:
+def _check_index(value: object) -> int:
     if type(value) is not int or not 0 <= value < 2**62:
         raise InvalidRequest(f"{str(value)[:40]} is not a valid index")
     return value
@@ -340,6 +346,6 @@ def _decode_proposed(body: bytes) -> Applied:
         index, payload, code, message, details = _decode(body, 5)
         if type(payload) is not dict or type(code) is not int or type(message) is not str or type(details) is not dict:
             raise InvalidRequest("a proposal response must contain index, payload, code, message and details")
-        return Applied(_index_of(index), Reply(payload, code, message, details))
+        return Applied(_check_index(index), Reply(payload, code, message, details))
     except (InvalidRequest, MalformedCbor) as error:
         raise OutcomeUnknown(f"malformed response: {error.message}") from error

@@ -13,7 +13,7 @@ from flyq.broker.cluster.cluster_consensus import Calls, ClusterConsensus
 from flyq.broker.cluster.control_plane import ControlPlane, ControlPlaneContext, Links, Partitions
 from flyq.broker.cluster.disk_monitor import DiskMonitor
 from flyq.broker.cluster.membership import Membership
-from flyq.broker.cluster.metadata_check import MetadataCheck, RecentImages, check_not_marked, mark
+from flyq.broker.cluster.metadata_check import MetadataCheck, RecentImages, check_not_marked, mark_metadata_differs
 from flyq.broker.cluster.metadata_watch import MetadataWatch
 from flyq.broker.cluster.peer_dispatcher import CallHandler, PeerDispatcher
 from flyq.broker.cluster.proposals import Proposals
@@ -43,9 +43,9 @@ REGISTER_SECONDS = 5.0
 PROPOSAL_SECONDS = 5.0
 """The timeout of a background proposal. Its caller proposes again if the change is still needed."""
 
-ANSWER_SECONDS = 2.0
+FIRST_HEARTBEAT_SECONDS = 2.0
 
-_STRANGERS = (Refusal.TLS, Refusal.IDENTITY, Refusal.CLUSTER, Refusal.DUPLICATE)
+_AUTHENTICATION_FAILURES = (Refusal.TLS, Refusal.IDENTITY, Refusal.CLUSTER, Refusal.DUPLICATE)
 
 
 class PeerTable(Protocol):
@@ -89,7 +89,7 @@ class ClusterControlPlane(ControlPlane):
         super().__init__(context)
         self._parts = parts
         self._me = context.broker_id
-        self._others = [voter for voter in parts.voters if voter != self._me]
+        self._other_voters = [voter for voter in parts.voters if voter != self._me]
         self._observer = self._me not in parts.voters
         self._voter_check = VoterCheck(context.fs, context.data_dir, context.cluster_id, self._me, parts.voters)
         self._node = ClusterNode(
@@ -112,9 +112,9 @@ class ClusterControlPlane(ControlPlane):
         self.frames = parts.network
         self.calls = parts.network
         self.bounded = self._consensus.within
-        self._watch = MetadataWatch(self._node, self.machine, self._me, context.on_failure, self._saw_incarnation)
+        self._watch = MetadataWatch(self._node, self.machine, self._me, context.on_failure, self._on_peer_incarnation)
         self._proposals = Proposals(lambda command: self._propose(command, PROPOSAL_SECONDS))
-        self._controller_proposals = Proposals(self._consensus.propose_here)
+        self._controller_proposals = Proposals(self._consensus.propose_locally)
         self._membership = Membership(
             self._node, parts.network, context.clock, lambda: self.machine.image, self._controller_proposals
         )
@@ -125,7 +125,7 @@ class ClusterControlPlane(ControlPlane):
         self._dispatcher.serve(Method.PROPOSE, self._consensus.answer_propose)
         self._dispatcher.serve(Method.BARRIER, self._consensus.answer_barrier)
         self._dispatcher.serve(Method.COMPARE_METADATA, self._metadata_check.respond)
-        self._dispatcher.serve(Method.DESCRIBE_QUORUM, raft.respond_quorum)
+        self._dispatcher.serve(Method.DESCRIBE_QUORUM, raft.handle_describe_quorum)
         self._lease: Lease | None = None
         self._registrar: BrokerRegistrar | None = None
         self._joined = self._started = False
@@ -134,7 +134,7 @@ class ClusterControlPlane(ControlPlane):
         context, parts = self._context, self._parts
         images = RecentImages(lambda: (self._node.driver.applied, self.machine.image))
         self._node.subscribe(images.on_applied, images.on_restored)
-        store = partial(mark, context.fs, context.data_dir)
+        store = partial(mark_metadata_differs, context.fs, context.data_dir)
         return MetadataCheck(self._me, parts.voters, images, parts.network, context.clock, store, context.on_failure)
 
     # -- start ----------------------------------------------------------------------------------------------
@@ -142,7 +142,7 @@ class ClusterControlPlane(ControlPlane):
     async def start(self) -> None:
         """See `ControlPlane`. The broker takes part in Raft from now on, but replicates only after `join` (B1)."""
         context, journal = self._context, f"{self._raft_dir}/journal"
-        if not self._others and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
+        if not self._other_voters and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
             raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE}")
         await asyncio.to_thread(check_not_marked, context.fs, context.data_dir)
         await asyncio.to_thread(self._voter_check.check_directory)
@@ -170,25 +170,27 @@ class ClusterControlPlane(ControlPlane):
             context.clock,
             lambda command: self._propose(command, REGISTER_SECONDS),
             make_room=context.make_room,
-            on_raised=self._live,
+            on_raised=self._activate_incarnation,
         )
-        self._live(context.logs.life)
+        self._activate_incarnation(context.logs.life)
         await registrar.join({**endpoints, **self._parts.endpoints}, rack, report)
         self._joined = True
         self._watch.registered(context.logs.life)
         if self._partitions is not None:
             self._disk.start(self._partitions, context.logs.life.incarnation)
         await asyncio.to_thread(self._voter_check.store)
-        await self._membership.answered(ANSWER_SECONDS)  # so that the lease is held when the first requests arrive
+        await self._membership.wait_for_lease(
+            FIRST_HEARTBEAT_SECONDS
+        )  # so that the lease is held when the first requests arrive
         return self._lease
 
-    def _live(self, life: IncarnationTracker) -> None:
+    def _activate_incarnation(self, life: IncarnationTracker) -> None:
         """Pass the current incarnation to Raft, and send heartbeats for it under a new lease (B1, RF19)."""
         self._node.set_incarnation(life.incarnation)
         self._lease = Lease(life.incarnation)
         self._membership.live(self._lease)
 
-    def _saw_incarnation(self, broker: int, incarnation: int) -> None:
+    def _on_peer_incarnation(self, broker: int, incarnation: int) -> None:
         """Report a peer's incarnation to Raft (RF19). Deferred, because the node may be in the middle of a step."""
         if broker != self._me:
             asyncio.get_running_loop().call_soon(self._note_incarnation, broker, incarnation)
@@ -210,13 +212,13 @@ class ClusterControlPlane(ControlPlane):
         """Update the peer addresses of the peer and Raft transports. Raises `FlyqError` if this broker must stop."""
         check_not_removed(image, self._me)
         self._voter_check.check_image(image)
-        members = {*self._others, *image.roster.added} - {self._me}
-        for name, port in (("peer", self._parts.network), ("raft", self._parts.raft)):
-            for peer in self._others if name == "raft" and self._observer else members:
-                at = image.brokers[peer].endpoints.get(name) if peer in image.brokers else None
-                port.set_peer(peer, Address(at.host, at.port) if at else None)
+        members = {*self._other_voters, *image.roster.added} - {self._me}
+        for name, transport in (("peer", self._parts.network), ("raft", self._parts.raft)):
+            for peer in self._other_voters if name == "raft" and self._observer else members:
+                endpoint = image.brokers[peer].endpoints.get(name) if peer in image.brokers else None
+                transport.set_peer(peer, Address(endpoint.host, endpoint.port) if endpoint else None)
             for peer in image.roster.removed:
-                port.remove_peer(peer)
+                transport.remove_peer(peer)
 
     async def _propose(self, command: bytes, seconds: float) -> Applied:
         return await self._consensus.propose(command, asyncio.get_running_loop().time() + seconds)
@@ -243,16 +245,17 @@ class ClusterControlPlane(ControlPlane):
 
     def not_ready(self) -> Sequence[str]:
         reasons = []
-        away = [peer for peer in self._others if not self._parts.network.connected(peer)]
+        disconnected = [peer for peer in self._other_voters if not self._parts.network.connected(peer)]
         if self._observer and not self._in_majority():
             reasons.append(
-                f"no quorum: this observer is not connected to voters {', '.join(map(str, away))}; they are "
+                f"no quorum: this observer is not connected to voters {', '.join(map(str, disconnected))}; they are "
                 "unreachable, or this broker was decommissioned or never added"
             )
         elif not self._in_majority():
+            total = len(self._other_voters)
             reasons.append(
-                f"no quorum: this broker is connected to {len(self._others) - len(away)} of {len(self._others)} other "
-                f"brokers (unreachable: {', '.join(map(str, away))})"
+                f"no quorum: this broker is connected to {total - len(disconnected)} of {total} other "
+                f"brokers (unreachable: {', '.join(map(str, disconnected))})"
             )
         if self._started and not self._observer and not self._node.status().full:
             reasons.append(
@@ -277,17 +280,17 @@ class ClusterControlPlane(ControlPlane):
         network = self._parts.network
         brokers = {*self._parts.voters, *self.machine.image.brokers}
         connected = sum(map(network.connected, brokers))
-        return Links(len(brokers), connected, sum(network.refused[reason] for reason in _STRANGERS))
+        return Links(len(brokers), connected, sum(network.refused[reason] for reason in _AUTHENTICATION_FAILURES))
 
     def _in_majority(self) -> bool:
-        connected = sum(self._parts.network.connected(peer) for peer in self._others)
+        connected = sum(self._parts.network.connected(peer) for peer in self._other_voters)
         return 2 * (connected + (not self._observer)) > len(self._parts.voters)
 
     # -- shutdown -------------------------------------------------------------------------------------------
 
-    def has_heirs(self) -> bool:
+    def has_successors(self) -> bool:
         image = self.machine.image
-        live = [broker for broker in self._others if broker in image.brokers and broker not in image.fenced]
+        live = [broker for broker in self._other_voters if broker in image.brokers and broker not in image.fenced]
         return self._in_majority() and bool(live)
 
     async def leave(self, timeout: float) -> None:

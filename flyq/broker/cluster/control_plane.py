@@ -9,7 +9,7 @@ from typing import NamedTuple, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.broker.cluster.disk_monitor import Replicas
-from flyq.broker.cluster.metadata_watch import MetadataWatch, Told
+from flyq.broker.cluster.metadata_watch import MetadataListener, MetadataWatch
 from flyq.broker.cluster.peer_dispatcher import CallHandler, FrameReceiver
 from flyq.broker.cluster.proposals import Proposals
 from flyq.broker.cluster.raft_view import RaftView, SingleRaft
@@ -93,9 +93,9 @@ class ControlPlane(ABC):
         """Pass every metadata change, and frames from other brokers, to `partitions`."""
         self._watch.follow(partitions)
 
-    def tell(self, told: Told) -> None:
-        """Call `told` after every metadata change."""
-        self._watch.tell(told)
+    def tell(self, listener: MetadataListener) -> None:
+        """Call `listener` after every metadata change."""
+        self._watch.tell(listener)
 
     @abstractmethod
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
@@ -115,7 +115,7 @@ class ControlPlane(ABC):
         """Whether this broker has found its disk hung or very slow (B6)."""
         return False
 
-    def has_heirs(self) -> bool:
+    def has_successors(self) -> bool:
         """Whether another broker can take over the partitions that this one leads."""
         return False
 

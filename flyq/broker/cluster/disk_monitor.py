@@ -79,10 +79,10 @@ class DiskMonitor:
             finished_at, failed = self._probe_result.result()
             self._probe_result = None
             detector.probe_finished(finished_at, failed=failed)
-        waiting = replicas.oldest_write_age()
+        oldest_write_age = replicas.oldest_write_age()
         if self._node.status().writer_stalled and not self._node.driver.waits_for_room:
-            waiting = max(waiting, SUSPECT_SECONDS)
-        if detector.tick(now, waiting):
+            oldest_write_age = max(oldest_write_age, SUSPECT_SECONDS)
+        if detector.tick(now, oldest_write_age):
             self._probe_result = asyncio.get_running_loop().run_in_executor(self._thread, self._probe)
         if detector.stalled and not was_stalled:
             _log.error(

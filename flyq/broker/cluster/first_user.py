@@ -26,16 +26,16 @@ from flyq.security.authn.verifier import read_sha512_verifier, read_verifier
 
 _log = logging.getLogger("flyq.broker")
 
-_PAUSE = 0.2
+_RETRY_SECONDS = 0.2
 
 
-async def admit_first_user(path: str, control_plane: ControlPlane, fs: FileSystem, clock: Clock) -> str:
+async def create_first_user(path: str, control_plane: ControlPlane, fs: FileSystem, clock: Clock) -> str:
     """Wait until access control is set up. Return the first user's name, or "" if there was nothing to do.
 
     `path` is the file with the user's verifier (see `flyq.security.verifier`), or empty if no first user is configured.
     Raises `ConfigError` if the file is unusable, and any non-retriable error of the proposal.
     """
-    if not path or _is_set(control_plane):
+    if not path or _security_configured(control_plane):
         return ""
     try:
         data = await asyncio.to_thread(fs.read_bytes, path, limit=KIB)
@@ -47,24 +47,24 @@ async def admit_first_user(path: str, control_plane: ControlPlane, fs: FileSyste
         raise ConfigError(f"{path}: {error.message}") from None
     scram = Scram(credential.salt, credential.iterations, credential.stored_key, credential.server_key)
     switch = SwitchSecurity(True, secrets.token_bytes(32), clock.wall_ms(), name, scram, first=True)
-    while not _is_set(control_plane):
+    while not _security_configured(control_plane):
         image = control_plane.machine.image
         level = password_level(image) if sha512 else SECURITY_LEVEL
         if image.feature_level < level:
-            await _try(control_plane, SetFeatureLevel(level))
+            await _try_propose(control_plane, SetFeatureLevel(level))
         elif sha512 and level == SCRAM_SHA_512_LEVEL:
-            await _try(control_plane, replace(switch, scram_sha512=ScramSha512(*astuple(sha512))))
+            await _try_propose(control_plane, replace(switch, scram_sha512=ScramSha512(*astuple(sha512))))
         else:
-            await _try(control_plane, switch)
+            await _try_propose(control_plane, switch)
     _log.info("authentication is enabled; the first user is %s", name)
     return name
 
 
-def _is_set(control_plane: ControlPlane) -> bool:
+def _security_configured(control_plane: ControlPlane) -> bool:
     return control_plane.machine.image.security.index > 0
 
 
-async def _try(control_plane: ControlPlane, command: Command) -> None:
+async def _try_propose(control_plane: ControlPlane, command: Command) -> None:
     try:
         outcome = (await control_plane.consensus.propose(encode_command(command))).result
         error = outcome.reply.error() if isinstance(outcome, Outcome) else None
@@ -76,4 +76,4 @@ async def _try(control_plane: ControlPlane, command: Command) -> None:
         if not (error.retriable or isinstance(error, OutcomeUnknown)):
             raise
         _log.warning("access control cannot be set up yet: %s", error.message)
-        await asyncio.sleep(_PAUSE)
+        await asyncio.sleep(_RETRY_SECONDS)

@@ -47,7 +47,7 @@ class Node(Protocol):
 class Membership:
     """Sends this broker's heartbeats, and tracks every broker's session while this node is the controller.
 
-    `start` starts the timer, and `live` starts the heartbeats. `propose` must submit a command to the local Raft node,
+    `start` starts the timer, but not the heartbeats. `propose` must submit a command to the local Raft node,
     without forwarding it or waiting for the result.
     """
 
@@ -70,30 +70,30 @@ class Membership:
         self._preferred_seconds = preferred_seconds
         self._lease: Lease | None = None
         self._sessions: Sessions | None = None
-        self._preferred = Preferred()
+        self._preferred_election = Preferred()
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
         self._grace_ends = 0.0
-        self._asked: set[asyncio.Task[None]] = set()
-        self._answered = asyncio.Event()
+        self._heartbeat_tasks: set[asyncio.Task[None]] = set()
+        self._lease_granted = asyncio.Event()
         self._stopped = False
 
     # -- lifecycle ------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        self._plan(self._clock.monotonic())
+        self._schedule_tick(self._clock.monotonic())
 
     def live(self, lease: Lease) -> None:
         """Start sending heartbeats for the incarnation of `lease`. Their responses renew the lease."""
         self._lease = lease
-        self._answered = asyncio.Event()
-        self._beat(self._clock.monotonic())
+        self._lease_granted = asyncio.Event()
+        self._send_heartbeat(self._clock.monotonic())
 
-    async def answered(self, timeout: float) -> None:
+    async def wait_for_lease(self, timeout: float) -> None:
         """Wait until a heartbeat response has granted this incarnation its lease, or until the timeout."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
-                await self._answered.wait()
+                await self._lease_granted.wait()
 
     def fall_silent(self) -> None:
         """Stop sending heartbeats, because this broker is shutting down."""
@@ -104,11 +104,11 @@ class Membership:
         self._lease = self._sessions = None
         if self._timer is not None:
             self._timer.cancel()
-        for task in self._asked:
+        for task in self._heartbeat_tasks:
             task.cancel()
-        await asyncio.gather(*self._asked, return_exceptions=True)
+        await asyncio.gather(*self._heartbeat_tasks, return_exceptions=True)
 
-    def _plan(self, now: float) -> None:
+    def _schedule_tick(self, now: float) -> None:
         self._due = now + TICK_SECONDS
         self._timer = asyncio.get_running_loop().call_later(TICK_SECONDS, self._tick)
 
@@ -117,15 +117,15 @@ class Membership:
         if now - self._due >= LATE_SECONDS:
             self._grace_ends = now + GRACE_SECONDS
         try:
-            self._beat(now)
+            self._send_heartbeat(now)
             self._check_sessions(now)
         finally:
             if not self._stopped:
-                self._plan(now)
+                self._schedule_tick(now)
 
     # -- sending heartbeats ---------------------------------------------------------------------------------
 
-    def _beat(self, now: float) -> None:
+    def _send_heartbeat(self, now: float) -> None:
         lease, leader = self._lease, self._node.leader()
         if lease is None or leader is None:
             return
@@ -133,49 +133,49 @@ class Membership:
         if beat is None:
             return
         if leader == self._me:
-            if self._heard(self._me, beat, now):
-                self._hold(lease, beat)
+            if self._record_heartbeat(self._me, beat, now):
+                self._renew_lease(lease, beat)
             return
-        task = asyncio.get_running_loop().create_task(self._ask(lease, leader, beat), name="flyq-beat")
-        self._asked.add(task)
-        task.add_done_callback(self._asked.discard)
+        task = asyncio.get_running_loop().create_task(self._send_to_controller(lease, leader, beat), name="flyq-beat")
+        self._heartbeat_tasks.add(task)
+        task.add_done_callback(self._heartbeat_tasks.discard)
 
-    async def _ask(self, lease: Lease, leader: int, beat: BrokerHeartbeat) -> None:
+    async def _send_to_controller(self, lease: Lease, leader: int, beat: BrokerHeartbeat) -> None:
         body = cbor.encode([VERSION, *beat])
         try:
-            answer, _ = await self._calls.call(leader, Method.BEAT, body, timeout=LEASE_SECONDS)
-            fields: Any = cbor.decode(answer)
+            response, _ = await self._calls.call(leader, Method.BEAT, body, timeout=LEASE_SECONDS)
+            fields: Any = cbor.decode(response)
         except FlyqError:
             return  # no retry: the next heartbeat looks up the leader again
         if fields == [beat.number]:
-            self._hold(lease, beat)
+            self._renew_lease(lease, beat)
 
-    def _hold(self, lease: Lease, beat: BrokerHeartbeat) -> None:
+    def _renew_lease(self, lease: Lease, beat: BrokerHeartbeat) -> None:
         lease.answered(beat.number)
         if lease is self._lease:
-            self._answered.set()
+            self._lease_granted.set()
 
     # -- on the controller ----------------------------------------------------------------------------------
 
     def answer_beat(self, peer: int, body: bytes, payload: memoryview) -> Awaitable[tuple[bytes, Sequence[Buffer]]]:
         """Handle BEAT. Raises `NotLeader`, `MalformedCbor` or `InvalidRequest`."""
         beat = decode_beat(body)
-        if not self._heard(peer, beat, self._clock.monotonic()):
+        if not self._record_heartbeat(peer, beat, self._clock.monotonic()):
             raise NotLeader("this broker is not the confirmed controller, or the sender's metadata is outdated")
-        answered: asyncio.Future[tuple[bytes, Sequence[Buffer]]] = asyncio.get_running_loop().create_future()
-        answered.set_result((cbor.encode([beat.number]), ()))
-        return answered
+        response: asyncio.Future[tuple[bytes, Sequence[Buffer]]] = asyncio.get_running_loop().create_future()
+        response.set_result((cbor.encode([beat.number]), ()))
+        return response
 
     def peer_refused(self, peer: int) -> None:
         """Record that the peer's connection was reset and that its port refuses new ones (B5)."""
         if self._sessions is not None:
             self._sessions.refused(peer, self._clock.monotonic())
 
-    def _heard(self, broker: int, beat: BrokerHeartbeat, now: float) -> bool:
-        sessions = self._judging(now)
+    def _record_heartbeat(self, broker: int, beat: BrokerHeartbeat, now: float) -> bool:
+        sessions = self._controller_sessions(now)
         return sessions is not None and sessions.heard(broker, beat, now)
 
-    def _judging(self, now: float) -> Sessions | None:
+    def _controller_sessions(self, now: float) -> Sessions | None:
         """Return the broker sessions, or None unless this node is certain that it leads Raft.
 
         The sessions are reset each time the node becomes the leader.
@@ -184,17 +184,17 @@ class Membership:
             self._sessions = None
         elif self._sessions is None:
             self._sessions = Sessions(self._me, now)
-            self._preferred = Preferred(settled_seconds=self._preferred_seconds)
+            self._preferred_election = Preferred(settled_seconds=self._preferred_seconds)
         return self._sessions
 
     def _check_sessions(self, now: float) -> None:
-        sessions = self._judging(now)
+        sessions = self._controller_sessions(now)
         if sessions is None or now < self._grace_ends:
             return
         image = self._image()
         for command in sessions.tick(image, now):
             self._propose(command)
-        elections = self._preferred.tick(image, now)
+        elections = self._preferred_election.tick(image, now)
         if elections is not None:
             self._propose(elections)
 

@@ -34,8 +34,8 @@ DIFFERS_FILE = "metadata-differs"
 
 CHECKPOINT_ENTRIES = 256
 """Busy brokers are rarely at the same Raft index, so every broker keeps the metadata image at multiples of this."""
-_CHECKPOINTS = 8
-_FIRST_SECONDS, _INTERVAL_SECONDS, _CALL_SECONDS = 0.5, 5.0, 2.0
+_MAX_CHECKPOINTS = 8
+_INITIAL_INTERVAL_SECONDS, _INTERVAL_SECONDS, _CALL_TIMEOUT_SECONDS = 0.5, 5.0, 2.0
 _SLICE_SECONDS = 0.002
 _CPU_SHARE = 0.01
 """Checks become less frequent if computing checksums takes more than this fraction of the time."""
@@ -47,7 +47,7 @@ def check_not_marked(fs: FileSystem, data_dir: str) -> None:
         raise CorruptState(f"{path} exists: {fs.read_bytes(path).decode(errors='replace').strip()}")
 
 
-def mark(fs: FileSystem, data_dir: str, reason: str) -> None:
+def mark_metadata_differs(fs: FileSystem, data_dir: str, reason: str) -> None:
     """Write `reason` to `DIFFERS_FILE`, which prevents the next start. Blocks."""
     try:
         write_durably(fs, f"{data_dir}/{DIFFERS_FILE}", f"{reason}\n".encode())
@@ -63,7 +63,7 @@ class RecentImages:
 
     def __init__(self, current: Callable[[], tuple[int, MetadataImage]]) -> None:
         self.current = current
-        self.checkpoints: deque[tuple[int, MetadataImage]] = deque(maxlen=_CHECKPOINTS)
+        self.checkpoints: deque[tuple[int, MetadataImage]] = deque(maxlen=_MAX_CHECKPOINTS)
         self._last_command = 0
 
     def on_applied(self, index: int, outcome: Outcome) -> None:
@@ -96,7 +96,7 @@ class MetadataCheck:
         mark: Callable[[str], None],
         on_failure: Callable[[FlyqError], None],
     ) -> None:
-        self._others = [voter for voter in voters if voter != broker_id]
+        self._other_voters = [voter for voter in voters if voter != broker_id]
         self._majority = len(voters) // 2 + 1
         self._images, self._calls, self._clock = images, calls, clock
         self._mark, self._on_failure = mark, on_failure
@@ -112,7 +112,7 @@ class MetadataCheck:
 
     def start(self) -> None:
         """Begin to compare periodically."""
-        if self._others:
+        if self._other_voters:
             self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-metadata-check")
 
     async def stop(self) -> None:
@@ -122,14 +122,16 @@ class MetadataCheck:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self) -> None:
-        interval = _FIRST_SECONDS  # differences most often appear at startup
+        interval = _INITIAL_INTERVAL_SECONDS  # differences most often appear at startup
         while True:
             busy, self._busy_seconds = self._busy_seconds, 0.0
             await asyncio.sleep(max(interval, busy / _CPU_SHARE))
             interval = min(2 * interval, _INTERVAL_SECONDS)
             if (reason := await self.compare()) is not None:
                 # A hung disk must not keep the broker serving.
-                await asyncio.wait([asyncio.create_task(asyncio.to_thread(self._mark, reason))], timeout=_CALL_SECONDS)
+                await asyncio.wait(
+                    [asyncio.create_task(asyncio.to_thread(self._mark, reason))], timeout=_CALL_TIMEOUT_SECONDS
+                )
                 self._on_failure(CorruptState(reason))
                 return
 
@@ -139,30 +141,37 @@ class MetadataCheck:
             if use_checkpoint and not self._images.checkpoints:
                 break
             index, image = self._images.checkpoints[-1] if use_checkpoint else self._images.current()
-            own = await self._compute(image)
-            found = await asyncio.gather(
-                *(self._ask(peer, index, own) for peer in self._others), return_exceptions=True
+            own_checksum = await self._compute(image)
+            results = await asyncio.gather(
+                *(self._compare_with_peer(peer, index, own_checksum) for peer in self._other_voters),
+                return_exceptions=True,
             )
-            checksums = {peer: each for peer, each in zip(self._others, found, strict=True) if isinstance(each, int)}
+            checksums = {
+                peer: reported
+                for peer, reported in zip(self._other_voters, results, strict=True)
+                if isinstance(reported, int)
+            }
             for checksum, count in Counter(checksums.values()).items():
-                if checksum != own and count >= self._majority:
-                    majority = ", ".join(str(peer) for peer, each in checksums.items() if each == checksum)
+                if checksum != own_checksum and count >= self._majority:
+                    majority = ", ".join(str(peer) for peer, reported in checksums.items() if reported == checksum)
                     return (
                         f"this broker's metadata at index {index} differs from that of voters {majority}, probably "
                         "because a data directory was restored or copied. Keep this directory: it may hold "
                         f"acknowledged data that the others lack. See {reasons.runbook(reasons.METADATA_DIFFERS)}"
                     )
-            if None not in found:  # retrying at a checkpoint cannot help with voters that are down or on an old release
+            if (
+                None not in results
+            ):  # retrying at a checkpoint cannot help with voters that are down or on an old release
                 break
         return None
 
-    async def _ask(self, peer: int, index: int, own: int) -> int | None:
-        body = cbor.encode([VERSION, index, own])
-        response, _ = await self._calls.call(peer, Method.COMPARE_METADATA, body, timeout=_CALL_SECONDS)
+    async def _compare_with_peer(self, peer: int, index: int, own_checksum: int) -> int | None:
+        body = cbor.encode([VERSION, index, own_checksum])
+        response, _ = await self._calls.call(peer, Method.COMPARE_METADATA, body, timeout=_CALL_TIMEOUT_SECONDS)
         (checksum,) = _decode(response, tuple[int | None])
         if checksum is None:
             return None
-        self._record(peer, index, equal=checksum == own)
+        self._record(peer, index, equal=checksum == own_checksum)
         return int(checksum)
 
     async def respond(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
@@ -170,33 +179,33 @@ class MetadataCheck:
         version, index, checksum = _decode(body, tuple[int, int, int])
         if version != VERSION:
             raise UnsupportedVersion(f"this broker does not support version {version} of the metadata checksum")
-        image, own = self._images.at(index), None
+        image, own_checksum = self._images.at(index), None
         if image is not None:
-            own = await self._compute(image)
-            self._record(peer, index, equal=checksum == own)
-        return cbor.encode([own]), ()
+            own_checksum = await self._compute(image)
+            self._record(peer, index, equal=checksum == own_checksum)
+        return cbor.encode([own_checksum]), ()
 
     def _record(self, peer: int, index: int, *, equal: bool) -> None:
-        known = self._differing.get(peer)
+        differing_index = self._differing.get(peer)
         if not equal:
-            self._differing[peer] = max(index, known or 0)
-            if known is None:
+            self._differing[peer] = max(index, differing_index or 0)
+            if differing_index is None:
                 fields = {"event": "metadata_differs"}
                 _log.error("broker %d has different metadata at index %d", peer, index, extra={"fields": fields})
-        elif known is not None and index >= known:
+        elif differing_index is not None and index >= differing_index:
             del self._differing[peer]
 
     async def _compute(self, image: MetadataImage) -> int:
-        steps, began = self._checksum.compute(image), self._clock.monotonic()
+        steps, started_at = self._checksum.compute(image), self._clock.monotonic()
         while True:
             try:
                 next(steps)
             except StopIteration as done:
                 return int(done.value)
-            if (spent := self._clock.monotonic() - began) >= _SLICE_SECONDS:
+            if (spent := self._clock.monotonic() - started_at) >= _SLICE_SECONDS:
                 self._busy_seconds += min(spent, _INTERVAL_SECONDS / 10)  # the process may have been paused
                 await asyncio.sleep(0)
-                began = self._clock.monotonic()
+                started_at = self._clock.monotonic()
 
 
 def _decode(body: bytes, shape: Any) -> Any:

@@ -25,7 +25,7 @@ class Follower(Protocol):
     def apply(self, image: MetadataImage, delta: Delta) -> None: ...
 
 
-Told: TypeAlias = Callable[[MetadataImage, MetadataImage, tuple[Record, ...] | None], None]
+MetadataListener: TypeAlias = Callable[[MetadataImage, MetadataImage, tuple[Record, ...] | None], None]
 """A metadata listener. It gets the old image, the new image, and the records applied (None for a snapshot)."""
 
 
@@ -50,10 +50,10 @@ class MetadataWatch:
         self._on_fatal = on_fatal
         self._on_incarnation = on_incarnation
         self._started = False
-        self._life: IncarnationTracker | None = None
+        self._incarnation_tracker: IncarnationTracker | None = None
         self._follower: Follower | None = None
-        self._told: list[Told] = []
-        consensus.subscribe(self._applied, self._restored)
+        self._listeners: list[MetadataListener] = []
+        consensus.subscribe(self._on_applied, self._on_restored)
 
     def started(self) -> None:
         """Begin to deliver changes, once consensus has loaded its stored state. Raises `NodeMustEnd`."""
@@ -67,22 +67,22 @@ class MetadataWatch:
         """Pass every later change to `follower`."""
         self._follower = follower
 
-    def tell(self, told: Told) -> None:
+    def tell(self, listener: MetadataListener) -> None:
         """Add a listener for every later change. Listeners are called after the follower."""
-        self._told.append(told)
+        self._listeners.append(listener)
 
-    def registered(self, life: IncarnationTracker) -> None:
+    def registered(self, tracker: IncarnationTracker) -> None:
         """Record that this incarnation is registered. A later registration with the same id stops this broker."""
-        self._life = life
+        self._incarnation_tracker = tracker
 
-    def _applied(self, _: int, outcome: Any) -> None:
+    def _on_applied(self, _: int, outcome: Any) -> None:
         if isinstance(outcome, Outcome) and outcome.records:
-            self._changed(outcome.before, outcome.after, outcome.records)
+            self._deliver(outcome.before, outcome.after, outcome.records)
 
-    def _restored(self, _: int) -> None:
-        self._changed(self._image, self._machine.image, None)
+    def _on_restored(self, _: int) -> None:
+        self._deliver(self._image, self._machine.image, None)
 
-    def _changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
+    def _deliver(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
         self._image = after
         if after.feature_level != before.feature_level:
             check_level(after)
@@ -90,23 +90,23 @@ class MetadataWatch:
             return
         delta = delta_between(before, after, records)
         for broker_id in delta.brokers:
-            self._look_at(broker_id, before, after)
+            self._check_incarnation(broker_id, before, after)
         if self._follower is not None:
             self._follower.apply(after, delta)
-        for told in self._told:
-            told(before, after, records)
+        for listener in self._listeners:
+            listener(before, after, records)
 
-    def _look_at(self, broker_id: int, before: MetadataImage, after: MetadataImage) -> None:
-        earlier, now = before.brokers.get(broker_id), after.brokers.get(broker_id)
-        if now is None or (earlier is not None and now.incarnation <= earlier.incarnation):
+    def _check_incarnation(self, broker_id: int, before: MetadataImage, after: MetadataImage) -> None:
+        previous, current = before.brokers.get(broker_id), after.brokers.get(broker_id)
+        if current is None or (previous is not None and current.incarnation <= previous.incarnation):
             return
-        self._on_incarnation(broker_id, now.incarnation)
-        life = self._life
-        if broker_id == self._broker_id and life is not None and now.incarnation > life.incarnation:
+        self._on_incarnation(broker_id, current.incarnation)
+        tracker = self._incarnation_tracker
+        if broker_id == self._broker_id and tracker is not None and current.incarnation > tracker.incarnation:
             self._on_fatal(
                 FlyqError(
-                    f"another process has registered as broker {broker_id} (incarnation {now.incarnation}, this one "
-                    f"is {life.incarnation}): two brokers must not share an id; stopping"
+                    f"another process has registered as broker {broker_id} (incarnation {current.incarnation}, this "
+                    f"one is {tracker.incarnation}): two brokers must not share an id; stopping"
                 )
             )
 

@@ -10,8 +10,8 @@ from flyq.model.errors import NotReady, UnsupportedVersion
 from flyq.replica.core.messages import PeerFrame
 from flyq.replica.peers.calls import Method
 
-CallAnswer: TypeAlias = tuple[bytes, Sequence[Buffer]]
-CallHandler: TypeAlias = Callable[[int, bytes, memoryview], Awaitable[CallAnswer]]
+CallResponse: TypeAlias = tuple[bytes, Sequence[Buffer]]
+CallHandler: TypeAlias = Callable[[int, bytes, memoryview], Awaitable[CallResponse]]
 """Called with the peer id, body and payload. It may raise `FlyqError`, either when called or when awaited."""
 
 
@@ -52,7 +52,7 @@ class PeerDispatcher:
         if self.partitions is not None:
             self.partitions.peer_frame(frame)
 
-    def peer_call(self, peer: int, method: int, body: bytes, payload: memoryview) -> Awaitable[CallAnswer]:
+    def peer_call(self, peer: int, method: int, body: bytes, payload: memoryview) -> Awaitable[CallResponse]:
         """Route a call. Raises `NotReady`, `UnsupportedVersion` for an unknown method, or the handler's error."""
         handler = self._handlers.get(method)
         if handler is not None:

@@ -16,20 +16,20 @@ from flyq.model.feature_levels import OWNERS_LEVEL
 from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.records.header import BatchHeader
 
-_NUMBERS = 2**PRODUCER_NUMBER_BITS
+_MAX_NUMBERS = 2**PRODUCER_NUMBER_BITS
 _TAG_BYTES = 3
 
 
-def have_owners(image: MetadataImage) -> bool:
+def ids_have_owners(image: MetadataImage) -> bool:
     """Whether producer ids are bound to principals."""
     return image.security.enabled and image.feature_level >= OWNERS_LEVEL
 
 
 def id_for(number: int, principal: str, image: MetadataImage) -> int:
     """Return the producer id for `number` and `principal`. Raises `InvalidRequest` if the ids are exhausted."""
-    if not have_owners(image):
+    if not ids_have_owners(image):
         return number
-    if number >= _NUMBERS:
+    if number >= _MAX_NUMBERS:
         raise InvalidRequest("producer ids are exhausted")
     text = b"producer %d %s" % (number, principal.encode())
     tag = blake2b(text, key=image.security.secret, digest_size=_TAG_BYTES).digest()
@@ -38,13 +38,13 @@ def id_for(number: int, principal: str, image: MetadataImage) -> int:
 
 def number_of(producer_id: int, principal: str, image: MetadataImage) -> int | None:
     """Return the number in a producer id, or None if the id is not valid for `principal`."""
-    number = producer_id % _NUMBERS
+    number = producer_id % _MAX_NUMBERS
     return number if id_for(number, principal, image) == producer_id else None
 
 
 def check_owner(batches: Iterable[tuple[int, BatchHeader]], principal: str, image: MetadataImage) -> None:
     """Raise `FencedProducer` unless `principal` owns every batch's producer id. The client then requests a new id."""
-    if not have_owners(image):
+    if not ids_have_owners(image):
         return
     for _, header in batches:
         producer_id = header.producer_id

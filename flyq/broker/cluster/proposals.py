@@ -35,7 +35,7 @@ class Proposals:
             return
         task = asyncio.get_running_loop().create_task(self._run(command), name="flyq-proposal")
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
 
     async def stop(self) -> None:
         """Stop waiting for the proposals in flight, and ignore new ones."""
@@ -55,7 +55,7 @@ class Proposals:
         if isinstance(outcome, Outcome) and not outcome.reply.ok:
             _log.debug("%s was refused: %s", name, outcome.reply.message)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             asyncio.get_running_loop().call_exception_handler(

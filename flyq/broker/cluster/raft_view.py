@@ -157,7 +157,9 @@ class NodeRaft:
         except msgspec.ValidationError as error:
             raise NotAvailable(f"the controller's response is malformed: {error}") from None
 
-    async def respond_quorum(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
+    async def handle_describe_quorum(
+        self, peer: int, body: bytes, payload: memoryview
+    ) -> tuple[bytes, Sequence[Buffer]]:
         """Handle DESCRIBE_QUORUM. Raises `NotLeader`."""
         return self._encoded_quorum(), ()
 
@@ -167,7 +169,10 @@ class NodeRaft:
             raise NotLeader(f"broker {machine.id} does not lead Raft")
         members = {machine.id: QuorumMember(machine.id, machine.log.last_index, 0, 0)}
         for node, progress in machine.followers.items():
-            ages = (-1 if at is None else (now - at) // MS for at in (progress.responded_at, progress.caught_up_at))
+            ages = (
+                -1 if timestamp is None else (now - timestamp) // MS
+                for timestamp in (progress.responded_at, progress.caught_up_at)
+            )
             members[node] = QuorumMember(node, -1 if progress.responded_at is None else progress.match, *ages)
         observers = [members[node] for node in sorted(members) if node not in voters]
         quorum = DescribeQuorumResponse(
@@ -190,18 +195,18 @@ class NodeRaft:
             raise UnknownBroker(f"broker {target} is not a Raft voter; the voters are {voters}")
         if machine.role is not Role.LEADER:
             leader = machine.leader
-            told = "Raft has no leader" if leader is None else f"broker {leader} leads Raft"
-            raise NotLeader(f"{told}, not broker {machine.id}", {} if leader is None else {"leader": leader})
+            status = "Raft has no leader" if leader is None else f"broker {leader} leads Raft"
+            raise NotLeader(f"{status}, not broker {machine.id}", {} if leader is None else {"leader": leader})
         if target == machine.id:
             return target
-        able = self._node.successors()
-        if target is not None and target not in able:
+        candidates = self._node.successors()
+        if target is not None and target not in candidates:
             raise NotAvailable(
                 f"broker {target} cannot lead Raft now: it is not connected to the leader, or is rejoining"
             )
-        if not able:
+        if not candidates:
             raise NotAvailable("cannot transfer leadership: no other node is connected to the Raft leader")
-        return target if target is not None else able[0]
+        return target if target is not None else candidates[0]
 
     async def transfer(self, target: int | None, timeout: float) -> int:
         """See `RaftView`. The election may choose a node other than the target; the actual leader is returned."""

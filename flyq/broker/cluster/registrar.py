@@ -50,7 +50,7 @@ class BrokerRegistrar:
         self._clock = clock
         self._propose = propose
         self._make_room = make_room
-        self._on_raised = on_raised
+        self._on_incarnation_increased = on_raised
         self._patient = patient
 
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> None:
@@ -79,49 +79,49 @@ class BrokerRegistrar:
                 )  # fmt: skip
                 await self._write(partial(self._logs.raise_incarnation, registration.above))
                 registration.raised(life.incarnation, life.nonce, life.tried)
-                self._on_raised(life)
+                self._on_incarnation_increased(life)
             elif stage is Stage.PROPOSE:
-                await self._try(registration)
+                await self._try_register(registration)
             else:
                 await asyncio.sleep(WAIT_SECONDS)
         self.reason = "saving the registration to disk"
         await self._write(self._logs.mark_registered)
 
-    async def _write(self, note: Callable[[], None]) -> None:
-        """Run `note`, which stores incarnation state, in a thread. On a full disk, release the reserve and retry.
+    async def _write(self, write: Callable[[], None]) -> None:
+        """Run `write`, which stores incarnation state, in a thread. On a full disk, release the reserve and retry.
 
         If no reserve is left, a cluster member waits for space, and a standalone broker raises `StorageFull`.
         """
         while True:
             try:
-                await asyncio.to_thread(note)
+                await asyncio.to_thread(write)
             except StorageFull as error:
                 if not await asyncio.to_thread(self._make_room):
                     if not self._patient:
                         raise
-                    self._wait_for(error)
+                    self._log_wait_reason(error)
                     await asyncio.sleep(WAIT_SECONDS)
             else:
                 return
 
-    async def _try(self, registration: Registration) -> None:
+    async def _try_register(self, registration: Registration) -> None:
         try:
             outcome = (await self._propose(encode_command(registration.command()))).result
         except StorageFull as error:
             if not await asyncio.to_thread(self._make_room) and not self._patient:
                 raise
-            self._wait_for(error)
+            self._log_wait_reason(error)
             return
         except FlyqError as error:
             if not (error.retriable or isinstance(error, OutcomeUnknown)) or not self._patient:
                 raise
-            self._wait_for(error)
+            self._log_wait_reason(error)
             return
-        refused = outcome.reply.error() if isinstance(outcome, Outcome) else None
-        if refused is not None and not isinstance(refused, MetadataConflict):
-            raise refused
+        rejection = outcome.reply.error() if isinstance(outcome, Outcome) else None
+        if rejection is not None and not isinstance(rejection, MetadataConflict):
+            raise rejection
 
-    def _wait_for(self, error: FlyqError) -> None:
+    def _log_wait_reason(self, error: FlyqError) -> None:
         if error.message != self.reason:
             self.reason = error.message
             _log.warning("waiting to register: %s", error.message)

@@ -45,13 +45,13 @@ class VoterCheck:
                 return  # Raft reports it, with the remedy
         self.check_image(image)
         if 0 < len(image.brokers) <= len(self._voters) - 2:  # the metadata may be that of a smaller cluster
-            raise self._unlike(image)
+            raise self._mismatch_error(image)
         self.confirmed = True
 
     def check_image(self, image: MetadataImage) -> None:
         """Raise `ConfigError` if an unconfirmed list lacks a registered voter."""
         if not self.confirmed and image.brokers.keys() - image.roster.added - set(self._voters):
-            raise self._unlike(image)
+            raise self._mismatch_error(image)
 
     def store(self) -> None:
         """Write the `voters` file if it is missing. On a full disk, a later start writes it. Blocks."""
@@ -61,16 +61,16 @@ class VoterCheck:
                 self._fs.unlink(self._accept_path)
                 self._stored = self.confirmed = True
 
-    def _unlike(self, image: MetadataImage) -> ConfigError:
+    def _mismatch_error(self, image: MetadataImage) -> ConfigError:
         return self._error(
             f"the metadata has the brokers {sorted(image.brokers)}",
             f". Only if the cluster has always run with this list, create {self._accept_path} and start again",
         )
 
-    def _error(self, found: str, exception: str = "") -> ConfigError:
+    def _error(self, conflict: str, advice: str = "") -> ConfigError:
         return ConfigError(
-            f"cluster.brokers names the voters {list(self._voters)}, but {found}. Editing the list can lose data: "
-            f"restore it, and use `flyq admin brokers add` or `flyq admin cluster grow`{exception}"
+            f"cluster.brokers names the voters {list(self._voters)}, but {conflict}. Editing the list can lose data: "
+            f"restore it, and use `flyq admin brokers add` or `flyq admin cluster grow`{advice}"
         )
 
 

@@ -36,10 +36,10 @@ T = TypeVar("T")
 
 TICK_SECONDS = 0.1
 EXPIRY_SECONDS = 60.0
-MOST_PROPOSALS = 64
+MAX_PROPOSALS_IN_FLIGHT = 64
 """The limit on the coordinator's proposals in flight. Further ones wait."""
 
-_NOT_KNOWN = (OutcomeUnknown, RequestTimedOut)
+_UNKNOWN_OUTCOME_ERRORS = (OutcomeUnknown, RequestTimedOut)
 
 
 class GroupDriver:
@@ -68,10 +68,10 @@ class GroupDriver:
         self.commit_numbers = count()
         """Orders the commits of Kafka clients (O9). It may restart at 0, as a restart also raises the leader epochs."""
         self._commits = {Commit: CommitQueue(), KafkaCommit: CommitQueue(CommitKafkaOffsets)}
-        self._gate = asyncio.Semaphore(MOST_PROPOSALS)
+        self._proposal_slots = asyncio.Semaphore(MAX_PROPOSALS_IN_FLIGHT)
         self._tasks: set[asyncio.Task[None]] = set()
-        self._proposed: set[Hashable] = set()
-        self._asked: set[asyncio.Future[Any]] = set()
+        self._proposals_in_flight: set[Hashable] = set()
+        self._pending_requests: set[asyncio.Future[Any]] = set()
         self._commit_timer: asyncio.TimerHandle | None = None
         self._commit_due = 0.0
         self._timer = self._loop.call_later(TICK_SECONDS, self._tick)
@@ -91,11 +91,11 @@ class GroupDriver:
         topics: list[str] | None = None
         if records is not None:
             delta = delta_between(before, after, records)
-            topics = [placed.topic.name for placed in (*delta.appeared, *delta.vanished)]
+            topics = [entry.topic.name for entry in (*delta.appeared, *delta.vanished)]
         changes, moment = groups_delta(before, after, records), self._moment()
         self.coordinator.metadata(after, changes, topics, moment)
         self.classic.metadata(after, changes, moment)
-        self._act()
+        self._execute_outputs()
 
     # -- members ------------------------------------------------------------------------------------------------
 
@@ -103,21 +103,21 @@ class GroupDriver:
         self, request: GroupHeartbeatRequest, client_id: str, host: str
     ) -> asyncio.Future[GroupHeartbeatResponse]:
         """Handle a heartbeat. The response may be delayed until the requested change appears in the metadata."""
-        return self._ask(
+        return self._submit(
             lambda token, now: self.coordinator.heartbeat(token, request, now, client_id=client_id, host=host)
         )
 
     def join(self, request: k.JoinGroupRequest, client_id: str, host: str) -> asyncio.Future[k.JoinGroupResponse]:
         """Join a classic group."""
-        return self._ask(lambda token, now: self.classic.join(token, request, now, client_id, host))
+        return self._submit(lambda token, now: self.classic.join(token, request, now, client_id, host))
 
     def sync(self, request: k.SyncGroupRequest) -> asyncio.Future[k.SyncGroupResponse]:
         """Get the assignment of a classic member."""
-        return self._ask(lambda token, now: self.classic.sync(token, request, now))
+        return self._submit(lambda token, now: self.classic.sync(token, request, now))
 
     def leave(self, request: k.LeaveGroupRequest) -> asyncio.Future[k.LeaveGroupResponse]:
         """Remove classic members."""
-        return self._ask(lambda token, now: self.classic.leave(token, request, now))
+        return self._submit(lambda token, now: self.classic.leave(token, request, now))
 
     def classic_heartbeat(self, request: k.ClassicHeartbeatRequest) -> None:
         """Extend the session of a classic member, or raise `FlyqError`."""
@@ -125,58 +125,60 @@ class GroupDriver:
             raise BrokerShuttingDown
         self.classic.heartbeat(request, self._moment())
 
-    def _ask(self, handle: Callable[[Token, Moment], None]) -> asyncio.Future[Any]:
-        answer: asyncio.Future[Any] = self._loop.create_future()
+    def _submit(self, handle: Callable[[Token, Moment], None]) -> asyncio.Future[Any]:
+        future: asyncio.Future[Any] = self._loop.create_future()
         if self._stopped:
-            answer.set_exception(BrokerShuttingDown())
-            return answer
-        handle(answer, self._moment())
-        self._asked.add(answer)
-        answer.add_done_callback(self._asked.discard)
-        self._act()
-        return answer
+            future.set_exception(BrokerShuttingDown())
+            return future
+        handle(future, self._moment())
+        self._pending_requests.add(future)
+        future.add_done_callback(self._pending_requests.discard)
+        self._execute_outputs()
+        return future
 
     def fence(self, group: bytes, members: Iterable[bytes]) -> int:
         """Remove members at an operator's request, and return how many of them this coordinator knew."""
         moment = self._moment()
         fenced = sum(self.coordinator.fence(group, m, moment) or self.classic.fence(group, m, moment) for m in members)
-        self._act()
+        self._execute_outputs()
         return fenced
 
-    def _act(self) -> None:
+    def _execute_outputs(self) -> None:
         for output in self.coordinator.take() + self.classic.take():
-            self._carry_out(output)
+            self._execute_output(output)
 
-    def _carry_out(self, output: Output) -> None:
+    def _execute_output(self, output: Output) -> None:
         if isinstance(output, Propose):
-            if output.purpose not in self._proposed:  # the coordinator repeats unconfirmed proposals every second
-                self._proposed.add(output.purpose)
+            if (
+                output.purpose not in self._proposals_in_flight
+            ):  # the coordinator repeats unconfirmed proposals every second
+                self._proposals_in_flight.add(output.purpose)
                 self._spawn(self._propose_for_coordinator(output))
             return
-        answer: Any = output.token
-        if answer.done():
+        future: Any = output.token
+        if future.done():
             return
         if isinstance(output.response, FlyqError):
-            answer.set_exception(output.response)
+            future.set_exception(output.response)
         else:
-            answer.set_result(output.response)
+            future.set_result(output.response)
 
-    async def _propose_for_coordinator(self, wanted: Propose) -> None:
+    async def _propose_for_coordinator(self, proposal: Propose) -> None:
         try:
-            async with self._gate:
-                if should_keep_unused_groups(self._image, wanted.command):
-                    await self._agreed(SetFeatureLevel(UNUSED_GROUPS_LEVEL))
-                error = await self._agreed(wanted.command)
+            async with self._proposal_slots:
+                if should_keep_unused_groups(self._image, proposal.command):
+                    await self._try_propose(SetFeatureLevel(UNUSED_GROUPS_LEVEL))
+                error = await self._try_propose(proposal.command)
         finally:
-            self._proposed.discard(wanted.purpose)
-        if error is not None and not isinstance(error, _NOT_KNOWN) and not self._stopped:
-            if isinstance(wanted.command, SetClassicGroup):
-                self.classic.refused(wanted.command, error, self._moment())
+            self._proposals_in_flight.discard(proposal.purpose)
+        if error is not None and not isinstance(error, _UNKNOWN_OUTCOME_ERRORS) and not self._stopped:
+            if isinstance(proposal.command, SetClassicGroup):
+                self.classic.refused(proposal.command, error, self._moment())
             else:
-                self.coordinator.refused(wanted.key, error, self._moment())
-            self._act()
+                self.coordinator.refused(proposal.key, error, self._moment())
+            self._execute_outputs()
 
-    async def _agreed(self, command: Command) -> FlyqError | None:
+    async def _try_propose(self, command: Command) -> FlyqError | None:
         """Propose a command. Return None on success, or else the error."""
         try:
             outcome = (await self._propose(encode_command(command))).result
@@ -186,25 +188,25 @@ class GroupDriver:
 
     # -- commits ------------------------------------------------------------------------------------------------
 
-    def commit(self, commit: AnyCommit, made: Callable[[Done], T], timeout: float) -> asyncio.Future[T]:
-        """Queue an offset commit. The future resolves to `made(done)` once the commit is applied locally.
+    def commit(self, commit: AnyCommit, make_response: Callable[[Done], T], timeout: float) -> asyncio.Future[T]:
+        """Queue an offset commit. The future resolves to `make_response(done)` once the commit is applied locally.
 
         This uses no task or coroutine, because there are thousands of commits per second. Raises `BrokerBusy`,
         `InvalidRequest` or `BrokerShuttingDown`; the future may also raise `OutcomeUnknown`.
         """
         if self._stopped:
             raise BrokerShuttingDown
-        answer: asyncio.Future[T] = self._loop.create_future()
-        waiting = _Waiting(answer, made, self._loop.call_later(timeout, _too_late, answer))
+        future: asyncio.Future[T] = self._loop.create_future()
+        pending = _PendingCommit(future, make_response, self._loop.call_later(timeout, _time_out_commit, future))
         try:
-            self._commits[type(commit)].add(waiting, commit, self._clock.monotonic())
+            self._commits[type(commit)].add(pending, commit, self._clock.monotonic())
         except FlyqError:
-            waiting.timer.cancel()
+            pending.timer.cancel()
             raise
-        self._arm_commits()
-        return answer
+        self._schedule_commits()
+        return future
 
-    def _arm_commits(self) -> None:
+    def _schedule_commits(self) -> None:
         due = min((due for queue in self._commits.values() if (due := queue.next_due) is not None), default=None)
         if due is None:
             return
@@ -212,21 +214,21 @@ class GroupDriver:
         if delay <= 0:
             self._send_commits()
         elif self._commit_timer is None or due < self._commit_due:
-            self._forget_timer()
+            self._cancel_commit_timer()
             self._commit_due = due
             self._commit_timer = self._loop.call_later(delay, self._send_commits)
 
-    def _forget_timer(self) -> None:
+    def _cancel_commit_timer(self) -> None:
         if self._commit_timer is not None:
             self._commit_timer.cancel()
             self._commit_timer = None
 
     def _send_commits(self) -> None:
-        self._forget_timer()
+        self._cancel_commit_timer()
         for queue in self._commits.values():
             for batch in queue.take(self._clock.monotonic()):
                 self._spawn(self._send(queue, batch))
-        self._arm_commits()
+        self._schedule_commits()
 
     async def _send(self, queue: CommitQueue, batch: Batch) -> None:
         try:
@@ -235,9 +237,9 @@ class GroupDriver:
             done = queue.done(batch.number, payload["results"])
         except FlyqError as error:
             done = queue.failed(batch.number, error)
-        _settle(done)
+        _complete_commits(done)
         if not self._stopped:
-            self._arm_commits()
+            self._schedule_commits()
 
     # -- timers -------------------------------------------------------------------------------------------------
 
@@ -245,7 +247,7 @@ class GroupDriver:
         try:
             self.coordinator.tick(self._moment())
             self.classic.tick(self._moment())
-            self._act()
+            self._execute_outputs()
             self._expire()
         finally:
             if not self._stopped:
@@ -260,18 +262,18 @@ class GroupDriver:
         for partition in groups.partitions:
             if partition.coordinator == self._me:
                 for command in expired(partition, self._clock.wall_ms()):
-                    self._spawn(self._propose_quietly(command))
+                    self._spawn(self._propose_ignoring_errors(command))
 
-    async def _propose_quietly(self, command: Command) -> None:
-        async with self._gate:
-            await self._agreed(command)
+    async def _propose_ignoring_errors(self, command: Command) -> None:
+        async with self._proposal_slots:
+            await self._try_propose(command)
 
     def _spawn(self, work: Any) -> None:
         task = self._loop.create_task(work, name="flyq-groups")
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             self._loop.call_exception_handler(
@@ -282,39 +284,41 @@ class GroupDriver:
         """Refuse new requests, and fail all pending ones."""
         self._stopped = True
         self._timer.cancel()
-        self._forget_timer()
+        self._cancel_commit_timer()
         for queue in self._commits.values():
-            _settle(queue.give_up())
-        for answer in [answer for answer in self._asked if not answer.done()]:
-            answer.set_exception(BrokerShuttingDown("the broker is stopping; look up the group's coordinator again"))
+            _complete_commits(queue.give_up())
+        for future in [future for future in self._pending_requests if not future.done()]:
+            future.set_exception(BrokerShuttingDown("the broker is stopping; look up the group's coordinator again"))
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(self.patterns.stop(), *self._tasks, return_exceptions=True)
 
 
-class _Waiting:
+class _PendingCommit:
     """A pending commit: its future, the function that builds its response, and its timeout."""
 
-    __slots__ = ("answer", "made", "timer")
+    __slots__ = ("future", "make_response", "timer")
 
-    def __init__(self, answer: asyncio.Future[Any], made: Callable[[Done], Any], timer: asyncio.TimerHandle) -> None:
-        self.answer, self.made, self.timer = answer, made, timer
+    def __init__(
+        self, future: asyncio.Future[Any], make_response: Callable[[Done], Any], timer: asyncio.TimerHandle
+    ) -> None:
+        self.future, self.make_response, self.timer = future, make_response, timer
 
 
-def _too_late(answer: asyncio.Future[Any]) -> None:
-    if not answer.done():
-        answer.set_exception(
+def _time_out_commit(future: asyncio.Future[Any]) -> None:
+    if not future.done():
+        future.set_exception(
             OutcomeUnknown("the commit was not confirmed in time; commit again, with the same epoch and seq")
         )
 
 
-def _settle(done: Iterable[Done]) -> None:
-    for one in done:
-        waiting: Any = one.token
-        waiting.timer.cancel()
-        if waiting.answer.done():
+def _complete_commits(done: Iterable[Done]) -> None:
+    for result in done:
+        pending: Any = result.token
+        pending.timer.cancel()
+        if pending.future.done():
             continue
-        if one.error is not None:
-            waiting.answer.set_exception(one.error)
+        if result.error is not None:
+            pending.future.set_exception(result.error)
         else:
-            waiting.answer.set_result(waiting.made(one))
+            pending.future.set_result(pending.make_response(result))

@@ -25,7 +25,7 @@ class KafkaOffsetsReader:
         self._context = context
         self._topics: Mapping[int, TopicState] = {}
         self._deleted: OrderedDict[int, str] = OrderedDict()
-        self._turn = asyncio.Semaphore()
+        self._one_at_a_time = asyncio.Semaphore()
 
     def update(self, image: MetadataImage) -> None:
         """Track topic names. Those of deleted topics are kept, to translate the tombstones of their offsets."""
@@ -40,15 +40,15 @@ class KafkaOffsetsReader:
         self, source: Callable[[int], ReadResult | asyncio.Future[ReadResult]], max_bytes: int
     ) -> ReadResult:
         """Call `source` with a size, and return the translated batches that fit into `max_bytes`, at least one."""
-        async with self._turn:
+        async with self._one_at_a_time:
             result = source(min(max_bytes, _READ_BYTES))
             stored = await result if isinstance(result, asyncio.Future) else result
             return await self._context.run(self._translate, stored, max_bytes)
 
     def _translate(self, stored: ReadResult, max_bytes: int) -> ReadResult:
         data, view, next_offset = bytearray(), memoryview(stored.data), stored.next_offset
-        for at, header in iter_headers(view):
-            batch = kafka_batch(view[at : at + header.size], header, self._topic_name)
+        for position, header in iter_headers(view):
+            batch = kafka_batch(view[position : position + header.size], header, self._topic_name)
             if data and len(data) + len(batch) > max_bytes:
                 next_offset = header.base_offset
                 break

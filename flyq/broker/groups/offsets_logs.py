@@ -54,7 +54,7 @@ class OffsetsLogs:
         self._opened: Mapping[PartitionId, Log] = {}
         self._queue: deque[GroupsChanged] = deque()
         self._stale: set[int] = set()
-        self._fresh_size: dict[int, int] = {}
+        self._size_after_rebuild: dict[int, int] = {}
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
@@ -70,7 +70,7 @@ class OffsetsLogs:
                 _log.warning("the offsets logs cannot be created yet: %s", error.message)
             if self._stale or self._queue or not self.partitions:
                 self._changed.set()
-        self._task = asyncio.get_running_loop().create_task(self._write_on(), name="flyq-offsets")
+        self._task = asyncio.get_running_loop().create_task(self._write_loop(), name="flyq-offsets")
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
         """Queue the writes for a metadata change. `records` is None if the change came from a snapshot."""
@@ -80,7 +80,7 @@ class OffsetsLogs:
         if after.groups is None:
             return
         for number in delta.coordinators:
-            self._show_epoch(after.groups.topic_id, number)
+            self._update_leader_epoch(after.groups.topic_id, number)
         if delta.restored:
             self._stale.update(partition.number for partition in after.groups.partitions)
             self._queue.clear()
@@ -98,7 +98,7 @@ class OffsetsLogs:
             raise NotReady(f"the logs of {OFFSETS_TOPIC} are being created; retry shortly")
         return found
 
-    def _show_epoch(self, topic_id: int, number: int) -> None:
+    def _update_leader_epoch(self, topic_id: int, number: int) -> None:
         found = self.partitions.get(PartitionId(topic_id, number))
         if found is not None and self._groups is not None:
             found.leader_epoch = self._groups.partitions[number].leader_epoch
@@ -107,19 +107,24 @@ class OffsetsLogs:
 
     async def _open(self, groups: GroupsImage) -> None:
         """Adopt the existing logs, and create the missing ones."""
-        wanted = [PartitionId(groups.topic_id, partition.number) for partition in groups.partitions]
-        absent = [partition_id for partition_id in wanted if partition_id not in self._opened]
+        partition_ids = [PartitionId(groups.topic_id, partition.number) for partition in groups.partitions]
+        missing = [partition_id for partition_id in partition_ids if partition_id not in self._opened]
         identities = [
-            (PartitionIdentity(self._cluster_id, groups.topic_id, OFFSETS_TOPIC, p.partition), CONFIG) for p in absent
+            (PartitionIdentity(self._cluster_id, groups.topic_id, OFFSETS_TOPIC, p.partition), CONFIG) for p in missing
         ]
-        made = await self._context.run(self._make, absent, identities) if absent else []
-        logs = {**self._opened, **{log.identity.partition_id: log for log in made}}
-        for partition_id in wanted:
+        created = await self._context.run(self._create_logs, missing, identities) if missing else []
+        logs = {**self._opened, **{log.identity.partition_id: log for log in created}}
+        for partition_id in partition_ids:
             number, log = partition_id.partition, logs[partition_id]
             self.partitions[partition_id] = OffsetsPartition(
-                partition_id, OFFSETS_TOPIC, log, self._context, partial(self._rebuild_soon, number), self._kafka_reader
+                partition_id,
+                OFFSETS_TOPIC,
+                log,
+                self._context,
+                partial(self._schedule_rebuild, number),
+                self._kafka_reader,
             )
-            self._show_epoch(groups.topic_id, number)
+            self._update_leader_epoch(groups.topic_id, number)
             # The log holds only applied changes, so all of it is committed.
             log.raise_high_watermark(log.log_end_offset, max(log.leader_epochs.latest, 0))
             if log.log_end_offset < groups.partitions[number].next_offset or log.log_start_offset > 0:
@@ -127,30 +132,32 @@ class OffsetsLogs:
                 self.partitions[partition_id].rebuilding = True
         self._opened = {}
 
-    def _rebuild_soon(self, number: int) -> None:
+    def _schedule_rebuild(self, number: int) -> None:
         self._stale.add(number)
         self._changed.set()
 
-    def _make(self, absent: list[PartitionId], identities: list[tuple[PartitionIdentity, TopicConfig]]) -> list[Log]:
+    def _create_logs(
+        self, missing: list[PartitionId], identities: list[tuple[PartitionIdentity, TopicConfig]]
+    ) -> list[Log]:
         """Create logs, in a worker. A damaged or incomplete replica is set aside, as the metadata can replace it."""
         manager = self._context.logs
         try:
-            for partition_id in absent:
+            for partition_id in missing:
                 if partition_id in manager.owned:
                     manager.set_aside(partition_id)
-            made = manager.create_many(identities)
+            created = manager.create_many(identities)
         except FlyqError as error:
             if is_disk_failure(error) or isinstance(error, StorageFull):
                 raise
             offline = PartitionOffline(str(error.__cause__ or error.message))
-            self.offline = dict.fromkeys(absent, offline)
+            self.offline = dict.fromkeys(missing, offline)
             raise offline from error
         self.offline = {}
-        return made
+        return created
 
     # -- writing ------------------------------------------------------------------------------------------------
 
-    async def _write_on(self) -> None:
+    async def _write_loop(self) -> None:
         while True:
             await self._changed.wait()
             self._changed.clear()
@@ -200,12 +207,14 @@ class OffsetsLogs:
         for record in records:
             log = self.partitions[PartitionId(topic_id, record.partition)].log
             step = next_step(record, log.log_end_offset)
-            old = log.size_bytes > OLD_BYTES and log.size_bytes > 3 * self._fresh_size.get(record.partition, 0)
-            if old or step is Step.REBUILD or (step is Step.APPEND and not self._appended(log, record)):
+            too_large = log.size_bytes > OLD_BYTES and log.size_bytes > 3 * self._size_after_rebuild.get(
+                record.partition, 0
+            )
+            if too_large or step is Step.REBUILD or (step is Step.APPEND and not self._try_append(log, record)):
                 stale.add(record.partition)
         return stale
 
-    def _appended(self, log: Log, record: GroupsChanged) -> bool:
+    def _try_append(self, log: Log, record: GroupsChanged) -> bool:
         try:
             _append_batch(log, batch_of(record), self._context.clock.wall_ms())
         except CorruptLog:
@@ -221,7 +230,7 @@ class OffsetsLogs:
         partition.rebuilding = True
         self._stale.discard(number)  # before writing, because a snapshot may make the log stale again meanwhile
         try:
-            self._fresh_size[number] = await self._context.run(self._rewrite, partition.log, state)
+            self._size_after_rebuild[number] = await self._context.run(self._rewrite, partition.log, state)
         except BaseException:
             self._stale.add(number)  # `rebuilding` stays set, so the partial log is never read
             raise

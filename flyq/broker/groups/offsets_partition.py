@@ -70,7 +70,7 @@ class OffsetsPartition:
 
     def latest_offset(self) -> int:
         """Return the high watermark. Raises `NotReady` or `LogClosed`."""
-        self._check()
+        self._check_available()
         return self.high_watermark
 
     def describe(self) -> LogDescription:
@@ -86,11 +86,11 @@ class OffsetsPartition:
 
     async def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
         """See `Log.verify_indexes`. Raises `LogClosed`, or `NotReady` during a rebuild or on finding corruption."""
-        self._check()
+        self._check_available()
         try:
             return await self._context.run(self.log.verify_indexes, offset, max_bytes)
         except CorruptLog as error:
-            raise self._harmed(error) from error
+            raise self._on_corruption(error) from error
 
     def rebuild_indexes(self) -> int:
         """Raises `InternalTopic`."""
@@ -120,8 +120,12 @@ class OffsetsPartition:
         try:
             found = log.read(offset, max_bytes, watermark, cached_only=True)
         except CorruptLog as error:
-            raise self._harmed(error) from error
-        return found if found is not None else asyncio.ensure_future(self._from_disk(log, offset, max_bytes, watermark))
+            raise self._on_corruption(error) from error
+        return (
+            found
+            if found is not None
+            else asyncio.ensure_future(self._read_from_disk(log, offset, max_bytes, watermark))
+        )
 
     def read_translated(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int
@@ -133,11 +137,11 @@ class OffsetsPartition:
             self._kafka_reader.read(lambda size: self.read(offset, size, leader_epoch, last_epoch), max_bytes)
         )
 
-    async def _from_disk(self, log: Log, offset: int, max_bytes: int, watermark: int) -> ReadResult:
+    async def _read_from_disk(self, log: Log, offset: int, max_bytes: int, watermark: int) -> ReadResult:
         try:
             found = await self._context.run(log.read, offset, max_bytes, watermark)
         except CorruptLog as error:
-            raise self._harmed(error) from error
+            raise self._on_corruption(error) from error
         assert found is not None
         return found
 
@@ -147,11 +151,11 @@ class OffsetsPartition:
         try:
             return await self._context.run(self.log.read_backwards, before, max_bytes, watermark)
         except CorruptLog as error:
-            raise self._harmed(error) from error
+            raise self._on_corruption(error) from error
 
     def _check_fetch(self, offset: int, leader_epoch: int) -> int:
         """Validate a fetch's offset and leader epoch, and return the high watermark."""
-        self._check()
+        self._check_available()
         if 0 <= leader_epoch < self.leader_epoch:
             raise FencedLeaderEpoch(details={"leader_epoch": self.leader_epoch})
         start, watermark = self.log.log_start_offset, self.log.high_watermark
@@ -162,7 +166,7 @@ class OffsetsPartition:
             )
         return watermark
 
-    def _harmed(self, error: CorruptLog) -> NotReady:
+    def _on_corruption(self, error: CorruptLog) -> NotReady:
         """Schedule a rebuild of the corrupt log from the metadata, and return the error for the reader."""
         _log.warning("rebuilding an offsets log: %s", error.message)
         self.rebuilding = True
@@ -175,15 +179,15 @@ class OffsetsPartition:
     def when_readable(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]:
         if self.rebuilding or self.high_watermark > offset:
             asyncio.get_running_loop().call_soon(wake)
-            return _nothing
+            return _no_op
         return self._readers.add(offset, wake)
 
     async def offset_for_timestamp(self, timestamp_ms: int) -> tuple[int, int] | None:
-        self._check()
+        self._check_available()
         try:
             return await self._context.run_decoding(self.log.offset_for_timestamp, timestamp_ms, self.high_watermark)
         except CorruptLog as error:
-            raise self._harmed(error) from error
+            raise self._on_corruption(error) from error
 
     def advanced(self) -> None:
         """Wake waiting readers after an append or a rebuild."""
@@ -194,7 +198,7 @@ class OffsetsPartition:
         self.rebuilding = True
         self._readers.wake_all()
 
-    def _check(self) -> None:
+    def _check_available(self) -> None:
         if self.rebuilding:
             raise self._not_ready()
         if self.log.closed:
@@ -212,5 +216,5 @@ class KafkaOffsetsPartition:
         return getattr(self._partition, name)
 
 
-def _nothing() -> None:
+def _no_op() -> None:
     """The cancel callback of a wait that was never registered."""

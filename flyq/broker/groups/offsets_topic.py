@@ -14,15 +14,15 @@ def offsets_topic(image: MetadataImage) -> TopicState | None:
     groups = image.groups
     if groups is None:
         return None
-    everywhere = tuple(sorted(image.brokers))
-    live = tuple(broker for broker in everywhere if broker not in image.fenced)
+    all_brokers = tuple(sorted(image.brokers))
+    live = tuple(broker for broker in all_brokers if broker not in image.fenced)
     return TopicState(
         OFFSETS_TOPIC,
         groups.topic_id,
         # Override the cluster defaults: commits are stored in the metadata, so they need no in-sync replicas.
         {"cleanup.policy": "compact", "flush.policy": "os", "min.insync.replicas": "1"},
         tuple(
-            PartitionState(groups.topic_id, p.number, everywhere, live, (), p.coordinator, p.leader_epoch, 0)
+            PartitionState(groups.topic_id, p.number, all_brokers, live, (), p.coordinator, p.leader_epoch, 0)
             for p in groups.partitions
         ),
     )

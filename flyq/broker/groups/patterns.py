@@ -1,7 +1,7 @@
 """Resolve the regular expressions that KIP-848 members subscribe to. Each topic name is matched once per pattern.
 
 Topic names are numbered in order of appearance, and each pattern stores the number of the last name that it was tested
-against. Matching runs in one helper process, in short slices ("turns") per pattern. The process exits when it is idle.
+against. Matching runs in one helper process, in short slices per pattern. The process exits when it is idle.
 """
 
 from __future__ import annotations
@@ -46,9 +46,9 @@ class TopicPatterns:
         self._patterns: dict[bytes, _Pattern] = {}
         self._running: dict[_Pattern, asyncio.Task[None]] = {}
         self._process = PatternProcess()
-        self._turn = asyncio.Lock()
-        self._slow_turn = asyncio.Lock()
-        """Only one slow pattern at a time may wait for `_turn`, so that many slow ones cannot delay the fast ones."""
+        self._process_lock = asyncio.Lock()
+        self._slow_pattern_lock = asyncio.Lock()
+        """Only one slow pattern at a time may wait for `_process_lock`, so that slow ones cannot starve fast ones."""
         self._idle_timer: asyncio.TimerHandle | None = None
         self._stopped = False
 
@@ -65,7 +65,7 @@ class TopicPatterns:
             InvalidPattern: The pattern is malformed.
             BrokerBusy: The pattern has not been compiled yet.
         """
-        self._number(topics)
+        self._number_topics(topics)
         entry = self._entry(pattern)
         if entry not in self._running and len(self._running) < MAX_PATTERNS and self._has_work(entry):
             self._running[entry] = asyncio.create_task(self._catch_up(entry), name="flyq-topic-pattern")
@@ -86,7 +86,7 @@ class TopicPatterns:
         self._cancel_idle_timer()
         self._process.end()
 
-    def _number(self, topics: Collection[str]) -> None:
+    def _number_topics(self, topics: Collection[str]) -> None:
         if topics is not self._source:
             self._source, present, known = topics, set(topics), self._numbers
             self._numbers = {name: number for name, number in known.items() if name in present}
@@ -109,9 +109,9 @@ class TopicPatterns:
         self._cancel_idle_timer()
         try:
             while self._has_work(entry):
-                async with self._slow_turn if entry.is_slow else nullcontext(), self._turn:
+                async with self._slow_pattern_lock if entry.is_slow else nullcontext(), self._process_lock:
                     if self._has_work(entry):
-                        await self._take_turn(entry)
+                        await self._match_slice(entry)
         except (OSError, EOFError) as error:
             entry.is_slow = True
             _log.warning("the process that matches subscription patterns failed and will be restarted: %r", error)
@@ -121,7 +121,7 @@ class TopicPatterns:
                 self._cancel_idle_timer()
                 self._idle_timer = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._process.end)
 
-    async def _take_turn(self, entry: _Pattern) -> None:
+    async def _match_slice(self, entry: _Pattern) -> None:
         numbers = self._numbers
         start = bisect_right(self._names, entry.position, key=numbers.__getitem__)
         names = self._names[start : start + MAX_NAMES]

@@ -21,7 +21,7 @@ MAX_METRICS = 2 * MIB
 """The metrics text in a response is truncated to this many bytes. `/metrics` has no such limit."""
 
 
-class _Process(NamedTuple):
+class _ProcessStats(NamedTuple):
     open_files: int
     open_files_limit: int
     resident_bytes: int
@@ -51,13 +51,13 @@ class BrokerDescriber:
 
     async def describe(self, request: ServiceRequest[DescribeBrokerRequest]) -> Reply[DescribeBrokerResponse]:
         context, settings = self._context, self._settings
-        wanted = request.message.metrics
-        metrics = (await self._metrics())[:MAX_METRICS] if wanted else b""
+        include_metrics = request.message.metrics
+        metrics = (await self._metrics())[:MAX_METRICS] if include_metrics else b""
         loop = asyncio.get_running_loop()
-        found = await loop.run_in_executor(context.workers, self._look)
+        stats = await loop.run_in_executor(context.workers, self._read_process_stats)
         certificates = await loop.run_in_executor(context.workers, settings.certificates)
         image, facts = context.image(), self._facts()
-        me = image.brokers.get(context.broker_id)
+        broker = image.brokers.get(context.broker_id)
         return Reply(
             DescribeBrokerResponse(
                 broker_id=context.broker_id,
@@ -65,17 +65,17 @@ class BrokerDescriber:
                 version=__version__,
                 python=process.python_version(),
                 event_loop=type(loop).__module__.partition(".")[0],
-                incarnation=me.incarnation if me is not None else 0,
+                incarnation=broker.incarnation if broker is not None else 0,
                 started_ms=self._started_ms,
                 wall_ms=context.wall_ms(),
-                level=me.level if me is not None else 1,
+                level=broker.level if broker is not None else 1,
                 feature_level=image.feature_level,
-                filesystem=found.filesystem,
+                filesystem=stats.filesystem,
                 disk_free=-1 if facts.disk_free is None else facts.disk_free,
                 disk_total=-1 if facts.disk_total is None else facts.disk_total,
-                open_files=found.open_files,
-                open_files_limit=found.open_files_limit,
-                resident_bytes=found.resident_bytes,
+                open_files=stats.open_files,
+                open_files_limit=stats.open_files_limit,
+                resident_bytes=stats.resident_bytes,
                 connections=len(self._registry.connections),
                 encrypted=settings.encrypted,
                 exposed=settings.exposed,
@@ -89,24 +89,24 @@ class BrokerDescriber:
             (metrics,) if metrics else (),
         )
 
-    def _look(self) -> _Process:
+    def _read_process_stats(self) -> _ProcessStats:
         count, limit = process.open_files()
-        return _Process(count, limit, process.resident_bytes(), process.filesystem_of(self._settings.data_dir))
+        return _ProcessStats(count, limit, process.resident_bytes(), process.filesystem_of(self._settings.data_dir))
 
 
 def latency(cell: HistogramCell) -> LatencyInfo:
     count = sum(cell.counts)
     if not count:
         return LatencyInfo()
-    p50, p99 = (_quantile(cell.bounds, cell.counts, share) for share in (0.5, 0.99))
+    p50, p99 = (_quantile(cell.bounds, cell.counts, quantile) for quantile in (0.5, 0.99))
     return LatencyInfo(count, round(cell.total / count * 1e6), p50, p99)
 
 
-def _quantile(bounds: Sequence[float], counts: Sequence[int], share: float) -> int:
+def _quantile(bounds: Sequence[float], counts: Sequence[int], quantile: float) -> int:
     """Return the upper bound of the quantile's bucket in microseconds, or twice the last bound if it lies beyond."""
-    wanted, seen = share * sum(counts), 0
+    rank, seen = quantile * sum(counts), 0
     for bound, count in zip(bounds, counts, strict=False):
         seen += count
-        if seen >= wanted:
+        if seen >= rank:
             return round(bound * 1e6)
     return round(bounds[-1] * 2e6)

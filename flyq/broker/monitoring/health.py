@@ -16,8 +16,8 @@ from flyq.model.disk_health import disk_reasons
 from flyq.model.ids import PartitionId
 from flyq.model.units import format_size
 
-_SHOWN = 20
-_SHOWN_PATHS = 3
+_MAX_LISTED = 20
+_MAX_LISTED_PATHS = 3
 LOW_DISK = 0.05
 
 
@@ -103,18 +103,18 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
     found = not_ready(facts)
     for broker, index in facts.differing_brokers.items():
         found.append(Reason(reasons.METADATA_DIFFERS, f"broker {broker} has different metadata at index {index}"))
-    for partition_id, reason in sorted(facts.offline.items())[:_SHOWN]:
+    for partition_id, reason in sorted(facts.offline.items())[:_MAX_LISTED]:
         found.append(Reason(reasons.OFFLINE, f"partition {partition_id} is offline: {reason}"))
-    if len(facts.offline) > _SHOWN:
-        found.append(Reason(reasons.OFFLINE, f"{len(facts.offline) - _SHOWN} more partitions are offline"))
-    found += [Reason(reasons.DAMAGED_DATA, f"damaged data in {reason}") for reason in facts.damaged[:_SHOWN]]
+    if len(facts.offline) > _MAX_LISTED:
+        found.append(Reason(reasons.OFFLINE, f"{len(facts.offline) - _MAX_LISTED} more partitions are offline"))
+    found += [Reason(reasons.DAMAGED_DATA, f"damaged data in {reason}") for reason in facts.damaged[:_MAX_LISTED]]
     if paths := facts.quarantined:
-        shown = ", ".join(paths[:_SHOWN_PATHS])
-        more = f" and {len(paths) - _SHOWN_PATHS} more" if len(paths) > _SHOWN_PATHS else ""
+        shown = ", ".join(paths[:_MAX_LISTED_PATHS])
+        more = f" and {len(paths) - _MAX_LISTED_PATHS} more" if len(paths) > _MAX_LISTED_PATHS else ""
         found.append(Reason(reasons.QUARANTINED, f"data that does not match the metadata is kept in {shown}{more}"))
-    for error in facts.removal_errors[:_SHOWN]:
+    for error in facts.removal_errors[:_MAX_LISTED]:
         found.append(Reason(reasons.REMOVAL_FAILED, f"cannot remove the data of a deleted or moved partition: {error}"))
-    found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limits[:_SHOWN]]
+    found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limits[:_MAX_LISTED]]
     if facts.disk_free is not None and facts.disk_total and facts.disk_free < LOW_DISK * facts.disk_total:
         free, total = format_size(facts.disk_free), format_size(facts.disk_total)
         state = "full, so the broker refuses records" if facts.disk_full else "nearly full"

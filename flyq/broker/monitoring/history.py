@@ -18,14 +18,14 @@ from flyq.model.request import Reply, ServiceRequest
 from flyq.telemetry.metrics import Metrics
 
 SAMPLE_MS = 2_000
-KEPT_SAMPLES = 450
+MAX_SAMPLES = 450
 """15 minutes of samples, about 100 KiB."""
 TREND_MS = 20_000
 KEPT_TREND = 45
 """15 minutes of lag values."""
 MOST_TRENDS = 10_000
 """The limit on (group, partition) pairs with a lag history, at 360 bytes each. The rest report only the current lag."""
-_TURN = 200
+_ROWS_PER_YIELD = 200
 
 
 class History:
@@ -46,7 +46,7 @@ class History:
         self._lag = lag
         self._wall_ms = wall_ms
         self._log_starts = log_starts
-        self._samples: deque[SampleInfo] = deque(maxlen=KEPT_SAMPLES)
+        self._samples: deque[SampleInfo] = deque(maxlen=MAX_SAMPLES)
         self._trends: dict[GroupPartition, array[int]] = {}
         self._tasks: tuple[asyncio.Task[None], ...] = ()
 
@@ -63,27 +63,27 @@ class History:
 
     async def describe(self, request: ServiceRequest[DescribeHistoryRequest]) -> Reply[DescribeHistoryResponse]:
         message = request.message
-        answer = DescribeHistoryResponse(self._broker_id, SAMPLE_MS, TREND_MS)
+        response = DescribeHistoryResponse(self._broker_id, SAMPLE_MS, TREND_MS)
         if message.samples:
-            answer.samples = [one for one in self._samples if one.at_ms >= message.since_ms]
+            response.samples = [sample_info for sample_info in self._samples if sample_info.at_ms >= message.since_ms]
         if message.events:
-            answer.events = self._events.since(message.since_ms)
+            response.events = self._events.since(message.since_ms)
         if message.groups:
             await self._lag.refresh()
-            answer.groups = await self.behind()
-        return Reply(answer)
+            response.groups = await self.behind()
+        return Reply(response)
 
     async def _take_samples(self) -> None:
         """Sample at wall-clock multiples of `SAMPLE_MS`, so that the samples of several brokers can be summed."""
-        before, began, changes = read_totals(self._metrics), self._wall_ms(), self._events.leader_changes
+        before, started_ms, changes = read_totals(self._metrics), self._wall_ms(), self._events.leader_changes
         while True:
             await asyncio.sleep((SAMPLE_MS - self._wall_ms() % SAMPLE_MS) / 1000)
-            now, at, changed = read_totals(self._metrics), self._wall_ms(), self._events.leader_changes
-            if at - began < SAMPLE_MS // 2:  # the timer fired early, or the clock was set back
-                began = min(began, at)
+            totals, now_ms, changed = read_totals(self._metrics), self._wall_ms(), self._events.leader_changes
+            if now_ms - started_ms < SAMPLE_MS // 2:  # the timer fired early, or the clock was set back
+                started_ms = min(started_ms, now_ms)
                 continue
-            self._samples.append(sample(before, now, at, at - began, changed - changes))
-            before, began, changes = now, at, changed
+            self._samples.append(sample(before, totals, now_ms, now_ms - started_ms, changed - changes))
+            before, started_ms, changes = totals, now_ms, changed
 
     async def _take_trends(self) -> None:
         while True:
@@ -92,31 +92,31 @@ class History:
             with contextlib.suppress(FlyqError):
                 self.remember(await self._lag.in_sync())
 
-    def remember(self, behind: Mapping[GroupPartition, int]) -> None:
-        """Append a lag value to the trend of each group partition in `behind`, and drop all other trends."""
+    def remember(self, lags: Mapping[GroupPartition, int]) -> None:
+        """Append a lag value to the trend of each group partition in `lags`, and drop all other trends."""
         before, self._trends = self._trends, {}
-        for place, records in islice(behind.items(), MOST_TRENDS):
-            trend = self._trends[place] = before.get(place) or array("q")
+        for key, records in islice(lags.items(), MOST_TRENDS):
+            trend = self._trends[key] = before.get(key) or array("q")
             trend.append(records)
             del trend[:-KEPT_TREND]
 
     async def behind(self) -> list[GroupTrend]:
         """Return each group's lag and trend, summed over the partitions that this broker leads."""
-        found: dict[bytes, GroupTrend] = {}
+        totals: dict[bytes, GroupTrend] = {}
         for number, row in enumerate(self._lag.rows, 1):
-            one = found.setdefault(row.group, GroupTrend(row.group))
-            one.partitions += 1
-            one.lag += row.records
-            one.trend = together(one.trend, self._trends.get((row.group, row.topic, row.partition), ()))
+            total = totals.setdefault(row.group, GroupTrend(row.group))
+            total.partitions += 1
+            total.lag += row.records
+            total.trend = together(total.trend, self._trends.get((row.group, row.topic, row.partition), ()))
             if row.seconds is not None:
-                one.lag_ms = max(one.lag_ms, round(row.seconds * 1000))
-            if number % _TURN == 0:
+                total.lag_ms = max(total.lag_ms, round(row.seconds * 1000))
+            if number % _ROWS_PER_YIELD == 0:
                 await asyncio.sleep(0)  # yield to other tasks
-        return list(found.values())
+        return list(totals.values())
 
 
-def together(one: Sequence[int], other: Sequence[int]) -> list[int]:
+def together(first: Sequence[int], second: Sequence[int]) -> list[int]:
     """Sum two trends that both end now. The shorter one is padded at the front with its first value."""
-    short, long = sorted((one, other), key=len)
+    short, long = sorted((first, second), key=len)
     missing = len(long) - len(short)
     return [a + b for a, b in zip(long, [*short[:1]] * missing + [*short], strict=True)] if short else [*long]

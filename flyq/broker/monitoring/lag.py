@@ -29,11 +29,11 @@ MOST_READS = 2_000
 """The limit on log reads per refresh. Rows beyond it have no lag in seconds for that refresh."""
 MOST_TIMES = 50_000
 """The limit on cached timestamps. The cache saves reads for committed offsets that have not moved."""
-MOST_HOLES = 100
+MAX_EMPTY_BATCHES = 100
 """The limit on empty batches that one timestamp lookup skips."""
-AT_ONCE = 16
-FRESH_SECONDS = 0.5
-_TURN = 200
+MAX_CONCURRENT_READS = 16
+CACHE_SECONDS = 0.5
+_ROWS_PER_YIELD = 200
 
 
 class Lag(NamedTuple):
@@ -63,7 +63,7 @@ class GroupLag:
         self._lock = asyncio.Lock()
         self._states = GroupStateCache()
         self._fresh_until = 0.0
-        self._reads = 0
+        self._reads_left = 0
 
     async def refresh(self) -> None:
         """Recompute the rows, unless they are fresh. An error in one partition is never raised."""
@@ -71,64 +71,66 @@ class GroupLag:
             loop = asyncio.get_running_loop()
             if loop.time() < self._fresh_until:
                 return
-            wanted, self.left_out = await self._wanted(self._copies(led=True))
-            self._reads = MOST_READS
-            rest = iter(wanted)
+            committed, self.left_out = await self._committed_offsets(self._local_replicas(leaders_only=True))
+            self._reads_left = MOST_READS
+            remaining = iter(committed)
             rows: list[Lag] = []
 
-            async def some() -> None:
-                for number, item in enumerate(rest):
-                    if (row := await self._of(*item)) is not None:
+            async def compute_rows() -> None:
+                for number, item in enumerate(remaining):
+                    if (row := await self._compute_row(*item)) is not None:
                         rows.append(row)
-                    if number % _TURN == _TURN - 1:
+                    if number % _ROWS_PER_YIELD == _ROWS_PER_YIELD - 1:
                         await asyncio.sleep(0)  # rows that need no disk read never yield by themselves
 
-            await asyncio.gather(*(some() for _ in range(AT_ONCE)))
+            await asyncio.gather(*(compute_rows() for _ in range(MAX_CONCURRENT_READS)))
             self.rows = rows
-            self._fresh_until = loop.time() + FRESH_SECONDS
+            self._fresh_until = loop.time() + CACHE_SECONDS
 
     async def in_sync(self) -> dict[GroupPartition, int]:
         """Return the lag in records for all local in-sync replicas.
 
         Followers are included, so that one that becomes the leader already has a lag history.
         """
-        found, _ = await self._wanted(self._copies(led=False))
+        found, _ = await self._committed_offsets(self._local_replicas(leaders_only=False))
         return {
-            (group, copy.topic, copy.id.partition): max(0, copy.high_watermark - max(offset, copy.log_start_offset))
-            for group, copy, offset in found
+            (group, replica.topic, replica.id.partition): max(
+                0, replica.high_watermark - max(offset, replica.log_start_offset)
+            )
+            for group, replica, offset in found
         }
 
-    async def _wanted(
-        self, copies: Mapping[PartitionKey, ServedPartition]
+    async def _committed_offsets(
+        self, replicas: Mapping[PartitionKey, ServedPartition]
     ) -> tuple[list[tuple[bytes, ServedPartition, int]], int]:
         """Return up to `MOST_ROWS` committed offsets for these replicas, and the number left out."""
         groups = self._context.image().groups
         found: list[tuple[bytes, ServedPartition, int]] = []
-        more = 0
-        for offsets in groups.partitions if groups is not None and copies else ():
+        omitted = 0
+        for offsets in groups.partitions if groups is not None and replicas else ():
             for group_id, group in offsets.groups.items():
                 for key, entry in group.offsets.items():
-                    partition = copies.get(key)
+                    partition = replicas.get(key)
                     if partition is None:
                         continue
                     if len(found) < MOST_ROWS:
                         found.append((group_id, partition, entry.offset))
                     else:
-                        more += 1
+                        omitted += 1
             await asyncio.sleep(0)  # yield to other tasks
-        return found, more
+        return found, omitted
 
-    def _copies(self, *, led: bool) -> dict[PartitionKey, ServedPartition]:
-        """Return the local leader replicas if `led` is true, or else all local replicas that are in the ISR."""
+    def _local_replicas(self, *, leaders_only: bool) -> dict[PartitionKey, ServedPartition]:
+        """Return the local leader replicas if `leaders_only` is true, or else all local replicas in the ISR."""
         image, me = self._context.image(), self._context.broker_id
         found: dict[PartitionKey, ServedPartition] = {}
         for partition in self._context.partitions.partitions:
             state = image.partition(partition.id)
-            if state is not None and (state.leader == me if led else me in state.isr):
+            if state is not None and (state.leader == me if leaders_only else me in state.isr):
                 found[(partition.id.topic_id, partition.id.partition)] = partition
         return found
 
-    async def _of(self, group: bytes, partition: ServedPartition, offset: int) -> Lag | None:
+    async def _compute_row(self, group: bytes, partition: ServedPartition, offset: int) -> Lag | None:
         """Compute one row. Return None, rather than zero lag, if the partition's end offset is unknown."""
         try:
             end = partition.latest_offset()
@@ -138,30 +140,30 @@ class GroupLag:
         if offset >= end:
             return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
         try:
-            written, after = await self._time_at(partition, offset)
+            timestamp_ms, search_end = await self._timestamp_at(partition, offset)
         except FlyqError:  # leadership moved or the log is damaged, so the time is unknown here
-            written, after = None, offset
-        if written is None and after >= end:  # compaction has removed all remaining records
+            timestamp_ms, search_end = None, offset
+        if timestamp_ms is None and search_end >= end:  # compaction has removed all remaining records
             return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
-        seconds = None if written is None else max(0.0, (self._context.wall_ms() - written) / 1000)
+        seconds = None if timestamp_ms is None else max(0.0, (self._context.wall_ms() - timestamp_ms) / 1000)
         return Lag(group, partition.topic, partition.id.partition, end - offset, seconds)
 
-    async def _time_at(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
+    async def _timestamp_at(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
         """Return the timestamp of the first record from `offset` on (or None), and where the search ended."""
-        known, after = self._times.pop((partition.id, offset), None), offset
-        if known is None:
-            known, after = await self._looked_up(partition, offset)
-        if known is not None:
-            self._times[(partition.id, offset)] = known
+        timestamp, search_end = self._times.pop((partition.id, offset), None), offset
+        if timestamp is None:
+            timestamp, search_end = await self._read_timestamp(partition, offset)
+        if timestamp is not None:
+            self._times[(partition.id, offset)] = timestamp
             if len(self._times) > MOST_TIMES:
                 del self._times[next(iter(self._times))]
-        return known, after
+        return timestamp, search_end
 
-    async def _looked_up(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
-        for _ in range(MOST_HOLES):
-            if self._reads <= 0 or offset >= partition.high_watermark:
+    async def _read_timestamp(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
+        for _ in range(MAX_EMPTY_BATCHES):
+            if self._reads_left <= 0 or offset >= partition.high_watermark:
                 break
-            self._reads -= 1
+            self._reads_left -= 1
             result = partition.read(offset, 1, -1, -1)
             if isinstance(result, asyncio.Future):
                 result = await result
@@ -181,14 +183,14 @@ class GroupLag:
             lag.add(labels, row.records)
             if row.seconds is not None:
                 seconds.add(labels, row.seconds)
-            if number % _TURN == _TURN - 1:
+            if number % _ROWS_PER_YIELD == _ROWS_PER_YIELD - 1:
                 yield None
         yield lag.snapshot()
         yield seconds.snapshot()
         yield one("flyq_consumer_group_lag_left_out", self.left_out)
-        yield from self._coordinated()
+        yield from self._group_metrics()
 
-    def _coordinated(self) -> Iterator[Snapshot | None]:
+    def _group_metrics(self) -> Iterator[Snapshot | None]:
         """Yield the metrics of the first `MOST_ROWS` groups that this broker coordinates."""
         image = self._context.image()
         groups, driver = image.groups, self._groups
@@ -201,7 +203,7 @@ class GroupLag:
         states = []
         for name, (group_id, group) in zip(names, found, strict=True):
             states.append((*name, self._states.get(image, group_id, group)))
-            if len(states) % _TURN == 0:
+            if len(states) % _ROWS_PER_YIELD == 0:
                 yield None
         yield reading("flyq_consumer_group_state", [(labels, 1) for labels in states])
         members = [(name, len(group.members)) for name, (_, group) in zip(names, found, strict=True)]

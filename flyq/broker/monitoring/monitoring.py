@@ -18,27 +18,27 @@ from flyq.replica.manager import PartitionManager
 from flyq.storage.datadir.disk_reserve import DiskReserve
 
 
-def observe(
+def start_monitoring(
     context: LogContext,
     groups: GroupDriver,
     registry: ConnectionRegistry,
     partitions: PartitionManager,
     control_plane: ControlPlane,
     facts: Callable[[], HealthFacts],
-    room: DiskReserve,
+    disk_reserve: DiskReserve,
     certificates: Callable[[], Sequence[CertificateInfo]],
     *,
     by_topic: bool,
 ) -> tuple[ProcessMonitor, GroupLag]:
     """Start monitoring, and register all sources with `context.metrics`. The caller must stop the returned monitor."""
     metrics = context.metrics.metrics
-    observation = ProcessMonitor(context.metrics, context.workers, registry, room)
-    observation.start()
+    monitor = ProcessMonitor(context.metrics, context.workers, registry, disk_reserve)
+    monitor.start()
     logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
     lag = GroupLag(context, groups, by_topic=by_topic)
-    for prepare in (observation.prepare, logs.prepare, lag.refresh):
+    for prepare in (monitor.prepare, logs.prepare, lag.refresh):
         metrics.preparation(prepare)
-    readings = BrokerCollector(context, registry, partitions, control_plane, facts, certificates)
-    for source in (observation.snapshots, readings.snapshots, logs.snapshots, lag.snapshots):
+    collector = BrokerCollector(context, registry, partitions, control_plane, facts, certificates)
+    for source in (monitor.snapshots, collector.snapshots, logs.snapshots, lag.snapshots):
         metrics.source(source)
-    return observation, lag
+    return monitor, lag

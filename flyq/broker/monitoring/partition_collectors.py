@@ -15,10 +15,10 @@ from flyq.telemetry.exposition import Snapshot
 
 OFFSET_INDEX = "offset"
 """The label of the offset and time index. A secondary index is labelled with its field."""
-FRESH_SECONDS = 1.0
+CACHE_SECONDS = 1.0
 """How long the results of `prepare` are reused."""
 
-_LOGS = (
+_LOG_METRICS = (
     "flyq_partition_log_start_offset",
     "flyq_partition_high_watermark",
     "flyq_partition_log_end_offset",
@@ -26,8 +26,8 @@ _LOGS = (
     "flyq_partition_segments",
     "flyq_partition_is_leader",
 )
-_FOLLOWERS = ("flyq_follower_lag_records", "flyq_follower_lag_seconds")
-_INDEXES = (
+_FOLLOWER_METRICS = ("flyq_follower_lag_records", "flyq_follower_lag_seconds")
+_INDEX_METRICS = (
     "flyq_index_density",
     "flyq_index_record_density",
     "flyq_index_size_bytes",
@@ -67,13 +67,13 @@ class PartitionCollector:
             return
         served = list(self._partitions.partitions)
         compacted = [partition for partition in served if partition.config.compacts]
-        looks = await self._partitions.compactor.outlooks(compacted) if compacted else []
+        backlogs = await self._partitions.compactor.outlooks(compacted) if compacted else []
         self._dirty = [
-            (_labels(partition), look.ratio)
-            for partition, look in zip(compacted, looks, strict=True)
-            if isinstance(look, CompactionBacklog)
+            (_labels(partition), backlog.ratio)
+            for partition, backlog in zip(compacted, backlogs, strict=True)
+            if isinstance(backlog, CompactionBacklog)
         ]
-        self._fresh_until = self._loop.time() + FRESH_SECONDS
+        self._fresh_until = self._loop.time() + CACHE_SECONDS
 
     # -- at scrape time -----------------------------------------------------------------------------------
 
@@ -89,13 +89,13 @@ class PartitionCollector:
         yield dirty.snapshot()
 
     def _logs(self, served: Collection[Partition]) -> Iterator[Snapshot | None]:
-        logs = [Series(name, self._by_topic) for name in _LOGS]
-        indexes = [Series(name, self._by_topic) for name in _INDEXES]
+        logs = [Series(name, self._by_topic) for name in _LOG_METRICS]
+        indexes = [Series(name, self._by_topic) for name in _INDEX_METRICS]
         now_ms = self._wall_ms()
         for partition in served:
             log, labels = partition.log, _labels(partition)
             numbers, state = log.numbers(), log.index_state()
-            of_log: tuple[float, ...] = (
+            log_values: tuple[float, ...] = (
                 log.log_start_offset,
                 log.high_watermark,
                 log.log_end_offset,
@@ -103,7 +103,7 @@ class PartitionCollector:
                 numbers.segments,
                 int(partition.leads),
             )
-            of_index: tuple[float, ...] = (
+            index_values: tuple[float, ...] = (
                 numbers.index_entries * MIB / numbers.size if numbers.size else 0.0,
                 numbers.index_entries * 1000 / numbers.records if numbers.records else 0.0,
                 numbers.index_bytes,
@@ -114,28 +114,28 @@ class PartitionCollector:
                 state.stale_ms(now_ms) / 1000,
                 max(0, state.built_ms) / 1000,
             )
-            _add(logs, labels, of_log)
-            _add(indexes, (*labels, OFFSET_INDEX), of_index)
+            _add(logs, labels, log_values)
+            _add(indexes, (*labels, OFFSET_INDEX), index_values)
             yield None
-        for one in (*logs, *indexes):
-            yield one.snapshot()
+        for metric in (*logs, *indexes):
+            yield metric.snapshot()
 
     def _followers(self, served: Collection[Partition]) -> Iterator[Snapshot | None]:
-        records, seconds = (Series(name, self._by_topic) for name in _FOLLOWERS)
+        records, seconds = (Series(name, self._by_topic) for name in _FOLLOWER_METRICS)
         remaining = 0
         for partition in served:
-            behind = partition.follower_lag()
-            if not behind:
+            follower_lags = partition.follower_lag()
+            if not follower_lags:
                 continue
-            labels, all_of_it = _labels(partition), partition.log_end_offset - partition.log_start_offset
+            labels, offset_range = _labels(partition), partition.log_end_offset - partition.log_start_offset
             copies = partition.copies()
-            for follower, (_, lag, ago) in behind.items():
+            for follower, (_, lag, lag_seconds) in follower_lags.items():
                 if follower in copies:  # a new replica of a reassignment is far behind, and must not trigger lag alerts
-                    remaining += partition.log.size_bytes * (lag if lag >= 0 else all_of_it) // max(all_of_it, 1)
+                    remaining += partition.log.size_bytes * (lag if lag >= 0 else offset_range) // max(offset_range, 1)
                     continue
                 key = (*labels, str(follower))
-                records.add(key, lag if lag >= 0 else all_of_it)
-                seconds.add(key, ago)
+                records.add(key, lag if lag >= 0 else offset_range)
+                seconds.add(key, lag_seconds)
             yield None
         yield records.snapshot()
         yield seconds.snapshot()
@@ -144,7 +144,7 @@ class PartitionCollector:
         yield to_copy.snapshot()
 
     def _secondary(self) -> Iterator[Snapshot | None]:
-        series = [Series(name, self._by_topic) for name in (*_INDEXES, "flyq_index_unreadable_records")]
+        series = [Series(name, self._by_topic) for name in (*_INDEX_METRICS, "flyq_index_unreadable_records")]
         for partition, fields in self._indexes.describe_all() if self._indexes is not None else ():
             size = partition.log.size_bytes
             for field in fields:
@@ -162,13 +162,13 @@ class PartitionCollector:
                 )
                 _add(series, (*_labels(partition), field.field), numbers)
             yield None
-        for one in series:
-            yield one.snapshot()
+        for metric in series:
+            yield metric.snapshot()
 
 
 def _add(series: Sequence[Series], labels: tuple[str, ...], numbers: Sequence[float]) -> None:
-    for one, number in zip(series, numbers, strict=True):
-        one.add(labels, number)
+    for metric, number in zip(series, numbers, strict=True):
+        metric.add(labels, number)
 
 
 def _labels(partition: Partition) -> tuple[str, ...]:

@@ -18,9 +18,9 @@ DELETIONS, BROKERS, SLOW = "deletions", "brokers", "slow"
 KEPT = 200
 """Events kept per kind, so that a burst of one kind does not evict the others."""
 SLOW_SECONDS = 1.0
-SLOW_TOGETHER_MS = 10_000
-_NAMED = 5
-_MAY_WAIT = frozenset(
+SLOW_MERGE_WINDOW_MS = 10_000
+_MAX_LISTED_NAMES = 5
+_LONG_POLL_APIS = frozenset(
     (
         apis.FETCH.name, apis.GROUP_HEARTBEAT.name, apis.CREATE_TOPICS.name, apis.DELETE_TOPICS.name,
         apis.TRANSFER_RAFT.name, apis.VERIFY_INDEXES.name, "join_group", "sync_group",
@@ -33,7 +33,7 @@ class _SlowRequests(NamedTuple):
     """Slow requests of one API that are reported as one event."""
 
     event: EventInfo
-    times: int
+    requests: int
     seconds: float
 
 
@@ -58,33 +58,35 @@ class RecentEvents:
         return sorted(found, key=lambda event: event.at_ms)
 
     def request(self, api: NamedApi, seconds: float, error: int) -> None:
-        """Record a finished request if it was slow. Slow requests of one API share an event for `SLOW_TOGETHER_MS`."""
-        if seconds < SLOW_SECONDS or api.name in _MAY_WAIT:
+        """Record a request if it was slow. Slow requests of one API share an event for `SLOW_MERGE_WINDOW_MS`."""
+        if seconds < SLOW_SECONDS or api.name in _LONG_POLL_APIS:
             return
         last, now = self._slow.get(api.name), self._wall_ms()
-        if last is None or not 0 <= now - last.event.at_ms < SLOW_TOGETHER_MS:
+        if last is None or not 0 <= now - last.event.at_ms < SLOW_MERGE_WINDOW_MS:
             failed = f", and failed with error {error}" if error else ""
             self.add(SLOW, f"{api.name} took {seconds:.1f} s{failed}")
             self._slow[api.name] = _SlowRequests(self._kinds[SLOW][-1], 1, seconds)
             return
-        last = self._slow[api.name] = _SlowRequests(last.event, last.times + 1, max(last.seconds, seconds))
-        last.event.text = f"{last.times} {api.name} requests took up to {last.seconds:.1f} s"
+        last = self._slow[api.name] = _SlowRequests(last.event, last.requests + 1, max(last.seconds, seconds))
+        last.event.text = f"{last.requests} {api.name} requests took up to {last.seconds:.1f} s"
 
-    def log_starts(self, now: dict[tuple[str, int], int]) -> None:
+    def log_starts(self, starts: dict[tuple[str, int], int]) -> None:
         """Record a deletion event for log start offsets that have advanced since the previous call.
 
         Call this periodically with the start offsets of the partitions led here, keyed by topic and partition.
         """
-        risen = [(*place, start) for place, start in now.items() if start > self._starts.get(place, start)]
-        self._starts = now
-        if len(risen) == 1:
-            [(topic, partition, start)] = risen
+        advanced = [(*key, start) for key, start in starts.items() if start > self._starts.get(key, start)]
+        self._starts = starts
+        if len(advanced) == 1:
+            [(topic, partition, start)] = advanced
             self.add(
                 DELETIONS, f"old records of {topic}-{partition} were deleted: the log starts at {start:,}", topic=topic
             )
-        elif risen:
-            names = _some([f"{topic}-{partition}" for topic, partition, _ in risen])
-            self.add(DELETIONS, f"old records were deleted: {names}", topic=_only({topic for topic, *_ in risen}))
+        elif advanced:
+            names = _list_names([f"{topic}-{partition}" for topic, partition, _ in advanced])
+            self.add(
+                DELETIONS, f"old records were deleted: {names}", topic=_single_name({topic for topic, *_ in advanced})
+            )
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
         """Record the events of a metadata change. For a snapshot, only the net difference is recorded."""
@@ -92,30 +94,30 @@ class RecentEvents:
             return
         delta = delta_between(before, after, records)
         self.leader_changes += sum(move.before.leader != move.after.leader for move in delta.moved)
-        for kind, text, topic in told(before, after, delta):
+        for kind, text, topic in describe_changes(before, after, delta):
             self.add(kind, text, topic=topic, index=after.index)
 
 
-def told(before: MetadataImage, after: MetadataImage, delta: Delta) -> Iterator[tuple[str, str, str]]:
+def describe_changes(before: MetadataImage, after: MetadataImage, delta: Delta) -> Iterator[tuple[str, str, str]]:
     """Yield (kind, text, topic) for each event. The topic is empty unless the event concerns one existing topic."""
     for broker in delta.brokers:
-        text = _of_broker(before.brokers.get(broker), after.brokers.get(broker))
+        text = _broker_event(before.brokers.get(broker), after.brokers.get(broker))
         if text:
             yield BROKERS, f"broker {broker} {text}", ""
-    names = {topic for topic in (placed.topic.name for placed in delta.appeared) if before.topic(topic) is None}
+    names = {topic for topic in (entry.topic.name for entry in delta.appeared) if before.topic(topic) is None}
     if names:
-        yield TOPICS, f"created: {_some(sorted(names))}", _only(names)
-    grown = {placed.topic.name for placed in delta.appeared} - names
+        yield TOPICS, f"created: {_list_names(sorted(names))}", _single_name(names)
+    grown = {entry.topic.name for entry in delta.appeared} - names
     if grown:
-        yield TOPICS, f"partitions added: {_some(sorted(grown))}", _only(grown)
-    gone = {placed.topic.name for placed in delta.vanished}
-    if gone:
-        yield TOPICS, f"deleted: {_some(sorted(gone))}", ""
-    yield from _of_leaders([move for move in delta.moved if move.before.leader != move.after.leader])
-    yield from _of_replicas(delta.moved)
+        yield TOPICS, f"partitions added: {_list_names(sorted(grown))}", _single_name(grown)
+    deleted_topics = {entry.topic.name for entry in delta.vanished}
+    if deleted_topics:
+        yield TOPICS, f"deleted: {_list_names(sorted(deleted_topics))}", ""
+    yield from _leader_events([move for move in delta.moved if move.before.leader != move.after.leader])
+    yield from _replica_events(delta.moved)
 
 
-def _of_broker(before: BrokerState | None, after: BrokerState | None) -> str:
+def _broker_event(before: BrokerState | None, after: BrokerState | None) -> str:
     if after is None:
         return "was decommissioned"
     if before is None:
@@ -127,44 +129,48 @@ def _of_broker(before: BrokerState | None, after: BrokerState | None) -> str:
     return ""
 
 
-def _of_leaders(moves: Sequence[Moved]) -> Iterator[tuple[str, str, str]]:
-    if len(moves) <= _NAMED:
+def _leader_events(moves: Sequence[Moved]) -> Iterator[tuple[str, str, str]]:
+    if len(moves) <= _MAX_LISTED_NAMES:
         for topic, old, new in moves:
-            came = f"is now led by broker {new.leader}" if new.leader is not None else "has no leader"
-            was = f", previously by broker {old.leader}" if old.leader is not None else ""
-            yield LEADERS, f"{topic.name}-{new.partition} {came}{was if new.leader is not None else ''}", topic.name
+            new_state = f"is now led by broker {new.leader}" if new.leader is not None else "has no leader"
+            previous = f", previously by broker {old.leader}" if old.leader is not None else ""
+            yield (
+                LEADERS,
+                f"{topic.name}-{new.partition} {new_state}{previous if new.leader is not None else ''}",
+                topic.name,
+            )
         return
     counts = Counter((move.before.leader, move.after.leader) for move in moves)
-    ways = ", ".join(
+    summary = ", ".join(
         f"{_broker(old)} to {_broker(new)}: {count}" for (old, new), count in sorted(counts.items(), key=str)
     )
-    yield LEADERS, f"{len(moves)} partitions changed leader ({ways})", _only({m.topic.name for m in moves})
+    yield LEADERS, f"{len(moves)} partitions changed leader ({summary})", _single_name({m.topic.name for m in moves})
 
 
-def _of_replicas(moves: Iterable[Moved]) -> Iterator[tuple[str, str, str]]:
+def _replica_events(moves: Iterable[Moved]) -> Iterator[tuple[str, str, str]]:
     """Yield ISR changes grouped by broker, because a failed broker leaves the ISRs of all its partitions at once."""
     changes: dict[tuple[int, str], list[Placed]] = {}
     for topic, old, new in moves:
         for broker in {*old.isr} ^ {*new.isr}:
             if broker in new.isr:
-                what = "has a new replica in sync" if broker in old.adding else "is in sync again"
+                change = "has a new replica in sync" if broker in old.adding else "is in sync again"
             else:
-                what = "is not in sync" if broker in new.replicas else "no longer has a replica"
-            changes.setdefault((broker, what), []).append(Placed(topic, new))
-    for (broker, what), where in sorted(changes.items(), key=lambda item: item[0]):
-        names = _some([f"{topic.name}-{partition.partition}" for topic, partition in where])
-        yield REPLICAS, f"broker {broker} {what}: {names}", _only({placed.topic.name for placed in where})
+                change = "is not in sync" if broker in new.replicas else "no longer has a replica"
+            changes.setdefault((broker, change), []).append(Placed(topic, new))
+    for (broker, change), affected in sorted(changes.items(), key=lambda item: item[0]):
+        names = _list_names([f"{topic.name}-{partition.partition}" for topic, partition in affected])
+        yield REPLICAS, f"broker {broker} {change}: {names}", _single_name({entry.topic.name for entry in affected})
 
 
 def _broker(number: int | None) -> str:
     return "none" if number is None else f"broker {number}"
 
 
-def _some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
-    return ", ".join(names[:_NAMED]) + more
+def _list_names(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _MAX_LISTED_NAMES} more" if len(names) > _MAX_LISTED_NAMES else ""
+    return ", ".join(names[:_MAX_LISTED_NAMES]) + more
 
 
-def _only(names: Iterable[str]) -> str:
+def _single_name(names: Iterable[str]) -> str:
     found = {*names}
     return found.pop() if len(found) == 1 else ""

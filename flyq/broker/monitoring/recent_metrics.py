@@ -10,7 +10,7 @@ from flyq.telemetry.metrics import Metrics
 
 Histogram = tuple[Sequence[float], Sequence[int]]
 """Bucket upper bounds in seconds, and bucket counts. The last count is for values above every bound."""
-_NOTHING: Histogram = ((), (0,))
+_EMPTY_HISTOGRAM: Histogram = ((), (0,))
 
 
 class Totals(NamedTuple):
@@ -21,9 +21,9 @@ class Totals(NamedTuple):
     sent_bytes: float = 0
     requests: float = 0
     errors: float = 0
-    produce: Histogram = _NOTHING
-    fsync: Histogram = _NOTHING
-    loop_lag: Histogram = _NOTHING
+    produce: Histogram = _EMPTY_HISTOGRAM
+    fsync: Histogram = _EMPTY_HISTOGRAM
+    loop_lag: Histogram = _EMPTY_HISTOGRAM
 
 
 def read_totals(metrics: Metrics) -> Totals:
@@ -46,11 +46,11 @@ def sample(before: Totals, now: Totals, at_ms: int, took_ms: int, leader_changes
     return SampleInfo(
         at_ms=at_ms,
         took_ms=took_ms,
-        received_bytes=_more(before.received_bytes, now.received_bytes),
-        received_records=_more(before.received_records, now.received_records),
-        sent_bytes=_more(before.sent_bytes, now.sent_bytes),
-        requests=_more(before.requests, now.requests),
-        errors=_more(before.errors, now.errors),
+        received_bytes=_increase(before.received_bytes, now.received_bytes),
+        received_records=_increase(before.received_records, now.received_records),
+        sent_bytes=_increase(before.sent_bytes, now.sent_bytes),
+        requests=_increase(before.requests, now.requests),
+        errors=_increase(before.errors, now.errors),
         produce_p99_us=quantile_us(before.produce, now.produce),
         fsync_p99_us=quantile_us(before.fsync, now.fsync),
         loop_lag_p99_us=quantile_us(before.loop_lag, now.loop_lag),
@@ -58,7 +58,7 @@ def sample(before: Totals, now: Totals, at_ms: int, took_ms: int, leader_changes
     )
 
 
-def quantile_us(before: Histogram, now: Histogram, share: float = 0.99) -> int:
+def quantile_us(before: Histogram, now: Histogram, quantile: float = 0.99) -> int:
     """Return a quantile, in microseconds, of the values observed between two histograms, or -1 if there were none.
 
     It is interpolated linearly within its bucket. Values above the last bound count as twice that bound.
@@ -69,16 +69,16 @@ def quantile_us(before: Histogram, now: Histogram, share: float = 0.99) -> int:
     total = sum(new)
     if total <= 0 or not bounds:
         return -1
-    wanted, seen, low = share * total, 0, 0.0
+    rank, cumulative, low = quantile * total, 0, 0.0
     for bound, count in zip(bounds, new, strict=False):
-        if count and seen + count >= wanted:
-            return round((low + (bound - low) * (wanted - seen) / count) * 1e6)
-        seen += count
+        if count and cumulative + count >= rank:
+            return round((low + (bound - low) * (rank - cumulative) / count) * 1e6)
+        cumulative += count
         low = bound
     return round(bounds[-1] * 2e6)
 
 
-def _more(before: float, now: float) -> int:
+def _increase(before: float, now: float) -> int:
     return max(0, round(now - before))
 
 
@@ -95,4 +95,4 @@ def _histogram(metrics: Metrics, name: str, labels: tuple[str, ...]) -> Histogra
     for found, (bounds, counts, _) in _samples(metrics, name):
         if found == labels:
             return bounds, counts
-    return _NOTHING
+    return _EMPTY_HISTOGRAM

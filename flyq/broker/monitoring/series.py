@@ -5,7 +5,7 @@ from __future__ import annotations
 from flyq.telemetry.catalogue import METRICS
 from flyq.telemetry.exposition import Snapshot
 
-DROPPED = ("partition", "follower")
+PER_PARTITION_LABELS = ("partition", "follower")
 """The labels that are omitted from per-topic series."""
 
 
@@ -19,23 +19,23 @@ class Series:
     def __init__(self, name: str, by_topic: bool = False) -> None:
         self._metric = METRICS[name]
         self._by_topic = by_topic
-        self._numbers: dict[tuple[str, ...], float] = {}
-        # `_numbers` is not a list of pairs, because thousands of live tuples would trigger a full garbage collection.
-        self._kept = [label not in DROPPED for label in self._metric.labels]
+        self._values: dict[tuple[str, ...], float] = {}
+        # `_values` is not a list of pairs, because thousands of live tuples would trigger a full garbage collection.
+        self._keep_label = [label not in PER_PARTITION_LABELS for label in self._metric.labels]
 
-    def add(self, labels: tuple[str, ...], number: float) -> None:
+    def add(self, labels: tuple[str, ...], value: float) -> None:
         """Add one partition's value. `labels` must have a value for every label of the metric."""
         if not self._by_topic:
-            self._numbers[labels] = number
+            self._values[labels] = value
             return
         # An empty label value is equivalent to an absent label.
-        key = tuple([label if kept else "" for label, kept in zip(labels, self._kept, strict=True)])
-        known = self._numbers.get(key)
-        if known is None:
-            self._numbers[key] = number
+        key = tuple([label if kept else "" for label, kept in zip(labels, self._keep_label, strict=True)])
+        current = self._values.get(key)
+        if current is None:
+            self._values[key] = value
         else:
-            self._numbers[key] = max(known, number) if self._metric.is_level else known + number
+            self._values[key] = max(current, value) if self._metric.is_level else current + value
 
     def snapshot(self) -> Snapshot:
         metric = self._metric
-        return Snapshot(metric.name, metric.meaning, metric.kind, metric.labels, self._numbers.items())
+        return Snapshot(metric.name, metric.meaning, metric.kind, metric.labels, self._values.items())

@@ -17,7 +17,7 @@ _log = logging.getLogger("flyq.broker")
 PATIENCE_SECONDS = 2.0
 
 
-class _Seen(NamedTuple):
+class _ReadProgress(NamedTuple):
     """A connection's unsent bytes, and the time since which they have not decreased."""
 
     unsent: int
@@ -30,23 +30,23 @@ class SlowClientEvictor:
     def __init__(self, registry: ConnectionRegistry, budget: int = UNSENT_BYTE_BUDGET) -> None:
         self._registry = registry
         self._budget = budget
-        self._seen: dict[ResponseBuffer, _Seen] = {}
+        self._progress: dict[ResponseBuffer, _ReadProgress] = {}
 
     def look(self, now: float) -> int:
         """Close stalled connections if the budget is exceeded, and return how many were closed."""
         registry = self._registry
         if registry.unsent <= self._budget:
-            self._seen.clear()
+            self._progress.clear()
             return 0
-        seen: dict[ResponseBuffer, _Seen] = {}
+        progress: dict[ResponseBuffer, _ReadProgress] = {}
         for connection in (*registry.connections, *registry.held):
             unsent = connection.unsent
             if unsent:
-                before = self._seen.get(connection)
+                before = self._progress.get(connection)
                 stalled = before is not None and unsent >= before.unsent
-                seen[connection] = _Seen(unsent, before.since if before is not None and stalled else now)
-        self._seen = seen
-        stuck = [(entry.unsent, c) for c, entry in seen.items() if now - entry.since >= PATIENCE_SECONDS]
+                progress[connection] = _ReadProgress(unsent, before.since if before is not None and stalled else now)
+        self._progress = progress
+        stuck = [(entry.unsent, c) for c, entry in progress.items() if now - entry.since >= PATIENCE_SECONDS]
         stuck.sort(key=lambda found: found[0], reverse=True)
         closed, freed = 0, 0
         excess = registry.unsent - self._budget // 2

@@ -70,62 +70,65 @@ class Page(NamedTuple):
     next: int
     size: int
 
-    def is_full(self, wanted: PageRequest) -> bool:
-        return len(self.records) >= wanted.limit or self.size >= PAGE_BYTES
+    def is_full(self, page_request: PageRequest) -> bool:
+        return len(self.records) >= page_request.limit or self.size >= PAGE_BYTES
 
-    def behind(self, older: list[dict[str, Any]], start: int, wanted: PageRequest) -> Page:
+    def with_older(self, older: list[dict[str, Any]], start: int, page_request: PageRequest) -> Page:
         """Append older records to a newest-first page. `older` has the matches from offset `start` on, oldest first."""
         records, size = list(self.records), self.size
         for record in reversed(older):
-            if len(records) >= wanted.limit or size >= PAGE_BYTES:
+            if len(records) >= page_request.limit or size >= PAGE_BYTES:
                 return Page(records, records[-1]["offset"], size)
             records.append(record)
             size += json_size(record)
         return Page(records, start, size)
 
 
-def take(data: Buffer, page: Page, wanted: PageRequest, end: int) -> Page:
+def take(data: Buffer, page: Page, page_request: PageRequest, end: int) -> Page:
     """Extend the page with matching records from `data`, from offset `page.next` up to but excluding `end`.
 
     Stops early once the page is full or `_DECODED_BYTES` were decoded. Call it through `budget.run`, which limits the
     memory used for decompression. Raises `CorruptBatch`.
     """
-    records, following, size = list(page.records), page.next, page.size
-    at = decoded = 0
-    while at < len(data) and decoded < _DECODED_BYTES:
-        header = check_batch(data, at, len(data) - at)
-        with _open_records(memoryview(data)[at : at + header.size], header) as (found, plain_size):
+    records, next_offset, size = list(page.records), page.next, page.size
+    position = decoded = 0
+    while position < len(data) and decoded < _DECODED_BYTES:
+        header = check_batch(data, position, len(data) - position)
+        with _open_records(memoryview(data)[position : position + header.size], header) as (found, plain_size):
             for record in found:
-                if not following <= record.offset < end:
+                if not next_offset <= record.offset < end:
                     continue
-                if len(records) >= wanted.limit or size >= PAGE_BYTES:
+                if len(records) >= page_request.limit or size >= PAGE_BYTES:
                     return Page(records, record.offset, size)
-                if wanted.filter.fits(record):
-                    records.append(document(record, wanted.cut))
+                if page_request.filter.fits(record):
+                    records.append(format_record(record, page_request.cut))
                     size += json_size(records[-1])
-        at, decoded = at + header.size, decoded + plain_size
-        following = max(following, min(header.next_offset, end))
-    return Page(records, following, size)
+        position, decoded = position + header.size, decoded + plain_size
+        next_offset = max(next_offset, min(header.next_offset, end))
+    return Page(records, next_offset, size)
 
 
-def take_before(data: Buffer, page: Page, wanted: PageRequest, low: int) -> Page:
+def take_before(data: Buffer, page: Page, page_request: PageRequest, low: int) -> Page:
     """Like `take`, but newest first, from `page.next` down to `low`. `data` has the batches just below `page.next`."""
     decoded = 0
-    for at, _ in reversed(list(iter_headers(data))):
-        header = check_batch(data, at, len(data) - at)
+    for position, _ in reversed(list(iter_headers(data))):
+        header = check_batch(data, position, len(data) - position)
         start = begin = min(max(low, header.base_offset), page.next)
         newest: deque[tuple[dict[str, Any], int]] = deque()
         size = 0
-        with _open_records(memoryview(data)[at : at + header.size], header) as (found, plain_size):
+        with _open_records(memoryview(data)[position : position + header.size], header) as (found, plain_size):
             for record in found:
-                if start <= record.offset < page.next and wanted.filter.fits(record):
-                    shown = document(record, wanted.cut)
-                    newest.append((shown, json_size(shown)))
+                if start <= record.offset < page.next and page_request.filter.fits(record):
+                    formatted = format_record(record, page_request.cut)
+                    newest.append((formatted, json_size(formatted)))
                     size += newest[-1][1]
-                    while len(newest) > 1 and (len(newest) > wanted.limit or size > 2 * PAGE_BYTES):
-                        shown, dropped = newest.popleft()
-                        begin, size = shown["offset"] + 1, size - dropped
-        page, decoded = page.behind([shown for shown, _ in newest], begin, wanted), decoded + plain_size
+                    while len(newest) > 1 and (len(newest) > page_request.limit or size > 2 * PAGE_BYTES):
+                        formatted, dropped = newest.popleft()
+                        begin, size = formatted["offset"] + 1, size - dropped
+        page, decoded = (
+            page.with_older([formatted for formatted, _ in newest], begin, page_request),
+            decoded + plain_size,
+        )
         if page.next > start or decoded >= _DECODED_BYTES:
             break
     return page
@@ -140,7 +143,7 @@ def _open_records(batch: Buffer, header: BatchHeader) -> Iterator[tuple[Iterable
         yield slices.records(), slices.size
 
 
-def document(record: StoredRecord, cut: int) -> dict[str, Any]:
+def format_record(record: StoredRecord, cut: int) -> dict[str, Any]:
     """Format a record like `flyq consume -f json`, truncating its fields to `cut` bytes.
 
     The result's "cut" entry has the original size of a truncated key or value, and the number of headers if some were
@@ -149,38 +152,41 @@ def document(record: StoredRecord, cut: int) -> dict[str, Any]:
     found: dict[str, Any] = {"offset": record.offset, "timestamp": record.timestamp}
     sizes: dict[str, int] = {}
     for name, data in (("key", record.key), ("value", record.value)):
-        found[name] = json_bytes(_shortened(data, cut))
+        found[name] = json_bytes(_truncate_field(data, cut))
         if data is not None and len(whole(data)) > cut:
             sizes[name] = len(whole(data))
-    found["headers"], room = [], max(cut, _MAX_HEADER_BYTES)
+    found["headers"], header_budget = [], max(cut, _MAX_HEADER_BYTES)
     for name, value in record.headers:
-        if room <= 0:
+        if header_budget <= 0:
             sizes["headers"] = len(record.headers)
             break
-        value = _shortened(value, cut)
+        value = _truncate_field(value, cut)
         found["headers"].append([name, json_bytes(value)])
-        room -= 100 + len(name) + len(value or b"")
+        header_budget -= 100 + len(name) + len(value or b"")
     return {**found, "cut": sizes} if sizes else found
 
 
-def _contains(field: bytes, wanted: bytes) -> bool:
+def _contains(field: bytes, page_request: bytes) -> bool:
     data = whole(field)
     if isinstance(data, bytes):
-        return wanted in data
-    return any(wanted in bytes(data[at : at + MIB + len(wanted)]) for at in range(0, len(data), MIB))
+        return page_request in data
+    return any(
+        page_request in bytes(data[position : position + MIB + len(page_request)])
+        for position in range(0, len(data), MIB)
+    )
 
 
-def _shortened(field: bytes | None, most: int) -> bytes | None:
-    """Truncate a field to at most `most` bytes, without splitting a UTF-8 character."""
+def _truncate_field(field: bytes | None, max_bytes: int) -> bytes | None:
+    """Truncate a field to at most `max_bytes` bytes, without splitting a UTF-8 character."""
     if field is None:
         return None
     data = whole(field)
-    if len(data) <= most:
+    if len(data) <= max_bytes:
         return bytes(data)
-    end = most
-    while end > max(0, most - 3) and data[end] & 0xC0 == 0x80:
+    end = max_bytes
+    while end > max(0, max_bytes - 3) and data[end] & 0xC0 == 0x80:
         end -= 1
-    return bytes(data[:end] if data[end] & 0xC0 != 0x80 else data[:most])
+    return bytes(data[:end] if data[end] & 0xC0 != 0x80 else data[:max_bytes])
 
 
 def json_size(record: dict[str, Any]) -> int:

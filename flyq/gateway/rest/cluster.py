@@ -10,7 +10,7 @@ from typing import Any
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number
-from flyq.gateway.responses import error_body, json_response, whole
+from flyq.gateway.responses import error_body, json_response, message_to_dict
 from flyq.gateway.rest.groups import RestGroups
 from flyq.model import reasons as codes
 from flyq.model.disk_health import disk_reasons
@@ -22,19 +22,19 @@ from flyq.model.messages import history as h
 from flyq.model.reasons import runbook
 from flyq.protocol import apis
 
-MOST_REASONS = 200
+MAX_REASONS = 200
 """The limit on problems that are listed individually. The counts include all of them."""
 MAX_LAGGING_GROUPS = 5
-MOST_EVENTS = 1_000
+MAX_EVENTS = 1_000
 _DAY_SECONDS = 86_400
 
 
 class RestCluster:
     """The handlers of `/v1/cluster...`, `/v1/history` and `/v1/activity`."""
 
-    def __init__(self, ask: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
-        self._ask = ask
-        self._groups = RestGroups(ask, wall_ms)
+    def __init__(self, dispatch: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
+        self._dispatch = dispatch
+        self._groups = RestGroups(dispatch, wall_ms)
         self._wall_ms = wall_ms
 
     def routes(self) -> list[web.RouteDef]:
@@ -48,42 +48,42 @@ class RestCluster:
 
     async def _cluster(self, request: web.Request) -> c.DescribeClusterResponse:
         message = c.DescribeClusterRequest()
-        return (await self._ask(request, apis.DESCRIBE_CLUSTER, message))[0]
+        return (await self._dispatch(request, apis.DESCRIBE_CLUSTER, message))[0]
 
     async def cluster(self, request: web.Request) -> web.Response:
         """Report the controller, the brokers with their state and replicas, and the number of unhealthy partitions."""
-        return json_response(whole(await self._cluster(request)))
+        return json_response(message_to_dict(await self._cluster(request)))
 
     async def health(self, request: web.Request) -> web.Response:
         """Report the problems that `flyq admin cluster health` does. `?lag=1` also checks consumer groups."""
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         with_lag = request.query.get("lag") in ("1", "true")
-        told, led, groups = await asyncio.gather(
-            self._ask.each(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
+        responses, unhealthy, groups = await asyncio.gather(
+            self._dispatch.broadcast(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
             asyncio.gather(*(self._unhealthy(request, broker) for broker in (None, *ids))),
             self._lagging(request, with_lag),
         )
         found: list[tuple[str, str, str]] = []
         if cluster.controller is None:
-            why = "no controller is elected: metadata changes and leader elections are unavailable"
-            found.append(("cluster", codes.NO_CONTROLLER, why))
-        found += _of_brokers(cluster, told)
-        states = {(state.topic, state.partition): state for some in led for state in some}
+            explanation = "no controller is elected: metadata changes and leader elections are unavailable"
+            found.append(("cluster", codes.NO_CONTROLLER, explanation))
+        found += _broker_problems(cluster, responses)
+        states = {(state.topic, state.partition): state for described in unhealthy for state in described}
         for (topic, partition), state in sorted(states.items()):
             found += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
-        why = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
-        found += [(f"group {row['group']}", codes.CONSUMER_LAG, why) for row in groups if row["late"]]
+        explanation = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
+        found += [(f"group {row['group']}", codes.CONSUMER_LAG, explanation) for row in groups if row["late"]]
         extra = {"lagging": groups[:MAX_LAGGING_GROUPS]} if with_lag else {}
         reasons = [
-            {"what": what, "code": code, "reason": reason, "runbook": runbook(code)}
-            for what, code, reason in found[:MOST_REASONS]
+            {"what": subject, "code": code, "reason": reason, "runbook": runbook(code)}
+            for subject, code, reason in found[:MAX_REASONS]
         ]
         counts = Counter(code for _, code, _ in found)
         return json_response({"healthy": not found, "reasons": reasons, "counts": dict(counts), **extra})
 
-    async def _lagging(self, request: web.Request, wanted: bool) -> list[dict[str, Any]]:
-        return await self._groups.lagging(request) if wanted else []
+    async def _lagging(self, request: web.Request, enabled: bool) -> list[dict[str, Any]]:
+        return await self._groups.lagging(request) if enabled else []
 
     async def _unhealthy(self, request: web.Request, leader: int | None) -> list[c.PartitionDescription]:
         """Return the unhealthy partitions that `leader` leads. With None, return all that this broker knows of."""
@@ -91,7 +91,7 @@ class RestCluster:
         found: list[c.PartitionDescription] = []
         while True:
             try:
-                page, _ = await self._ask(request, apis.DESCRIBE_PARTITIONS, message, broker=leader)
+                page, _ = await self._dispatch(request, apis.DESCRIBE_PARTITIONS, message, broker=leader)
             except FlyqError:
                 return found
             found += page.partitions
@@ -103,63 +103,68 @@ class RestCluster:
         """List the brokers, each with its own report of its process and Raft state, or the error in getting that."""
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
-        told, nodes = await asyncio.gather(
-            self._ask.each(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
-            self._ask.each(request, apis.DESCRIBE_RAFT, c.DescribeRaftRequest(), ids),
+        responses, nodes = await asyncio.gather(
+            self._dispatch.broadcast(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
+            self._dispatch.broadcast(request, apis.DESCRIBE_RAFT, c.DescribeRaftRequest(), ids),
         )
         rows = [
-            {**whole(broker), "about": _or_error(told[broker.broker_id]), "raft": _or_error(nodes[broker.broker_id])}
+            {
+                **message_to_dict(broker),
+                "about": _response_or_error(responses[broker.broker_id]),
+                "raft": _response_or_error(nodes[broker.broker_id]),
+            }
             for broker in cluster.brokers
         ]
         return json_response({"cluster_id": cluster.cluster_id, "controller": cluster.controller, "brokers": rows})
 
-    async def _history(self, request: web.Request, **wanted: bool) -> dict[int, h.DescribeHistoryResponse]:
+    async def _history(self, request: web.Request, **sections: bool) -> dict[int, h.DescribeHistoryResponse]:
         since = 0
         if "last" in request.query:
             since = max(0, self._wall_ms() - 1000 * number(request.query["last"], "last", 1, _DAY_SECONDS))
-        message = h.DescribeHistoryRequest(since, **wanted)
-        told = await self._ask.each(request, apis.DESCRIBE_HISTORY, message)
-        return {broker: answer for broker, answer in told.items() if not isinstance(answer, FlyqError)}
+        message = h.DescribeHistoryRequest(since, **sections)
+        responses = await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
+        return {broker: response for broker, response in responses.items() if not isinstance(response, FlyqError)}
 
     async def history(self, request: web.Request) -> web.Response:
         """Report the last 15 minutes of samples from each broker that responds, or only the `?last=` seconds."""
-        told = await self._history(request, events=False)
+        responses = await self._history(request, events=False)
         brokers = [
-            {"broker_id": broker, "samples": [whole(one) for one in answer.samples]} for broker, answer in told.items()
+            {"broker_id": broker, "samples": [message_to_dict(sample) for sample in response.samples]}
+            for broker, response in responses.items()
         ]
-        sample_ms = max((answer.sample_ms for answer in told.values()), default=0)
+        sample_ms = max((response.sample_ms for response in responses.values()), default=0)
         return json_response({"sample_ms": sample_ms, "brokers": brokers})
 
     async def activity(self, request: web.Request) -> web.Response:
         """List recent events, newest first, with each metadata event once. Accepts `?last=` (seconds) and `?limit=`."""
-        limit = number(request.query.get("limit", "200"), "limit", 1, MOST_EVENTS)
-        told = await self._history(request, samples=False)
+        limit = number(request.query.get("limit", "200"), "limit", 1, MAX_EVENTS)
+        responses = await self._history(request, samples=False)
         rows: dict[Any, dict[str, Any]] = {}
-        for broker, answer in told.items():
-            for at, event in enumerate(answer.events):
-                key = (event.index, event.text) if event.index else (broker, at, "")
-                row = rows.setdefault(key, {**whole(event), "broker_id": None if event.index else broker})
+        for broker, response in responses.items():
+            for position, event in enumerate(response.events):
+                key = (event.index, event.text) if event.index else (broker, position, "")
+                row = rows.setdefault(key, {**message_to_dict(event), "broker_id": None if event.index else broker})
                 row["at_ms"] = min(row["at_ms"], event.at_ms)  # a broker that lagged saw the change later
         events = sorted(rows.values(), key=lambda row: -row["at_ms"])
         return json_response({"events": events[:limit]})
 
 
-def _of_brokers(
-    cluster: c.DescribeClusterResponse, told: dict[int, b.DescribeBrokerResponse | FlyqError]
+def _broker_problems(
+    cluster: c.DescribeClusterResponse, responses: dict[int, b.DescribeBrokerResponse | FlyqError]
 ) -> list[tuple[str, str, str]]:
     found = []
     for broker in cluster.brokers:
-        name, answer = f"broker {broker.broker_id}", told[broker.broker_id]
+        name, response = f"broker {broker.broker_id}", responses[broker.broker_id]
         if broker.fenced:
-            why = "it is fenced after missing heartbeats and leads no partitions"
-            found.append((name, codes.BROKER_FENCED, why))
-        if isinstance(answer, FlyqError):
-            own = [(codes.BROKER_UNREACHABLE, answer.message)]
+            explanation = "it is fenced after missing heartbeats and leads no partitions"
+            found.append((name, codes.BROKER_FENCED, explanation))
+        if isinstance(response, FlyqError):
+            broker_reasons = [(codes.BROKER_UNREACHABLE, response.message)]
         else:
-            own = [(reason.code, reason.text) for reason in answer.reasons]
-        found += [(name, *reason) for reason in (*own, *disk_reasons(broker, dict(own)))]
+            broker_reasons = [(reason.code, reason.text) for reason in response.reasons]
+        found += [(name, *reason) for reason in (*broker_reasons, *disk_reasons(broker, dict(broker_reasons)))]
     return found
 
 
-def _or_error(answer: b.DescribeBrokerResponse | c.DescribeRaftResponse | FlyqError) -> dict[str, Any]:
-    return error_body(answer) if isinstance(answer, FlyqError) else whole(answer)
+def _response_or_error(response: b.DescribeBrokerResponse | c.DescribeRaftResponse | FlyqError) -> dict[str, Any]:
+    return error_body(response) if isinstance(response, FlyqError) else message_to_dict(response)

@@ -10,7 +10,7 @@ from urllib.parse import quote, unquote_to_bytes
 from aiohttp import web
 
 from flyq.broker.monitoring.history import together
-from flyq.broker.monitoring.lag import MOST_HOLES
+from flyq.broker.monitoring.lag import MAX_EMPTY_BATCHES
 from flyq.gateway.dispatcher import RequestDispatcher
 from flyq.gateway.responses import json_response
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
@@ -25,15 +25,15 @@ from flyq.protocol import apis
 from flyq.records.header import ALL_FORMATS
 from flyq.records.slices import find_first_timestamp
 
-AT_ONCE = 16
+MAX_CONCURRENT_LOOKUPS = 16
 """The limit on concurrent lag lookups for one response. Each may hold a batch in memory."""
 
 
 class RestGroups:
     """The handlers of `/v1/groups...`."""
 
-    def __init__(self, ask: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
-        self._ask = ask
+    def __init__(self, dispatch: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
+        self._dispatch = dispatch
         self._wall_ms = wall_ms
 
     def routes(self) -> list[web.RouteDef]:
@@ -46,41 +46,41 @@ class RestGroups:
     async def groups(self, request: web.Request) -> web.Response:
         """List a page of groups, ordered by id. `?lag=1` adds their lag and its trend."""
         message = o.ListGroupsRequest(_after(request))
-        found, _ = await self._ask(request, apis.LIST_GROUPS, message)
+        found, _ = await self._dispatch(request, apis.LIST_GROUPS, message)
         groups = [_summary(listing) for listing in found.groups]
         if request.query.get("lag") in ("1", "true"):
-            behind, _ = await self._behind(request)
+            lags, _ = await self._group_lags(request)
             for row, listing in zip(groups, found.groups, strict=True):
-                row.update(_total_lag(listing, behind.get(listing.group, GroupTrend(listing.group))))
+                row.update(_total_lag(listing, lags.get(listing.group, GroupTrend(listing.group))))
         return json_response({"groups": groups, "next_page": quote(found.groups[-1].group, "") if found.more else ""})
 
     async def lagging(self, request: web.Request) -> list[dict[str, Any]]:
         """Return all visible groups that have lag, the furthest behind in time first."""
-        behind = {group: trend for group, trend in (await self._behind(request))[0].items() if trend.lag}
+        lags = {group: trend for group, trend in (await self._group_lags(request))[0].items() if trend.lag}
         listings: list[o.GroupListing] = []
         message = o.ListGroupsRequest()
-        while behind:
-            page, _ = await self._ask(request, apis.LIST_GROUPS, message)
-            listings += [listing for listing in page.groups if listing.group in behind]
+        while lags:
+            page, _ = await self._dispatch(request, apis.LIST_GROUPS, message)
+            listings += [listing for listing in page.groups if listing.group in lags]
             if not page.more:
                 break
             message = o.ListGroupsRequest(page.groups[-1].group)
             await asyncio.sleep(0)
         # Sort by whole minutes: brokers measure at different moments, so rows would otherwise keep changing places.
-        listings.sort(key=lambda one: (-behind[one.group].lag_ms // 60_000, -behind[one.group].lag))
-        return [_summary(listing) | _total_lag(listing, behind[listing.group]) for listing in listings]
+        listings.sort(key=lambda listing: (-lags[listing.group].lag_ms // 60_000, -lags[listing.group].lag))
+        return [_summary(listing) | _total_lag(listing, lags[listing.group]) for listing in listings]
 
     async def topic_groups(self, request: web.Request) -> web.Response:
         """List the groups that subscribe to a topic or have offsets in it, with their lag in that topic."""
-        wanted = m.MetadataRequest([request.match_info["name"]])
-        topic = (await self._ask(request, apis.METADATA, wanted))[0].topics[0]
+        query = m.MetadataRequest([request.match_info["name"]])
+        topic = (await self._dispatch(request, apis.METADATA, query))[0].topics[0]
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)
-        page, _ = await self._ask(request, apis.LIST_GROUPS, o.ListGroupsRequest(_after(request)))
+        page, _ = await self._dispatch(request, apis.LIST_GROUPS, o.ListGroupsRequest(_after(request)))
         if not page.groups:
             return json_response({"groups": [], "next_page": ""})
         message = o.DescribeGroupsRequest([listing.group for listing in page.groups])
-        found, _ = await self._ask(request, apis.DESCRIBE_GROUPS, message)
+        found, _ = await self._dispatch(request, apis.DESCRIBE_GROUPS, message)
         rows = []
         for listing, info in zip(page.groups, found.groups, strict=False):  # a large response omits the last groups
             committed = [entry for entry in info.offsets if entry.topic_id == topic.topic_id]
@@ -91,20 +91,20 @@ class RestGroups:
 
     async def group(self, request: web.Request) -> web.Response:
         """Describe a group: its members with their assignments, and its committed offsets with their lag."""
-        group_id = _checked(unquote_to_bytes(request.rel_url.raw_path.rsplit("/", 1)[1]))
+        group_id = _check_group_id(unquote_to_bytes(request.rel_url.raw_path.rsplit("/", 1)[1]))
         message = o.DescribeGroupsRequest([group_id])
-        found, _ = await self._ask(request, apis.DESCRIBE_GROUPS, message)
+        found, _ = await self._dispatch(request, apis.DESCRIBE_GROUPS, message)
         info = found.groups[0]
         if info.error:
             raise error_from_code(info.error, info.message, info.details)
-        names = await self._names(request)
+        names = await self._topic_names(request)
         offsets = await self._offsets(request, info.offsets, names)
         known = all(row["lag"] is not None for row in offsets)
-        behind, trend_ms = await self._behind(request)
-        one = behind.get(group_id, GroupTrend(group_id))
+        lags, trend_ms = await self._group_lags(request)
+        group_lag = lags.get(group_id, GroupTrend(group_id))
         return json_response(
             {
-                **_named(group_id),
+                **_name_and_path(group_id),
                 "state": info.state,
                 "coordinator": _broker(info.coordinator),
                 "leader_epoch": info.leader_epoch,
@@ -113,33 +113,33 @@ class RestGroups:
                 "offsets": offsets,
                 "lag": sum(row["lag"] for row in offsets) if known else None,
                 "lag_seconds": max((row["lag_seconds"] or 0.0 for row in offsets), default=0.0) if known else None,
-                "trend": one.trend if one.partitions >= len(offsets) else [],
+                "trend": group_lag.trend if group_lag.partitions >= len(offsets) else [],
                 "trend_ms": trend_ms,
             }
         )
 
-    async def _behind(self, request: web.Request) -> tuple[dict[bytes, GroupTrend], int]:
+    async def _group_lags(self, request: web.Request) -> tuple[dict[bytes, GroupTrend], int]:
         """Return each group's lag, summed over the leaders that respond, and the ms between the samples of a trend.
 
         If a group has committed offsets in more partitions than are counted here, its total lag is unknown.
         """
         message = h.DescribeHistoryRequest(samples=False, events=False, groups=True)
-        told = await self._ask.each(request, apis.DESCRIBE_HISTORY, message)
-        answers = [answer for answer in told.values() if not isinstance(answer, FlyqError)]
+        responses = await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)
+        successes = [response for response in responses.values() if not isinstance(response, FlyqError)]
         found: dict[bytes, GroupTrend] = {}
-        for one in (one for answer in answers for one in answer.groups):
-            whole = found.setdefault(one.group, GroupTrend(one.group))
-            whole.partitions += one.partitions
-            whole.lag += one.lag
-            whole.lag_ms = max(whole.lag_ms, one.lag_ms)
-            whole.trend = together(whole.trend, one.trend)
-        return found, max((answer.trend_ms for answer in answers), default=0)
+        for group_lag in (group_lag for response in successes for group_lag in response.groups):
+            total = found.setdefault(group_lag.group, GroupTrend(group_lag.group))
+            total.partitions += group_lag.partitions
+            total.lag += group_lag.lag
+            total.lag_ms = max(total.lag_ms, group_lag.lag_ms)
+            total.trend = together(total.trend, group_lag.trend)
+        return found, max((response.trend_ms for response in successes), default=0)
 
-    async def _names(self, request: web.Request) -> dict[int, str]:
+    async def _topic_names(self, request: web.Request) -> dict[int, str]:
         names: dict[int, str] = {}
         message = m.MetadataRequest()
         while True:
-            found, _ = await self._ask(request, apis.METADATA, message)
+            found, _ = await self._dispatch(request, apis.METADATA, message)
             names.update((topic.topic_id, topic.name) for topic in found.topics)
             if not found.next_page:
                 return names
@@ -148,11 +148,11 @@ class RestGroups:
     async def _offsets(
         self, request: web.Request, offsets: list[o.CommittedPartition], names: dict[int, str]
     ) -> list[dict[str, Any]]:
-        gate = asyncio.Semaphore(AT_ONCE)
+        slots = asyncio.Semaphore(MAX_CONCURRENT_LOOKUPS)
 
-        async def one(entry: o.CommittedPartition) -> dict[str, Any]:
-            async with gate:
-                lag, seconds, why = await self._lag(request, entry)
+        async def offset_row(entry: o.CommittedPartition) -> dict[str, Any]:
+            async with slots:
+                lag, seconds, reason = await self._lag(request, entry)
             row = {
                 "topic": names.get(entry.topic_id),
                 "topic_id": entry.topic_id,
@@ -164,16 +164,16 @@ class RestGroups:
                 "lag": lag,
                 "lag_seconds": seconds,
             }
-            return row | {"reason": why} if why else row
+            return row | {"reason": reason} if reason else row
 
-        return list(await asyncio.gather(*map(one, offsets)))
+        return list(await asyncio.gather(*map(offset_row, offsets)))
 
     async def _lag(self, request: web.Request, entry: o.CommittedPartition) -> tuple[int | None, float | None, str]:
         """Return the lag in records and in seconds, and the reason if either is unknown."""
         offset, lag = entry.offset, None
-        for _ in range(MOST_HOLES):
-            wanted = m.FetchPartition(entry.topic_id, entry.partition, offset, 1)
-            found, data = await self._ask(request, apis.FETCH, m.FetchRequest([wanted], 0, formats=ALL_FORMATS))
+        for _ in range(MAX_EMPTY_BATCHES):
+            query = m.FetchPartition(entry.topic_id, entry.partition, offset, 1)
+            found, data = await self._dispatch(request, apis.FETCH, m.FetchRequest([query], 0, formats=ALL_FORMATS))
             result = found.partitions[0]
             if result.error == OffsetOutOfRange.code:
                 details = result.details or {}
@@ -189,11 +189,11 @@ class RestGroups:
             if not len(data):
                 return lag, 0.0 if not lag else None, ""
             try:
-                written, offset = await find_first_timestamp(data, offset)
+                timestamp_ms, offset = await find_first_timestamp(data, offset)
             except CorruptBatch as error:
                 return lag, None, error.message
-            if written is not None:
-                return lag, max(0.0, (self._wall_ms() - written) / 1000), ""
+            if timestamp_ms is not None:
+                return lag, max(0.0, (self._wall_ms() - timestamp_ms) / 1000), ""
             if offset >= result.high_watermark:
                 return 0, 0.0, ""  # compaction has removed all remaining records
         return lag, None, "too many empty batches after the committed offset"
@@ -201,7 +201,7 @@ class RestGroups:
 
 def _summary(listing: o.GroupListing) -> dict[str, Any]:
     return {
-        **_named(listing.group),
+        **_name_and_path(listing.group),
         "state": listing.state,
         "members": listing.members,
         "partitions": listing.partitions,
@@ -209,13 +209,13 @@ def _summary(listing: o.GroupListing) -> dict[str, Any]:
     }
 
 
-def _total_lag(listing: o.GroupListing, behind: GroupTrend) -> dict[str, Any]:
-    known, seconds = behind.partitions >= listing.partitions, max(0, behind.lag_ms) / 1000
+def _total_lag(listing: o.GroupListing, lags: GroupTrend) -> dict[str, Any]:
+    known, seconds = lags.partitions >= listing.partitions, max(0, lags.lag_ms) / 1000
     return {
-        "lag": behind.lag if known else None,
+        "lag": lags.lag if known else None,
         "lag_seconds": seconds if known else None,
         "late": is_late(seconds),
-        "trend": behind.trend if known else [],
+        "trend": lags.trend if known else [],
     }
 
 
@@ -230,7 +230,7 @@ def _topic_lag(offsets: list[dict[str, Any]]) -> dict[str, Any]:
     }
 
 
-def _named(group: bytes) -> dict[str, str]:
+def _name_and_path(group: bytes) -> dict[str, str]:
     return {"group": group_text(group), "path": f"/v1/groups/{quote(group, '')}"}
 
 
@@ -258,11 +258,11 @@ def _after(request: web.Request) -> bytes:
     for part in request.rel_url.raw_query_string.split("&"):
         name, _, value = part.partition("=")
         if name == "after" and value:
-            return _checked(unquote_to_bytes(value))
+            return _check_group_id(unquote_to_bytes(value))
     return b""
 
 
-def _checked(group: bytes) -> bytes:
+def _check_group_id(group: bytes) -> bytes:
     if not 1 <= len(group) <= MAX_GROUP_ID:
         raise InvalidRequest(f"a group id must have 1 to {MAX_GROUP_ID} bytes, not {len(group)}")
     return group

@@ -41,8 +41,8 @@ PATIENCE_SECONDS = 10.0
 HEARTBEAT_SECONDS = 10.0
 SHARED_SECONDS = 0.5
 """How long a response is reused for identical requests."""
-_UNSENT = 64 * KIB
-_NOT_FOLLOWED = ("/v1/live", "/v1/binary")
+_DRAINED_BYTES = 64 * KIB
+_UNSTREAMABLE_PATHS = ("/v1/live", "/v1/binary")
 
 
 class LiveStreams:
@@ -53,17 +53,17 @@ class LiveStreams:
     """
 
     def __init__(
-        self, registry: ConnectionRegistry, who: Callable[[web.Request], Session | None] = lambda request: None
+        self, registry: ConnectionRegistry, authenticate: Callable[[web.Request], Session | None] = lambda request: None
     ) -> None:
         self._registry = registry
-        self._who = who
+        self._authenticate = authenticate
         self.streams: set[_Stream] = set()
-        self._answers: dict[Hashable, tuple[float, asyncio.Task[bytes]]] = {}
+        self._shared_responses: dict[Hashable, tuple[float, asyncio.Task[bytes]]] = {}
 
     async def serve(self, request: web.Request) -> web.StreamResponse:
         """Stream up to 8 `?path=/v1/...` resources, polling at an interval of `?every=` seconds (default 1)."""
-        paths = [_checked(path) for path in request.query.getall("path", [])]
-        every = number(request.query.get("every", "1"), "every", 1, 60)
+        paths = [_check_path(path) for path in request.query.getall("path", [])]
+        interval = number(request.query.get("every", "1"), "every", 1, 60)
         if not 1 <= len(paths) <= MAX_PATHS:
             raise InvalidRequest(f"`path` must be given 1 to {MAX_PATHS} times, not {len(paths)}")
         if len(self.streams) >= MAX_STREAMS:
@@ -74,26 +74,29 @@ class LiveStreams:
             raise BrokerBusy(
                 f"{owner} already has {MOST_OF_ONE} live streams open; close some pages or use another broker"
             )
-        stream = _Stream(self, request, paths, every, owner)
+        stream = _Stream(self, request, paths, interval, owner)
         self.streams.add(stream)
         try:
             return await stream.run()
         finally:
             self.streams.discard(stream)
 
-    async def answer(self, request: web.Request, path: URL) -> bytes:
+    async def fetch(self, request: web.Request, path: URL) -> bytes:
         """Return the body of a GET of `path`, or of its error. Concurrent streams of one session share the result."""
         try:
-            who = self._who(request)
+            session = self._authenticate(request)
         except FlyqError as error:
             return cast(bytes, error_response(error).body)
         now = asyncio.get_running_loop().time()
-        for key in [key for key, (until, _) in self._answers.items() if until <= now]:
-            del self._answers[key]
-        key = (who, request.headers.get("Host", ""), path)  # broker addresses in a response can depend on Host
-        if key not in self._answers:
-            self._answers[key] = now + SHARED_SECONDS, asyncio.ensure_future(_get(self._registry, request, path))
-        return await asyncio.shield(self._answers[key][1])
+        for key in [key for key, (until, _) in self._shared_responses.items() if until <= now]:
+            del self._shared_responses[key]
+        key = (session, request.headers.get("Host", ""), path)  # broker addresses in a response can depend on Host
+        if key not in self._shared_responses:
+            self._shared_responses[key] = (
+                now + SHARED_SECONDS,
+                asyncio.ensure_future(_get(self._registry, request, path)),
+            )
+        return await asyncio.shield(self._shared_responses[key][1])
 
     def stop(self) -> None:
         for stream in self.streams:
@@ -103,16 +106,16 @@ class LiveStreams:
 class _Stream:
     """One client's event stream."""
 
-    def __init__(self, live: LiveStreams, request: web.Request, paths: list[URL], every: int, owner: str) -> None:
+    def __init__(self, live: LiveStreams, request: web.Request, paths: list[URL], interval: int, owner: str) -> None:
         """`owner` is the client's principal, or empty if it is anonymous."""
         self.owner = owner
         self._live = live
         self._request = request
         self._paths = paths
-        self._every = every
+        self._every = interval
         self._newest: dict[int, bytes] = {}
         self._wake = asyncio.Event()
-        self._over = False
+        self._ended = False
 
     @property
     def waiting(self) -> int:
@@ -120,7 +123,7 @@ class _Stream:
         return sum(map(len, self._newest.values()))
 
     def end(self) -> None:
-        self._over = True
+        self._ended = True
         self._wake.set()
 
     async def run(self) -> web.StreamResponse:
@@ -135,7 +138,7 @@ class _Stream:
         )
         response.force_close()
         await response.prepare(self._request)
-        following = [asyncio.ensure_future(self._follow(at)) for at in range(len(self._paths))]
+        pollers = [asyncio.ensure_future(self._poll(path_index)) for path_index in range(len(self._paths))]
         try:
             await self._send(response)
         except TimeoutError:
@@ -144,24 +147,24 @@ class _Stream:
         except ConnectionError:
             pass
         finally:
-            for task in following:
+            for task in pollers:
                 task.cancel()
-            await asyncio.gather(*following, return_exceptions=True)
+            await asyncio.gather(*pollers, return_exceptions=True)
             self._newest.clear()
         return response
 
-    async def _follow(self, at: int) -> None:
+    async def _poll(self, path_index: int) -> None:
         last = b""
         while True:
-            body = await self._live.answer(self._request, self._paths[at])
+            body = await self._live.fetch(self._request, self._paths[path_index])
             digest = blake2b(body, digest_size=16).digest()
             if digest != last:
                 last = digest
-                self._put(at, body)
+                self._put(path_index, body)
             await asyncio.sleep(self._every)
 
-    def _put(self, at: int, body: bytes) -> None:
-        self._newest[at] = body
+    def _put(self, path_index: int, body: bytes) -> None:
+        self._newest[path_index] = body
         self._wake.set()
         streams = self._live.streams
         if sum(stream.waiting for stream in streams) > MAX_WAITING:
@@ -170,38 +173,38 @@ class _Stream:
     async def _send(self, response: web.StreamResponse) -> None:
         """Raises `TimeoutError` if the client stops reading, or `ConnectionError` if it disconnects."""
         await response.write(b"retry: 1000\n\n")
-        while not self._over:
+        while not self._ended:
             if not self._newest:
                 self._wake.clear()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(HEARTBEAT_SECONDS):
                         await self._wake.wait()
             if self._newest:
-                at = next(iter(self._newest))
-                body = self._newest.pop(at)
-                event = b"event: %d\ndata: %b\n\n" % (at, body.rstrip())
+                path_index = next(iter(self._newest))
+                body = self._newest.pop(path_index)
+                event = b"event: %d\ndata: %b\n\n" % (path_index, body.rstrip())
             else:
                 event = b":\n\n"
             async with asyncio.timeout(PATIENCE_SECONDS):
                 await response.write(event)
-                await self._taken()
+                await self._drain()
 
-    async def _taken(self) -> None:
+    async def _drain(self) -> None:
         """Wait until most of what was sent has left this process."""
         transport = self._request.transport
-        while transport is not None and transport.get_write_buffer_size() > _UNSENT:
+        while transport is not None and transport.get_write_buffer_size() > _DRAINED_BYTES:
             await asyncio.sleep(0.02)
             transport = self._request.transport
         if transport is None or transport.is_closing():
             raise ConnectionResetError
 
 
-def _checked(path: str) -> URL:
+def _check_path(path: str) -> URL:
     try:
         url = URL(path)
     except ValueError:
         url = URL("")
-    if url.is_absolute() or not url.path.startswith("/v1/") or url.path in _NOT_FOLLOWED:
+    if url.is_absolute() or not url.path.startswith("/v1/") or url.path in _UNSTREAMABLE_PATHS:
         raise InvalidRequest(f"`path` must be a path under /v1/, not {path[:200]!r}")
     return url
 

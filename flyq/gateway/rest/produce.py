@@ -40,7 +40,7 @@ class RestProduce:
         self._expiry_ms = expiry_ms
         self._registry = registry
         self._wall_ms = wall_ms
-        self._ask = RequestDispatcher(registry.handler)
+        self._dispatch = RequestDispatcher(registry.handler)
         self._bodies = BodyReader(registry)
         self._parser = asyncio.Lock()  # more threads would only compete with the event loop for the GIL
 
@@ -51,7 +51,7 @@ class RestProduce:
         """Validate the whole body, write it with acks=all, and report the outcome of each record."""
         peer = peer_of(request)
         message = m.MetadataRequest([request.match_info["name"]])
-        topic = (await self._ask(request, apis.METADATA, message))[0].topics[0]
+        topic = (await self._dispatch(request, apis.METADATA, message))[0].topics[0]
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)
         if request.content_type not in _CONTENT_TYPES and not _is_command_line_form(request):
@@ -118,8 +118,8 @@ def _failed_rows(write: PartitionWrite, error: FlyqError) -> dict[int, dict[str,
     row = {"partition": write.partition, "offset": None, "outcome": outcome, **error_body(error)}
     rows = dict.fromkeys(write.positions, row)
     for position in (write.positions[number] for number in keyless):
-        own = KeyRequired(f"record {position} has no key; compacted topics require keys", {"record": position})
-        rows[position] = row | error_body(own)
+        key_error = KeyRequired(f"record {position} has no key; compacted topics require keys", {"record": position})
+        rows[position] = row | error_body(key_error)
     return rows
 
 
@@ -133,9 +133,11 @@ def _response(
             errors.append(error := error_from_code(result.error, result.message, result.details))
             rows.update(_failed_rows(write, error))
         else:
-            stamp = {"timestamp": result.append_times[0]} if result.append_times else {}  # the same for all batches
+            append_time = (
+                {"timestamp": result.append_times[0]} if result.append_times else {}
+            )  # the same for all batches
             for offset, position in enumerate(write.positions, result.base_offset):
-                rows[position] = {"partition": write.partition, "offset": offset, "outcome": "written", **stamp}
+                rows[position] = {"partition": write.partition, "offset": offset, "outcome": "written", **append_time}
     body = {"topic": topic, "records": [rows[position] for position in range(len(rows))]}
     if warning is not None:
         body["warning"] = warning

@@ -26,37 +26,37 @@ from flyq.protocol import apis
 from flyq.records import budget
 from flyq.records.header import ALL_FORMATS
 
-MOST_RECORDS = 500
+MAX_PAGE_RECORDS = 500
 MOST_PARTITIONS = 64
-MOST_BYTES = MIB
+MAX_FIELD_BYTES = MIB
 """A longer key or value is truncated, and its full size is reported."""
-_SECONDS = 1.5
+_PAGE_SECONDS = 1.5
 """After this time a partial page is returned, because a filter may match nothing in a long log."""
-_AT_ONCE = 2
+_MAX_CONCURRENT = 2
 """The most requests served concurrently, and also the most partitions that one request reads concurrently."""
 _RESPONSE_BYTES = 8 * MIB
 """The size limit of the records' JSON, over all partitions. A single record may exceed it."""
 _READ_BYTES = 256 * KIB
-_TIME = 2**53
+_MAX_TIMESTAMP_MS = 2**53
 
 
 class _ReadRange(NamedTuple):
-    """A partition, its readable range from `low` to `high`, and the offset `at` which reading starts."""
+    """A partition, its readable range from `low` to `high`, and the offset at which reading starts."""
 
     topic_id: int
     partition: int
     low: int
     high: int
-    at: int
+    start: int
 
 
 class RestRecords:
     """Handles requests to browse a topic's records."""
 
-    def __init__(self, ask: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
-        self._ask = ask
+    def __init__(self, dispatch: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
+        self._dispatch = dispatch
         self._wall_ms = wall_ms
-        self._gate = asyncio.Semaphore(_AT_ONCE)
+        self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
 
     def routes(self) -> list[web.RouteDef]:
         return [web.get("/v1/topics/{name}/records", self.records)]
@@ -69,93 +69,100 @@ class RestRecords:
         records below `from` are returned, newest first.
         """
         query = request.query
-        limit = number(query.get("limit", "50"), "limit", 1, MOST_RECORDS)
-        cut = number(query.get("cut", str(MOST_BYTES)), "cut", 0, MOST_BYTES)
-        wanted = PageRequest(limit, cut, Filter.of(query))
+        limit = number(query.get("limit", "50"), "limit", 1, MAX_PAGE_RECORDS)
+        cut = number(query.get("cut", str(MAX_FIELD_BYTES)), "cut", 0, MAX_FIELD_BYTES)
+        page_request = PageRequest(limit, cut, Filter.of(query))
         backwards = query.get("backwards") in ("1", "true")
-        places = await self._places(request, query.get("from", "end" if backwards else "start"))
-        async with self._gate:
-            pages = await self._pages(request, places, wanted, backwards)
-        records, following = _merged(places, pages, limit, backwards)
+        ranges = await self._read_ranges(request, query.get("from", "end" if backwards else "start"))
+        async with self._slots:
+            pages = await self._pages(request, ranges, page_request, backwards)
+        records, next_offsets = _merged(ranges, pages, limit, backwards)
         name = request.match_info["name"]
         return json_response(
             {
                 "topic": name,
                 "partitions": [
-                    {"partition": place.partition, "low": place.low, "high": place.high} for place in places
+                    {"partition": read_range.partition, "low": read_range.low, "high": read_range.high}
+                    for read_range in ranges
                 ],
                 "records": [{"topic": name, **record} for record in records],
-                "cursor": ",".join(f"{place.partition}:{at}" for place, at in zip(places, following, strict=True)),
+                "cursor": ",".join(
+                    f"{read_range.partition}:{offset}" for read_range, offset in zip(ranges, next_offsets, strict=True)
+                ),
                 "more": any(
-                    at > place.low if backwards else at < place.high
-                    for place, at in zip(places, following, strict=True)
+                    offset > read_range.low if backwards else offset < read_range.high
+                    for read_range, offset in zip(ranges, next_offsets, strict=True)
                 ),
             }
         )
 
     async def _pages(
-        self, request: web.Request, places: list[_ReadRange], wanted: PageRequest, backwards: bool
+        self, request: web.Request, ranges: list[_ReadRange], page_request: PageRequest, backwards: bool
     ) -> list[Page]:
         """Read the partitions, keeping only the records that can still be in the response."""
         loop = asyncio.get_running_loop()
-        until = loop.time() + _SECONDS
-        pages = [Page([], place.at, 0) for place in places]
-        unread = enumerate(places)
+        deadline = loop.time() + _PAGE_SECONDS
+        pages = [Page([], read_range.start, 0) for read_range in ranges]
+        unread = enumerate(ranges)
         step: Callable[[Buffer, Page, PageRequest, int], Page] = take_before if backwards else take
 
         async def read() -> None:
-            for at, place in unread:
-                page, end = pages[at], place.low if backwards else place.high
-                while page.next != end and not page.is_full(wanted) and loop.time() < until:
-                    data = await self._fetch(request, place, page.next, backwards=backwards)
+            for index, read_range in unread:
+                page, end = pages[index], read_range.low if backwards else read_range.high
+                while page.next != end and not page.is_full(page_request) and loop.time() < deadline:
+                    data = await self._fetch(request, read_range, page.next, backwards=backwards)
                     if not len(data):
                         break
-                    page = await budget.run(None, partial(step, data, page, wanted, end))
-                pages[at] = page
+                    page = await budget.run(None, partial(step, data, page, page_request, end))
+                pages[index] = page
                 if sum(page.size for page in pages) > _RESPONSE_BYTES:
-                    pages[:] = _truncated(places, pages, wanted.limit, backwards)
+                    pages[:] = _truncated(ranges, pages, page_request.limit, backwards)
 
-        await asyncio.gather(*(read() for _ in range(_AT_ONCE)))
+        await asyncio.gather(*(read() for _ in range(_MAX_CONCURRENT)))
         return pages
 
-    async def _fetch(self, request: web.Request, place: _ReadRange, offset: int, *, backwards: bool = False) -> Buffer:
-        part = m.FetchPartition(place.topic_id, place.partition, offset, _READ_BYTES)
+    async def _fetch(
+        self, request: web.Request, read_range: _ReadRange, offset: int, *, backwards: bool = False
+    ) -> Buffer:
+        part = m.FetchPartition(read_range.topic_id, read_range.partition, offset, _READ_BYTES)
         fetch = m.FetchRequest([part], 0, backwards=backwards, formats=ALL_FORMATS)
-        found, data = await self._ask(request, apis.FETCH, fetch)
+        found, data = await self._dispatch(request, apis.FETCH, fetch)
         result = found.partitions[0]
         if result.error:
             raise error_from_code(result.error, result.message, result.details)
         return data
 
-    async def _places(self, request: web.Request, start: str) -> list[_ReadRange]:
+    async def _read_ranges(self, request: web.Request, start: str) -> list[_ReadRange]:
         """Return the requested partitions, each with the offset that `start` or the cursor resolves to."""
         name = request.match_info["name"][:255]
-        found, _ = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[name]))
+        found, _ = await self._dispatch(request, apis.METADATA, m.MetadataRequest(topics=[name]))
         topic = found.topics[0]
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)
         cursor = _cursor(request.query.get("cursor", ""), len(topic.partitions))
         chosen = [*cursor] or _partitions(request.query.get("partition", ""), name, len(topic.partitions))
-        questions = [m.AT_EARLIEST, m.AT_LATEST]
+        timestamps = [m.AT_EARLIEST, m.AT_LATEST]
         if start.startswith("@"):
-            questions.append(_time(start[1:], self._wall_ms()))
-        message = m.ListOffsetsRequest([m.OffsetQuery(topic.topic_id, p, at) for p in chosen for at in questions])
-        offsets, _ = await self._ask(request, apis.LIST_OFFSETS, message)
+            timestamps.append(_time(start[1:], self._wall_ms()))
+        message = m.ListOffsetsRequest([m.OffsetQuery(topic.topic_id, p, time) for p in chosen for time in timestamps])
+        offsets, _ = await self._dispatch(request, apis.LIST_OFFSETS, message)
         for result in offsets.partitions:
             if result.error:
                 raise error_from_code(result.error, result.message, result.details)
-        places = []
-        for at, partition in enumerate(chosen):
-            low, high, *more = (r.offset for r in offsets.partitions[at * len(questions) : (at + 1) * len(questions)])
+        ranges = []
+        for index, partition in enumerate(chosen):
+            low, high, *more = (
+                r.offset for r in offsets.partitions[index * len(timestamps) : (index + 1) * len(timestamps)]
+            )
             begin = cursor[partition] if cursor else _offset(start, low, high, more)
-            places.append(_ReadRange(topic.topic_id, partition, low, high, min(max(begin, low), high)))
-        return places
+            ranges.append(_ReadRange(topic.topic_id, partition, low, high, min(max(begin, low), high)))
+        return ranges
 
 
 def _time(text: str, now_ms: int) -> int:
     """Parse the time in `from=@...`. A bare number is always milliseconds, so that any record timestamp works."""
     if text.isdigit():
-        return number(text, "from=@", 0, _TIME)
+        return number(text, "from=@", 0, _MAX_TIMESTAMP_MS)
     try:
         return parse_time_ms(text, now_ms)
     except UsageError as error:
@@ -193,40 +200,40 @@ def _cursor(text: str, count: int) -> dict[int, int]:
 
 
 def _merged(
-    places: list[_ReadRange], pages: list[Page], limit: int, backwards: bool
+    ranges: list[_ReadRange], pages: list[Page], limit: int, backwards: bool
 ) -> tuple[list[dict[str, Any]], list[int]]:
     """Merge the pages by timestamp, keeping offset order within each partition.
 
     Return the first `limit` records, and the offset at which each partition continues.
     """
-    way = -1 if backwards else 1
-    lists = ([(way * r["timestamp"], at, r) for r in page.records] for at, page in enumerate(pages))
+    direction = -1 if backwards else 1
+    lists = ([(direction * r["timestamp"], index, r) for r in page.records] for index, page in enumerate(pages))
     chosen = [item for _, item in zip(range(limit), heapq.merge(*lists, key=lambda item: item[0]), strict=False)]
-    taken = Counter(at for _, at, _ in chosen)
-    following = []
-    for at, (place, page) in enumerate(zip(places, pages, strict=True)):
-        if taken[at] == len(page.records):
-            following.append(page.next)
-        elif taken[at]:
-            following.append(page.records[taken[at] - 1]["offset"] + (not backwards))
+    counts = Counter(index for _, index, _ in chosen)
+    next_offsets = []
+    for index, (read_range, page) in enumerate(zip(ranges, pages, strict=True)):
+        if counts[index] == len(page.records):
+            next_offsets.append(page.next)
+        elif counts[index]:
+            next_offsets.append(page.records[counts[index] - 1]["offset"] + (not backwards))
         else:
-            following.append(place.at)
-    return [{"partition": places[at].partition, **record} for _, at, record in chosen], following
+            next_offsets.append(read_range.start)
+    return [{"partition": ranges[index].partition, **record} for _, index, record in chosen], next_offsets
 
 
-def _truncated(places: list[_ReadRange], pages: list[Page], limit: int, backwards: bool) -> list[Page]:
+def _truncated(ranges: list[_ReadRange], pages: list[Page], limit: int, backwards: bool) -> list[Page]:
     """Drop the records that come last in the merged order, until the rest fits into a response."""
     count = size = 0
     sizes: Counter[int] = Counter()
-    for record in _merged(places, pages, limit, backwards)[0]:
-        own = json_size(record)
-        if count and size + own > _RESPONSE_BYTES:
+    for record in _merged(ranges, pages, limit, backwards)[0]:
+        record_size = json_size(record)
+        if count and size + record_size > _RESPONSE_BYTES:
             break
-        count, size = count + 1, size + own
-        sizes[record["partition"]] += own
-    records, following = _merged(places, pages, count, backwards)
-    taken = Counter(record["partition"] for record in records)
+        count, size = count + 1, size + record_size
+        sizes[record["partition"]] += record_size
+    records, next_offsets = _merged(ranges, pages, count, backwards)
+    counts = Counter(record["partition"] for record in records)
     return [
-        Page(page.records[: taken[place.partition]], at, sizes[place.partition])
-        for place, page, at in zip(places, pages, following, strict=True)
+        Page(page.records[: counts[read_range.partition]], offset, sizes[read_range.partition])
+        for read_range, page, offset in zip(ranges, pages, next_offsets, strict=True)
     ]

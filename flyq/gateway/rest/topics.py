@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, broker_of
-from flyq.gateway.responses import json_response, whole
+from flyq.gateway.responses import json_response, message_to_dict
 from flyq.gateway.rest.cluster import RestCluster
 from flyq.gateway.rest.groups import RestGroups
 from flyq.gateway.rest.lookup import RestLookup
@@ -32,12 +32,12 @@ class Rest:
     """The handlers of `/v1/...`."""
 
     def __init__(self, handler: Handler, wall_ms: Callable[[], int]) -> None:
-        self._asking = RequestDispatcher(handler)
+        self._dispatcher = RequestDispatcher(handler)
         self._parts = (
-            RestCluster(self._asking, wall_ms),
-            RestGroups(self._asking, wall_ms),
-            RestLookup(self._asking),
-            RestRecords(self._asking, wall_ms),
+            RestCluster(self._dispatcher, wall_ms),
+            RestGroups(self._dispatcher, wall_ms),
+            RestLookup(self._dispatcher),
+            RestRecords(self._dispatcher, wall_ms),
         )
 
     def routes(self) -> list[web.RouteDef]:
@@ -57,7 +57,7 @@ class Rest:
     async def topics(self, request: web.Request) -> web.Response:
         """List topics, with their numbers of total, leaderless and under-replicated partitions."""
         message = m.MetadataRequest(after=_after(request))
-        found = await self._ask(request, apis.METADATA, message)
+        found = await self._dispatch(request, apis.METADATA, message)
         topics = [
             {
                 "name": topic.name,
@@ -73,11 +73,11 @@ class Rest:
 
     async def topic(self, request: web.Request) -> web.Response:
         """Describe a topic: its settings with their sources, and its partitions with their leaders."""
-        return json_response(whole(await self._topic(request), without=("error", "message", "details")))
+        return json_response(message_to_dict(await self._topic(request), without=("error", "message", "details")))
 
     async def _topic(self, request: web.Request) -> m.TopicDescription:
         message = m.DescribeTopicsRequest(topics=[request.match_info["name"][:255]])
-        found = await self._ask(request, apis.DESCRIBE_TOPICS, message)
+        found = await self._dispatch(request, apis.DESCRIBE_TOPICS, message)
         topic = found.topics[0]
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)
@@ -87,13 +87,13 @@ class Rest:
         """Report the density, staleness and gaps of a topic's indexes on `?broker=` (by default this broker)."""
         topic = await self._topic(request)
         after = _after_partition(request)
-        here = [p.partition for p in topic.partitions if after is None or p.partition > after[1]]
-        refs = [m.PartitionRef(topic.topic_id, partition) for partition in here[:_INDEX_PAGE]]
+        partition_ids = [p.partition for p in topic.partitions if after is None or p.partition > after[1]]
+        refs = [m.PartitionRef(topic.topic_id, partition) for partition in partition_ids[:_INDEX_PAGE]]
         message = i.DescribeIndexesRequest(refs)
-        found = await self._ask(request, apis.DESCRIBE_INDEXES, message, broker=broker_of(request))
-        indexes = [whole(index) for index in found.indexes if index.error != NotLeader.code]
-        following = [topic.name, refs[-1].partition] if len(here) > _INDEX_PAGE else None
-        return json_response({"indexes": indexes, "next_page": _page(following)})
+        found = await self._dispatch(request, apis.DESCRIBE_INDEXES, message, broker=broker_of(request))
+        indexes = [message_to_dict(index) for index in found.indexes if index.error != NotLeader.code]
+        next_page = [topic.name, refs[-1].partition] if len(partition_ids) > _INDEX_PAGE else None
+        return json_response({"indexes": indexes, "next_page": _page(next_page)})
 
     async def topic_partitions(self, request: web.Request) -> web.Response:
         """Watermarks, segments, bytes and index state of one topic's partitions."""
@@ -122,8 +122,8 @@ class Rest:
             after=_after_partition(request),
             compacted_only=_flag(request, "compacted"),
         )
-        found = await self._ask(request, apis.DESCRIBE_COMPACTION, message, broker=broker_of(request))
-        partitions = [_with_error(whole(info)) for info in found.partitions]
+        found = await self._dispatch(request, apis.DESCRIBE_COMPACTION, message, broker=broker_of(request))
+        partitions = [_with_error(message_to_dict(info)) for info in found.partitions]
         return json_response(
             {
                 "bytes_per_second": found.bytes_per_second,
@@ -134,8 +134,8 @@ class Rest:
 
     async def brokers(self, request: web.Request) -> web.Response:
         """List the brokers with their addresses, and the controller."""
-        found = await self._ask(request, apis.METADATA, m.MetadataRequest(topics=[]))
-        brokers = [whole(broker) for broker in found.brokers]
+        found = await self._dispatch(request, apis.METADATA, m.MetadataRequest(topics=[]))
+        brokers = [message_to_dict(broker) for broker in found.brokers]
         return json_response({"cluster_id": found.cluster_id, "controller": found.controller, "brokers": brokers})
 
     async def _health(self, request: web.Request, topics: list[str] | None) -> web.Response:
@@ -145,13 +145,13 @@ class Rest:
             led_only=_flag(request, "led"),
             unhealthy_only=_flag(request, "unhealthy"),
         )
-        found = await self._ask(request, apis.DESCRIBE_PARTITIONS, message)
+        found = await self._dispatch(request, apis.DESCRIBE_PARTITIONS, message)
         if _flag(request, "leaders"):
-            await self._ask_leaders(request, message, found)
-        partitions = [{**whole(state), "healthy": not state.problems} for state in found.partitions]
+            await self._update_from_leaders(request, message, found)
+        partitions = [{**message_to_dict(state), "healthy": not state.problems} for state in found.partitions]
         return json_response({"index": found.index, "partitions": partitions, "next_page": _page(found.next_page)})
 
-    async def _ask_leaders(
+    async def _update_from_leaders(
         self, request: web.Request, message: c.DescribePartitionsRequest, page: c.DescribePartitionsResponse
     ) -> None:
         """Replace each row of `page` with the one from the partition's leader, if that is remote and responds."""
@@ -159,29 +159,29 @@ class Rest:
             {state.leader for state in page.partitions if state.leader is not None and state.high_watermark < 0}
         )
         led = msgspec.structs.replace(message, led_only=True)
-        told = await self._asking.each(request, apis.DESCRIBE_PARTITIONS, led, leaders)
-        known = {
+        responses = await self._dispatcher.broadcast(request, apis.DESCRIBE_PARTITIONS, led, leaders)
+        leader_rows = {
             (state.topic_id, state.partition): state
-            for answer in told.values()
-            if not isinstance(answer, FlyqError)
-            for state in answer.partitions
+            for response in responses.values()
+            if not isinstance(response, FlyqError)
+            for state in response.partitions
         }
-        for at, state in enumerate(page.partitions):
-            newer = known.get((state.topic_id, state.partition))
+        for position, state in enumerate(page.partitions):
+            newer = leader_rows.get((state.topic_id, state.partition))
             if newer is not None and newer.leader_epoch >= state.leader_epoch:
-                page.partitions[at] = newer
+                page.partitions[position] = newer
 
     async def _logs(self, request: web.Request, topics: list[str] | None) -> web.Response:
         message = m.DescribeLogsRequest(
             topics=topics, after=_after_partition(request), segments=_flag(request, "segments")
         )
-        found = await self._ask(request, apis.DESCRIBE_LOGS, message)
+        found = await self._dispatch(request, apis.DESCRIBE_LOGS, message)
         return json_response(
             {"partitions": [_log(info) for info in found.partitions], "next_page": _page(found.next_page)}
         )
 
-    async def _ask(self, request: web.Request, api: Api[Q, R], message: Q, *, broker: int | None = None) -> R:
-        return (await self._asking(request, api, message, broker=broker))[0]
+    async def _dispatch(self, request: web.Request, api: Api[Q, R], message: Q, *, broker: int | None = None) -> R:
+        return (await self._dispatcher(request, api, message, broker=broker))[0]
 
 
 def _flag(request: web.Request, name: str) -> bool:
@@ -227,7 +227,7 @@ def _with_error(found: dict[str, Any]) -> dict[str, Any]:
 
 def _log(info: m.LogInfo) -> dict[str, Any]:
     """Group a log's fields for display. The offsets are named as in `flyq admin partitions`."""
-    fields = _with_error(whole(info))
+    fields = _with_error(message_to_dict(info))
     error = fields.pop("error", None)
     watermarks = {
         "low": fields.pop("log_start_offset"),

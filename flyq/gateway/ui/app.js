@@ -1,7 +1,7 @@
 // Routing and the layout shared by all pages.
-import { h, plain, put } from "./dom.js";
+import { h, visibleText, setChildren } from "./dom.js";
 import { Live, get } from "./live.js";
-import { problem, things } from "./status.js";
+import { errorNotice, problemCount } from "./status.js";
 
 const PAGES = [
   ["", "Overview", "overview"],
@@ -13,30 +13,30 @@ const PAGES = [
   ["compaction", "Compaction", "compaction"],
   ["activity", "Activity", "activity"],
 ];
-const INNER = { topics: "topic", groups: "group" };
+const DETAIL_PAGES = { topics: "topic", groups: "group" };
 
 const main = document.getElementById("main");
-const unwell = h("span", { class: "count", hidden: true });
-const link = h("span", { class: "state off" }, "Connecting");
-const who = h("div", { class: "who" });
-const away = h("div", { hidden: true });
+const problemBadge = h("span", { class: "count", hidden: true });
+const connectionState = h("span", { class: "state off" }, "Connecting");
+const hostLabel = h("div", { class: "who" });
+const offlineNotice = h("div", { hidden: true });
 let brokers = [];
-let silence = 0;
+let offlineTimer = 0;
 let page = null;
-let turn = 0;
+let navigationId = 0;
 
 /** The stream is there, or is not: then other brokers can be looked at, which know the whole cluster too. */
-function connected(on) {
-  link.className = `state ${on ? "ok" : "warn"}`;
-  put(link, on ? "Live" : "Reconnecting");
-  clearTimeout(silence);
+function onConnectionChange(on) {
+  connectionState.className = `state ${on ? "ok" : "warn"}`;
+  setChildren(connectionState, on ? "Live" : "Reconnecting");
+  clearTimeout(offlineTimer);
   if (on) {
-    away.hidden = true;
-    get("/v1/brokers").then((answer) => { ({ brokers } = answer); }, () => {});
-  } else silence = setTimeout(() => {
+    offlineNotice.hidden = true;
+    get("/v1/brokers").then((response) => { ({ brokers } = response); }, () => {});
+  } else offlineTimer = setTimeout(() => {
     const others = brokers.filter((broker) => `${broker.host}:${broker.port}` !== location.host && broker.port);
-    put(away, h("p", { class: "notice bad", role: "alert" }, `The broker at ${location.host} is not responding. `, others.length ? ["Open the dashboard on ", others.map((broker, at) => [at ? " or " : "", h("a", { href: `${location.protocol}//${broker.host}:${broker.port}/ui/${location.hash}` }, `broker ${broker.broker_id}`)]), "."] : ""));
-    away.hidden = false;
+    setChildren(offlineNotice, h("p", { class: "notice bad", role: "alert" }, `The broker at ${location.host} is not responding. `, others.length ? ["Open the dashboard on ", others.map((broker, index) => [index ? " or " : "", h("a", { href: `${location.protocol}//${broker.host}:${broker.port}/ui/${location.hash}` }, `broker ${broker.broker_id}`)]), "."] : ""));
+    offlineNotice.hidden = false;
   }, 1500);
 }
 
@@ -45,77 +45,77 @@ class Page {
   constructor(path, query) {
     this.path = path;
     this.query = query;
-    this.ends = [];
-    this.live = new Live(connected);
+    this.cleanups = [];
+    this.live = new Live(onConnectionChange);
     this.node = h("div");
-    this.faults = h("div");
+    this.errors = h("div");
   }
 
   /** Title, a sentence, and what can be done. Both may change. */
   head(title, { sub = "", back = null, actions = [] } = {}) {
-    document.title = `${plain(title)} · FlyQ`;
+    document.title = `${visibleText(title)} · FlyQ`;
     this.sub = h("p", { class: "sub" }, sub);
     this.title = h("h1", {}, title);
-    this.node.append(h("div", { class: "head" }, h("div", { class: "words" }, back && h("a", { class: "crumb", href: back[0] }, `\u2190 ${back[1]}`), this.title, this.sub), actions), this.faults);
+    this.node.append(h("div", { class: "head" }, h("div", { class: "words" }, back && h("a", { class: "crumb", href: back[0] }, `\u2190 ${back[1]}`), this.title, this.sub), actions), this.errors);
   }
 
   /** Hear these answers whenever they change: `{path: (answer) => ...}`. */
-  follow(heard, every = 1) {
-    const parts = Object.entries(heard).map(([path, hear]) => [path, (answer) => this.hear(path, answer, hear)]);
-    parts.push(["/v1/cluster/health?lag=1", (answer) => this.health(answer, heard["/v1/cluster/health"])]);
+  follow(handlers, every = 1) {
+    const parts = Object.entries(handlers).map(([path, handler]) => [path, (response) => this.dispatch(path, response, handler)]);
+    parts.push(["/v1/cluster/health?lag=1", (response) => this.health(response, handlers["/v1/cluster/health"])]);
     this.live.change(parts.filter(([path]) => path !== "/v1/cluster/health"), every);
   }
 
-  hear(path, answer, hear) {
-    if (answer.error && !Array.isArray(answer.error)) { put(this.faults, problem(answer.error)); return; }
-    put(this.faults);
-    hear(answer);
+  dispatch(path, response, handler) {
+    if (response.error && !Array.isArray(response.error)) { setChildren(this.errors, errorNotice(response.error)); return; }
+    setChildren(this.errors);
+    handler(response);
   }
 
-  health(answer, hear) {
-    const found = things(answer.counts);
-    unwell.hidden = !found;
-    put(unwell, String(found), h("span", { class: "unseen" }, " problems need attention"));
-    hear?.(answer);
+  health(response, handler) {
+    const total = problemCount(response.counts);
+    problemBadge.hidden = !total;
+    setChildren(problemBadge, String(total), h("span", { class: "unseen" }, " problems need attention"));
+    handler?.(response);
   }
 
   async run(work) {
-    try { await work(); } catch (error) { put(this.faults, problem(error)); }
+    try { await work(); } catch (error) { setChildren(this.errors, errorNotice(error)); }
   }
 
   close() {
     this.live.stop();
-    for (const end of this.ends) end();
+    for (const cleanup of this.cleanups) cleanup();
   }
 }
 
 /** Ids of groups may be bytes that are no text: these stay as they are in the address. */
 const decoded = (part) => { try { return decodeURIComponent(part); } catch { return part; } };
 
-function where() {
+function parseLocation() {
   const [path, query] = location.hash.replace(/^#\/?/, "").split("?");
   return [path.split("/").filter(Boolean).map(decoded), new URLSearchParams(query)];
 }
 
 async function show() {
-  const mine = ++turn;
-  const [path, query] = where();
-  const known = PAGES.find(([name]) => name === (path[0] ?? "")) ?? PAGES[0];
-  const module = await import(`./pages/${path.length > 1 && INNER[known[0]] ? INNER[known[0]] : known[2]}.js`);
-  if (mine !== turn) return; // the user navigated away during loading
-  const moved = Boolean(page);
+  const thisNavigation = ++navigationId;
+  const [path, query] = parseLocation();
+  const route = PAGES.find(([name]) => name === (path[0] ?? "")) ?? PAGES[0];
+  const module = await import(`./pages/${path.length > 1 && DETAIL_PAGES[route[0]] ? DETAIL_PAGES[route[0]] : route[2]}.js`);
+  if (thisNavigation !== navigationId) return; // the user navigated away during loading
+  const navigated = Boolean(page);
   page?.close();
   page = new Page(path, query);
-  main.replaceChildren(away, page.node);
+  main.replaceChildren(offlineNotice, page.node);
   for (const entry of document.querySelectorAll("#nav a")) {
-    if (entry.dataset.page !== known[0]) { entry.removeAttribute("aria-current"); continue; }
+    if (entry.dataset.page !== route[0]) { entry.removeAttribute("aria-current"); continue; }
     entry.setAttribute("aria-current", "page");
     entry.parentNode.scrollLeft = entry.offsetLeft - entry.parentNode.clientWidth / 3;
   }
   scrollTo(0, 0);
-  if (moved) main.focus({ preventScroll: true });
-  const now = page;
-  await now.run(() => module.default(now));
+  if (navigated) main.focus({ preventScroll: true });
+  const current = page;
+  await current.run(() => module.default(current));
 }
 
 function themeSwitch() {
@@ -125,7 +125,7 @@ function themeSwitch() {
     const next = dark() ? "light" : "dark";
     document.documentElement.dataset.theme = next;
     try { localStorage.setItem("flyq-theme", next); } catch { /* it lasts as long as the page */ }
-    put(button, label());
+    setChildren(button, label());
   } } }, label());
   return button;
 }
@@ -139,8 +139,8 @@ addEventListener("keydown", (event) => {
 });
 
 document.querySelector(".skip").addEventListener("click", (event) => { event.preventDefault(); main.focus(); });
-document.getElementById("nav").append(...PAGES.map(([path, title]) => h("a", { href: `#/${path}`, "data-page": path }, title, path === "" && unwell)));
-document.getElementById("foot").append(who, h("div", { class: "line" }, link, themeSwitch()));
-put(who, location.host);
+document.getElementById("nav").append(...PAGES.map(([path, title]) => h("a", { href: `#/${path}`, "data-page": path }, title, path === "" && problemBadge)));
+document.getElementById("foot").append(hostLabel, h("div", { class: "line" }, connectionState, themeSwitch()));
+setChildren(hostLabel, location.host);
 addEventListener("hashchange", show);
 show();

@@ -1,8 +1,8 @@
 // Decode keys and values for display as text, JSON, CBOR or hex.
 
 const encoder = new TextEncoder();
-const strict = new TextDecoder("utf-8", { fatal: true });
-const MOST_DEPTH = 64;
+const strictDecoder = new TextDecoder("utf-8", { fatal: true });
+const MAX_DEPTH = 64;
 
 /** Of the JSON form of the interface: text, `{base64}` or null. */
 export function toBytes(value) {
@@ -14,7 +14,7 @@ export function toBytes(value) {
 
 /** Text, or null when the bytes are none. */
 export function asText(bytes) {
-  try { return strict.decode(bytes); } catch { return null; }
+  try { return strictDecoder.decode(bytes); } catch { return null; }
 }
 
 /** Indented JSON, or null. Numbers stay as they were written. */
@@ -28,28 +28,28 @@ export function asJson(bytes) {
 /** Line breaks and blanks between the tokens of valid JSON. */
 function indent(text) {
   let depth = 0;
-  const line = () => `\n${"  ".repeat(Math.min(depth, MOST_DEPTH))}`;
+  const line = () => `\n${"  ".repeat(Math.min(depth, MAX_DEPTH))}`;
   const tokens = text.match(/"(?:[^"\\]|\\.)*"|[[\]{},:]|[^\s[\]{},:"]+/g) ?? [];
-  return tokens.map((token, at) => {
-    const next = tokens[at + 1];
+  return tokens.map((token, position) => {
+    const next = tokens[position + 1];
     if (token === "{" || token === "[") { if (next === "}" || next === "]") return token; depth += 1; return token + line(); }
-    if (token === "}" || token === "]") { const before = tokens[at - 1]; if (before === "{" || before === "[") return token; depth -= 1; return line() + token; }
+    if (token === "}" || token === "]") { const before = tokens[position - 1]; if (before === "{" || before === "[") return token; depth -= 1; return line() + token; }
     if (token === ",") return token + line();
     return token === ":" ? ": " : token;
   }).join("");
 }
 
 /** Offset, sixteen bytes, and what of them is text. */
-export function asHex(bytes, most = 16 * 1024) {
+export function asHex(bytes, maxBytes = 16 * 1024) {
   const lines = [];
-  for (let at = 0; at < Math.min(bytes.length, most); at += 16) {
-    const row = [...bytes.subarray(at, at + 16)];
+  for (let position = 0; position < Math.min(bytes.length, maxBytes); position += 16) {
+    const row = [...bytes.subarray(position, position + 16)];
     const hex = row.map((byte) => byte.toString(16).padStart(2, "0"));
     const left = hex.slice(0, 8).join(" ").padEnd(23);
     const right = hex.slice(8).join(" ").padEnd(23);
-    lines.push(`${at.toString(16).padStart(6, "0")}  ${left}  ${right}  ${row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : "\u00b7")).join("")}`);
+    lines.push(`${position.toString(16).padStart(6, "0")}  ${left}  ${right}  ${row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : "\u00b7")).join("")}`);
   }
-  if (bytes.length > most) lines.push(`... ${bytes.length - most} more bytes`);
+  if (bytes.length > maxBytes) lines.push(`... ${bytes.length - maxBytes} more bytes`);
   return lines.join("\n");
 }
 
@@ -58,7 +58,7 @@ export function asCbor(bytes) {
   try {
     const reader = new Reader(bytes);
     const text = reader.item(0);
-    return reader.at === bytes.length ? text : null;
+    return reader.position === bytes.length ? text : null;
   } catch { return null; }
 }
 
@@ -66,13 +66,13 @@ class Reader {
   constructor(bytes) {
     this.bytes = bytes;
     this.view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-    this.at = 0;
+    this.position = 0;
   }
 
   take(length) {
-    if (length > this.bytes.length - this.at) throw new RangeError("truncated");
-    this.at += length;
-    return this.bytes.subarray(this.at - length, this.at);
+    if (length > this.bytes.length - this.position) throw new RangeError("truncated");
+    this.position += length;
+    return this.bytes.subarray(this.position - length, this.position);
   }
 
   /** The argument of a head; null = of indefinite length. */
@@ -80,7 +80,7 @@ class Reader {
     if (info < 24) return info;
     if (info === 31) return null;
     if (info > 27) throw new RangeError("reserved");
-    const start = this.at;
+    const start = this.position;
     this.take(1 << (info - 24));
     if (info === 24) return this.view.getUint8(start);
     if (info === 25) return this.view.getUint16(start);
@@ -89,7 +89,7 @@ class Reader {
   }
 
   item(depth) {
-    if (depth > MOST_DEPTH) throw new RangeError("too deep");
+    if (depth > MAX_DEPTH) throw new RangeError("too deep");
     const [head] = this.take(1);
     const [major, info] = [head >> 5, head & 31];
     if (major === 7) return this.simple(info);
@@ -98,22 +98,22 @@ class Reader {
     if (major === 0) return String(value);
     if (major === 1) return String(-1n - BigInt(value));
     if (major === 2 || major === 3) return this.string(major, value, depth);
-    if (major === 4) return this.many(value, depth, "[", "]", () => this.item(depth + 1));
-    if (major === 5) return this.many(value, depth, "{", "}", () => `${this.item(depth + 1)}: ${this.item(depth + 1)}`);
+    if (major === 4) return this.sequence(value, depth, "[", "]", () => this.item(depth + 1));
+    if (major === 5) return this.sequence(value, depth, "{", "}", () => `${this.item(depth + 1)}: ${this.item(depth + 1)}`);
     return `${value}(${this.item(depth + 1)})`;
   }
 
   string(major, length, depth) {
-    if (length === null) return this.many(null, depth, "(_ ", ")", () => this.item(depth + 1));
+    if (length === null) return this.sequence(null, depth, "(_ ", ")", () => this.item(depth + 1));
     const bytes = this.take(Number(length));
-    if (major === 3) return JSON.stringify(strict.decode(bytes));
+    if (major === 3) return JSON.stringify(strictDecoder.decode(bytes));
     return `h'${Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("")}'`;
   }
 
-  many(length, depth, open, close, next) {
+  sequence(length, depth, open, close, next) {
     const items = [];
-    if (length !== null && length > this.bytes.length - this.at) throw new RangeError("truncated");
-    while (length === null ? this.bytes[this.at] !== 0xff : items.length < length) items.push(next());
+    if (length !== null && length > this.bytes.length - this.position) throw new RangeError("truncated");
+    while (length === null ? this.bytes[this.position] !== 0xff : items.length < length) items.push(next());
     if (length === null) this.take(1);
     const line = `\n${"  ".repeat(depth)}`;
     return items.length ? `${open}${line}  ${items.join(`,${line}  `)}${line}${close}` : open + close;
@@ -122,16 +122,16 @@ class Reader {
   simple(info) {
     if (info < 20) return `simple(${info})`;
     if (info < 24) return ["false", "true", "null", "undefined"][info - 20];
-    const start = this.at;
+    const start = this.position;
     if (info === 24) return `simple(${this.take(1)[0]})`;
-    if (info === 25) { this.take(2); return String(half(this.view.getUint16(start))); }
+    if (info === 25) { this.take(2); return String(decodeFloat16(this.view.getUint16(start))); }
     if (info === 26) { this.take(4); return String(this.view.getFloat32(start)); }
     if (info === 27) { this.take(8); return String(this.view.getFloat64(start)); }
     throw new RangeError("unexpected break");
   }
 }
 
-function half(bits) {
+function decodeFloat16(bits) {
   const sign = bits & 0x8000 ? -1 : 1;
   const exponent = (bits >> 10) & 31;
   const fraction = bits & 1023;

@@ -2,21 +2,21 @@
 
 const SVG = "http://www.w3.org/2000/svg";
 // control characters would not be seen, and those that turn the direction of writing would lie
-const HIDDEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff]/g;
+const INVISIBLE = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff]/g;
 
-const shown = (char) => {
+const escapeCharacter = (char) => {
   const code = char.codePointAt(0);
   if (code < 0x20) return String.fromCharCode(0x2400 + code);
   return code === 0x7f ? "\u2421" : `\u27e8U+${code.toString(16).toUpperCase().padStart(4, "0")}\u27e9`;
 };
 
 /** Text in which every character can be seen. */
-export const plain = (text) => String(text).replace(HIDDEN, shown);
+export const visibleText = (text) => String(text).replace(INVISIBLE, escapeCharacter);
 
-function fill(element, children) {
+function appendChildren(element, children) {
   for (const child of children.flat(Infinity)) {
     if (child === null || child === undefined || child === false) continue;
-    element.append(child instanceof Node ? child : plain(child));
+    element.append(child instanceof Node ? child : visibleText(child));
   }
   return element;
 }
@@ -29,21 +29,21 @@ export function h(tag, props = {}, ...children) {
     if (name === "on") for (const [event, listener] of Object.entries(value)) element.addEventListener(event, listener);
     else if (name === "class") element.className = value;
     else if (name in element && !name.includes("-")) element[name] = value;
-    else element.setAttribute(name, value === true ? "" : plain(value));
+    else element.setAttribute(name, value === true ? "" : visibleText(value));
   }
-  return fill(element, children);
+  return appendChildren(element, children);
 }
 
 /** The same for drawings. */
 export function svg(tag, attributes = {}, ...children) {
   const element = document.createElementNS(SVG, tag);
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
-  return fill(element, children);
+  return appendChildren(element, children);
 }
 
 /** Other content for an element; what is the same stays, so that focus and selection do. */
-export function put(element, ...children) {
-  const next = fill(document.createDocumentFragment(), children);
+export function setChildren(element, ...children) {
+  const next = appendChildren(document.createDocumentFragment(), children);
   if (next.textContent === element.textContent && next.isEqualNode(asFragment(element))) return element;
   element.replaceChildren(next);
   return element;
@@ -56,7 +56,7 @@ function asFragment(element) {
 }
 
 /** A link to a page of the dashboard: parts of its path, then its query. */
-export function to(path, query = {}) {
+export function pageUrl(path, query = {}) {
   const search = new URLSearchParams(Object.entries(query).filter(([, value]) => value !== "" && value !== null && value !== undefined));
   const parts = path.map(encodeURIComponent).join("/");
   return `#/${parts}${search.size ? `?${search}` : ""}`;

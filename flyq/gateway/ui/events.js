@@ -1,18 +1,18 @@
 // The event list.
 import { h } from "./dom.js";
-import { clock } from "./format.js";
+import { formatTime } from "./format.js";
 
 export const KINDS = { admin: "change", leaders: "leaders", replicas: "replicas", topics: "topics", deletions: "deletion", brokers: "broker", slow: "slow" };
 
 export const eventLine = (event) => h("li", {},
-  h("time", { dateTime: new Date(event.at_ms).toISOString() }, clock(event.at_ms)),
+  h("time", { dateTime: new Date(event.at_ms).toISOString() }, formatTime(event.at_ms)),
   h("span", { class: "kind" }, KINDS[event.kind] ?? event.kind),
-  h("span", { class: "text" }, event.topic ? linked(event) : event.text),
+  h("span", { class: "text" }, event.topic ? withTopicLink(event) : event.text),
   (event.who || event.broker_id !== null) && h("span", { class: "who" }, [event.who, event.broker_id !== null && `on broker ${event.broker_id}`].filter(Boolean).join(", ")));
 
 /** The topic's name in the sentence leads to it. */
-function linked({ text, topic }) {
-  const at = text.indexOf(topic);
-  if (at < 0) return text;
-  return [text.slice(0, at), h("a", { href: `#/topics/${encodeURIComponent(topic)}` }, topic), text.slice(at + topic.length)];
+function withTopicLink({ text, topic }) {
+  const position = text.indexOf(topic);
+  if (position < 0) return text;
+  return [text.slice(0, position), h("a", { href: `#/topics/${encodeURIComponent(topic)}` }, topic), text.slice(position + topic.length)];
 }

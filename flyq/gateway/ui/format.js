@@ -1,34 +1,34 @@
 // Format numbers, sizes and times.
 
-const whole = new Intl.NumberFormat("en");
+const integerFormat = new Intl.NumberFormat("en");
 const SIZES = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const DAY = 86_400_000;
 
 /** Three digits that count. */
-const short = (value) => value >= 100 ? String(Math.round(value)) : String(Number(value.toPrecision(value >= 10 ? 3 : 2)));
+const roundForDisplay = (value) => value >= 100 ? String(Math.round(value)) : String(Number(value.toPrecision(value >= 10 ? 3 : 2)));
 
-export const count = (value) => value === null || value === undefined || value < 0 ? "–" : whole.format(value);
+export const count = (value) => value === null || value === undefined || value < 0 ? "–" : integerFormat.format(value);
 
 export function bytes(value) {
   if (value === null || value === undefined || value < 0) return "–";
   let unit = 0;
   while (value >= 1000 && unit < SIZES.length - 1) { value /= 1024; unit += 1; }
-  return `${unit ? short(value) : Math.round(value)} ${SIZES[unit]}`;
+  return `${unit ? roundForDisplay(value) : Math.round(value)} ${SIZES[unit]}`;
 }
 
 export const bytesPerSecond = (value) => value === null ? "–" : `${bytes(value)}/s`;
 
 export function perSecond(value) {
   if (value === null || value === undefined) return "–";
-  if (value >= 10_000) return `${short(value / 1000)}k/s`;
-  return `${value >= 100 ? whole.format(Math.round(value)) : short(value)}/s`;
+  if (value >= 10_000) return `${roundForDisplay(value / 1000)}k/s`;
+  return `${value >= 100 ? integerFormat.format(Math.round(value)) : roundForDisplay(value)}/s`;
 }
 
 /** Of milliseconds: `0.4 ms`, `12 s`, `3 min`, `2 h 5 min`, `4 days`. */
 export function duration(ms) {
   if (ms === null || ms === undefined || ms < 0) return "–";
-  if (ms < 1000) return `${short(ms)} ms`;
-  if (ms < 60_000) return `${short(ms / 1000)} s`;
+  if (ms < 1000) return `${roundForDisplay(ms)} ms`;
+  if (ms < 60_000) return `${roundForDisplay(ms / 1000)} s`;
   if (ms < 3_600_000) return `${Math.round(ms / 60_000)} min`;
   if (ms < 2 * DAY) return `${Math.floor(ms / 3_600_000)} h ${Math.floor(ms / 60_000) % 60} min`;
   return `${Math.floor(ms / DAY)} days`;
@@ -36,17 +36,17 @@ export function duration(ms) {
 
 export const micros = (us) => us === null || us < 0 ? "–" : duration(us / 1000);
 
-const two = (number) => String(number).padStart(2, "0");
+const pad2 = (number) => String(number).padStart(2, "0");
 
 /** Format in local time. The date is omitted for today unless `full` is set. */
-export function clock(ms, { fine = false, full = false } = {}) {
+export function formatTime(ms, { withMillis = false, full = false } = {}) {
   if (ms === null || ms === undefined || ms < 0) return "–";
-  const at = new Date(ms);
-  if (Number.isNaN(at.getTime())) return "–";
-  const day = `${at.getFullYear()}-${two(at.getMonth() + 1)}-${two(at.getDate())}`;
-  const time = `${two(at.getHours())}:${two(at.getMinutes())}:${two(at.getSeconds())}`;
-  const exact = fine ? `${time}.${String(at.getMilliseconds()).padStart(3, "0")}` : time;
-  return at.toDateString() === new Date().toDateString() && !full ? exact : `${day} ${exact}`;
+  const date = new Date(ms);
+  if (Number.isNaN(date.getTime())) return "–";
+  const day = `${date.getFullYear()}-${pad2(date.getMonth() + 1)}-${pad2(date.getDate())}`;
+  const time = `${pad2(date.getHours())}:${pad2(date.getMinutes())}:${pad2(date.getSeconds())}`;
+  const exact = withMillis ? `${time}.${String(date.getMilliseconds()).padStart(3, "0")}` : time;
+  return date.toDateString() === new Date().toDateString() && !full ? exact : `${day} ${exact}`;
 }
 
-export const many = (number, one, more = `${one}s`) => `${count(number)} ${number === 1 ? one : more}`;
+export const plural = (number, singular, pluralForm = `${singular}s`) => `${count(number)} ${number === 1 ? singular : pluralForm}`;

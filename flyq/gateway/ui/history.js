@@ -14,28 +14,28 @@ export class History {
     this.add(await get("/v1/history"));
   }
 
-  add(answer) {
-    this.step = answer.sample_ms || this.step;
-    for (const broker of answer.brokers) {
+  add(response) {
+    this.step = response.sample_ms || this.step;
+    for (const broker of response.brokers) {
       for (const sample of broker.samples) {
         const at = Math.round(sample.at_ms / this.step) * this.step;
         if (!this.slots.has(at)) this.slots.set(at, new Map());
         this.slots.get(at).set(broker.broker_id, sample);
       }
     }
-    const old = Date.now() - 20 * 60_000;
-    for (const at of this.slots.keys()) if (at < old) this.slots.delete(at);
+    const cutoff = Date.now() - 20 * 60_000;
+    for (const at of this.slots.keys()) if (at < cutoff) this.slots.delete(at);
     this.times = [...this.slots.keys()].sort((a, b) => a - b);
   }
 
   /** `field` per second, summed, or its largest where it is a time; null where nothing was measured. */
-  points(field, only = null) {
+  points(field, brokerId = null) {
     return this.times.map((at) => {
-      const samples = [...this.slots.get(at)].filter(([broker]) => only === null || broker === only).map(([, sample]) => sample);
+      const samples = [...this.slots.get(at)].filter(([broker]) => brokerId === null || broker === brokerId).map(([, sample]) => sample);
       if (SUMMED.includes(field)) {
-        return { at, value: samples.length ? samples.reduce((sum, one) => sum + one[field] / one.took_ms * 1000, 0) : null };
+        return { at, value: samples.length ? samples.reduce((sum, entry) => sum + entry[field] / entry.took_ms * 1000, 0) : null };
       }
-      const known = samples.map((one) => one[field]).filter((value) => value >= 0);
+      const known = samples.map((entry) => entry[field]).filter((value) => value >= 0);
       return { at, value: known.length ? Math.max(...known) : null };
     });
   }

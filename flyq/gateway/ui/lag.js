@@ -1,7 +1,7 @@
 // Table columns for consumer groups and their lag.
 import { h } from "./dom.js";
 import { count, duration } from "./format.js";
-import { spark } from "./plot.js";
+import { sparkline } from "./plot.js";
 import { state } from "./status.js";
 
 export const groupState = (name, members) => state(name === "stable" ? "ok" : name === "empty" ? "off" : "warn", name === "empty" && !members ? "no members" : name);
@@ -11,10 +11,10 @@ const timeLag = (row) => (row.lag && row.lag_seconds !== null ? duration(row.lag
 export const GROUP_COLUMNS = [
   { title: "Group", of: (row) => row.group, draw: (name, row) => h("a", { href: `#/groups/${row.path.slice("/v1/groups/".length)}`, title: name }, name), by: (row) => row.group },
   { title: "State", of: (row) => [row.state, row.members], draw: ([name, members]) => groupState(name, members), by: (row) => row.state },
-  { title: "Members", num: true, low: true, of: (row) => count(row.members), by: (row) => row.members },
-  { title: "Partitions", num: true, low: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
-  { title: "Lag", num: true, of: (row) => count(row.lag), by: (row) => row.lag ?? -1 },
-  { title: "Time lag", num: true, of: (row) => [timeLag(row), row.late], draw: ([text, late]) => (late ? state("warn", text, "Far behind") : text), by: (row) => row.lag_seconds ?? -1 },
+  { title: "Members", numeric: true, hideIfNarrow: true, of: (row) => count(row.members), by: (row) => row.members },
+  { title: "Partitions", numeric: true, hideIfNarrow: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
+  { title: "Lag", numeric: true, of: (row) => count(row.lag), by: (row) => row.lag ?? -1 },
+  { title: "Time lag", numeric: true, of: (row) => [timeLag(row), row.late], draw: ([text, late]) => (late ? state("warn", text, "Far behind") : text), by: (row) => row.lag_seconds ?? -1 },
 ];
 
-export const TREND_COLUMN = { title: "Lag trend", low: true, of: (row) => row.trend, draw: (trend) => spark(trend) };
+export const TREND_COLUMN = { title: "Lag trend", hideIfNarrow: true, of: (row) => row.trend, draw: (trend) => sparkline(trend) };

@@ -1,16 +1,16 @@
 // REST requests and live updates: one stream per page, closed while the page is hidden.
 
 export async function get(path) {
-  const answer = await fetch(path, { headers: { Accept: "application/json" } });
-  const body = await answer.json();
-  if (body.error && !answer.ok) throw Object.assign(new Error(body.error.message), { name: body.error.name });
+  const response = await fetch(path, { headers: { Accept: "application/json" } });
+  const body = await response.json();
+  if (body.error && !response.ok) throw Object.assign(new Error(body.error.message), { name: body.error.name });
   return body;
 }
 
 /** All pages of a list: `key` names it in the responses. */
-export async function getAll(path, key, most = 100_000) {
+export async function getAll(path, key, maxItems = 100_000) {
   const found = [];
-  for (let after = ""; found.length < most;) {
+  for (let after = ""; found.length < maxItems;) {
     const page = await get(after ? `${path}${path.includes("?") ? "&" : "?"}after=${encodeURIComponent(after)}` : path);
     found.push(...page[key]);
     after = page.next_page;
@@ -21,52 +21,52 @@ export async function getAll(path, key, most = 100_000) {
 
 /** Follows `[[path, heard], ...]`; `told` hears whether it is connected. `change` takes other paths, `stop` ends it. */
 export class Live {
-  constructor(told) {
-    this.told = told;
+  constructor(onConnectionChange) {
+    this.onConnectionChange = onConnectionChange;
     this.source = null;
-    this.again = 0;
-    this.parts = [];
-    this.every = 1;
-    this.visible = () => (document.hidden ? this.close() : this.open());
-    document.addEventListener("visibilitychange", this.visible);
+    this.reconnectTimer = 0;
+    this.subscriptions = [];
+    this.interval = 1;
+    this.onVisibilityChange = () => (document.hidden ? this.close() : this.open());
+    document.addEventListener("visibilitychange", this.onVisibilityChange);
   }
 
-  change(parts, every = 1) {
-    this.parts = parts;
-    this.every = every;
+  change(subscriptions, interval = 1) {
+    this.subscriptions = subscriptions;
+    this.interval = interval;
     this.open();
   }
 
   open() {
-    clearTimeout(this.again);
-    if (!this.parts.length || document.hidden) return;
-    const before = this.source;
-    const query = new URLSearchParams(this.parts.map(([path]) => ["path", path]));
-    const source = new EventSource(`/v1/live?${query}&every=${this.every}`);
+    clearTimeout(this.reconnectTimer);
+    if (!this.subscriptions.length || document.hidden) return;
+    const previous = this.source;
+    const query = new URLSearchParams(this.subscriptions.map(([path]) => ["path", path]));
+    const source = new EventSource(`/v1/live?${query}&every=${this.interval}`);
     this.source = source;
-    this.parts.forEach(([, heard], at) => {
-      source.addEventListener(String(at), (event) => {
-        if (this.source === source) heard(JSON.parse(event.data));
+    this.subscriptions.forEach(([, handler], index) => {
+      source.addEventListener(String(index), (event) => {
+        if (this.source === source) handler(JSON.parse(event.data));
       });
     });
-    source.onopen = () => { before?.close(); this.told(true); };
+    source.onopen = () => { previous?.close(); this.onConnectionChange(true); };
     source.onerror = () => {
-      before?.close();
+      previous?.close();
       if (this.source !== source) return;
-      this.told(false);
-      if (source.readyState === EventSource.CLOSED) this.again = setTimeout(() => this.open(), 1000);
+      this.onConnectionChange(false);
+      if (source.readyState === EventSource.CLOSED) this.reconnectTimer = setTimeout(() => this.open(), 1000);
     };
   }
 
   close() {
-    clearTimeout(this.again);
+    clearTimeout(this.reconnectTimer);
     this.source?.close();
     this.source = null;
   }
 
   stop() {
-    document.removeEventListener("visibilitychange", this.visible);
-    this.parts = [];
+    document.removeEventListener("visibilitychange", this.onVisibilityChange);
+    this.subscriptions = [];
     this.close();
   }
 }

@@ -1,15 +1,15 @@
 // Time series plots.
-import { h, put, svg } from "./dom.js";
-import { clock } from "./format.js";
+import { h, setChildren, svg } from "./dom.js";
+import { formatTime } from "./format.js";
 
-const WIDE = 1000;
-const HIGH = 100;
+const WIDTH = 1000;
+const HEIGHT = 100;
 
 export const BYTES = [1, 2 ** 10, 2 ** 20, 2 ** 30];
 export const MILLISECONDS = [1, 1000, 60_000, 3_600_000, 86_400_000];
 
 /** The top of the value axis: at least `value`, and twice a round number of one of `units`. */
-function round(value, units) {
+function axisMaximum(value, units) {
   const half = Math.max(1, value / 2);
   const steps = units.map((unit) => {
     const power = unit * 10 ** Math.max(0, Math.floor(Math.log10(half / unit)));
@@ -25,7 +25,7 @@ function timeLabels(start, end) {
   const step = [1, 2, 5].map((minutes) => minutes * 60_000).find((ms) => (end - start) / ms <= 3);
   const labels = [];
   for (let at = Math.ceil(start / step) * step; at <= end; at += step) {
-    const label = h("span", {}, clock(at).slice(-8, -3));
+    const label = h("span", {}, formatTime(at).slice(-8, -3));
     label.style.left = `${((at - start) / (end - start)) * 100}%`;
     labels.push(label);
   }
@@ -33,7 +33,7 @@ function timeLabels(start, end) {
 }
 
 /** Pieces of a line; a value of null is a gap. */
-function pieces(points, x, y) {
+function splitAtGaps(points, x, y) {
   const found = [];
   let piece = null;
   for (const point of points) {
@@ -47,7 +47,7 @@ function pieces(points, x, y) {
 const line = (piece) => piece.map(([x, y], at) => `${at ? "L" : "M"}${x.toFixed(1)} ${y.toFixed(1)}`).join("");
 
 /** Minutes that are worth showing: a cluster that has just started has a short past. */
-export const span = (points) => Math.min(15, Math.max(2, Math.ceil((Date.now() - (points[0]?.at ?? Date.now())) / 60_000)));
+export const minutesToShow = (points) => Math.min(15, Math.max(2, Math.ceil((Date.now() - (points[0]?.at ?? Date.now())) / 60_000)));
 
 /** A figure: title, the newest value, and its way there. `bars` for what is counted. */
 export class Plot {
@@ -61,11 +61,11 @@ export class Plot {
     this.cursor = h("span", { class: "cursor", hidden: true });
     this.area = svg("path", { class: "area" });
     this.line = svg("path", { class: "line" });
-    this.drawing = svg("svg", { viewBox: `0 0 ${WIDE} ${HIGH}`, preserveAspectRatio: "none", "aria-hidden": "true" }, this.area, this.line);
+    this.drawing = svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" }, this.area, this.line);
     this.frame = h("div", { class: "frame", tabIndex: 0, role: "img", on: {
-      pointermove: (event) => this.look((event.clientX - this.frame.getBoundingClientRect().left) / this.frame.clientWidth),
-      pointerleave: () => this.look(null),
-      blur: () => this.look(null),
+      pointermove: (event) => this.showValueAt((event.clientX - this.frame.getBoundingClientRect().left) / this.frame.clientWidth),
+      pointerleave: () => this.showValueAt(null),
+      blur: () => this.showValueAt(null),
       keydown: (event) => this.step(event),
     } }, this.drawing, this.cursor);
     this.node = h("figure", { class: "plot" }, h("figcaption", { title: about }, h("span", { class: "name" }, title), this.value, this.when), this.valueAxis, this.frame, this.timeAxis);
@@ -74,25 +74,25 @@ export class Plot {
   /** `[{at: ms, value: number or null}]`, the oldest first. */
   set(points) {
     this.end = Math.max(Date.now(), points.at(-1)?.at ?? 0);
-    this.minutes = span(points);
+    this.minutes = minutesToShow(points);
     this.start = this.end - this.minutes * 60_000;
     this.points = points.filter((point) => point.at >= this.start);
     const highest = Math.max(0, ...this.points.map((point) => point.value ?? 0));
-    const top = round(highest, this.units);
-    const x = (at) => ((at - this.start) / (this.end - this.start)) * WIDE;
-    const y = (value) => HIGH - (value / top) * HIGH;
+    const top = axisMaximum(highest, this.units);
+    const x = (at) => ((at - this.start) / (this.end - this.start)) * WIDTH;
+    const y = (value) => HEIGHT - (value / top) * HEIGHT;
     if (this.bars) {
-      this.line.setAttribute("d", this.points.filter((point) => point.value).map((point) => `M${x(point.at).toFixed(1)} ${HIGH}V${y(point.value).toFixed(1)}`).join(""));
+      this.line.setAttribute("d", this.points.filter((point) => point.value).map((point) => `M${x(point.at).toFixed(1)} ${HEIGHT}V${y(point.value).toFixed(1)}`).join(""));
       this.line.classList.add("bars");
     } else {
-      const found = pieces(this.points, x, y);
+      const found = splitAtGaps(this.points, x, y);
       this.line.setAttribute("d", found.map(line).join(""));
-      this.area.setAttribute("d", found.map((piece) => `${line(piece)}V${HIGH}H${piece[0][0].toFixed(1)}Z`).join(""));
+      this.area.setAttribute("d", found.map((piece) => `${line(piece)}V${HEIGHT}H${piece[0][0].toFixed(1)}Z`).join(""));
     }
-    put(this.valueAxis, [top, top / 2, 0].map((value) => h("span", {}, value ? highest > 0 && this.format(value) : "0")));
+    setChildren(this.valueAxis, [top, top / 2, 0].map((value) => h("span", {}, value ? highest > 0 && this.format(value) : "0")));
     this.timeAxis.replaceChildren(...timeLabels(this.start, this.end));
     this.frame.setAttribute("aria-label", `${this.title}: now ${this.newest()}, highest ${this.format(highest)} in ${this.minutes} minutes`);
-    if (this.cursor.hidden) this.look(null);
+    if (this.cursor.hidden) this.showValueAt(null);
   }
 
   newest() {
@@ -101,28 +101,28 @@ export class Plot {
     return last ? this.format(last.value) : "–";
   }
 
-  look(share) {
+  showValueAt(share) {
     const at = share === null ? null : this.start + share * (this.end - this.start);
-    const near = at === null ? null : this.points.reduce((best, point) => (!best || Math.abs(point.at - at) < Math.abs(best.at - at) ? point : best), null);
-    this.at = near;
-    this.cursor.hidden = !near;
-    put(this.when, near ? clock(near.at) : "");
-    put(this.value, near ? this.format(near.value) : this.newest());
-    if (near) this.cursor.style.left = `${((near.at - this.start) / (this.end - this.start)) * 100}%`;
+    const nearest = at === null ? null : this.points.reduce((best, point) => (!best || Math.abs(point.at - at) < Math.abs(best.at - at) ? point : best), null);
+    this.at = nearest;
+    this.cursor.hidden = !nearest;
+    setChildren(this.when, nearest ? formatTime(nearest.at) : "");
+    setChildren(this.value, nearest ? this.format(nearest.value) : this.newest());
+    if (nearest) this.cursor.style.left = `${((nearest.at - this.start) / (this.end - this.start)) * 100}%`;
   }
 
   step(event) {
-    const way = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
-    if (!way || !this.points.length) return;
+    const direction = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
+    if (!direction || !this.points.length) return;
     event.preventDefault();
     const at = this.at ? this.points.indexOf(this.at) : this.points.length;
-    const next = this.points[Math.max(0, Math.min(this.points.length - 1, at + way))];
-    this.look((next.at - this.start) / (this.end - this.start));
+    const next = this.points[Math.max(0, Math.min(this.points.length - 1, at + direction))];
+    this.showValueAt((next.at - this.start) / (this.end - this.start));
   }
 }
 
 /** A line in a row of a table. */
-export function spark(values) {
+export function sparkline(values) {
   const top = Math.max(1, ...values);
   const step = 100 / Math.max(1, values.length - 1);
   const piece = values.map((value, at) => [at * step, 22 - (value / top) * 20]);

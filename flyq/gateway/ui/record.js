@@ -1,25 +1,25 @@
 // Record details: key, headers and value.
-import { h, plain, put } from "./dom.js";
+import { h, visibleText, setChildren } from "./dom.js";
 import { asCbor, asHex, asJson, asText, toBytes } from "./bytes.js";
-import { bytes, clock, count } from "./format.js";
-import { facts } from "./status.js";
+import { bytes, formatTime, count } from "./format.js";
+import { definitionList } from "./status.js";
 
-const MOST = 200_000;
+const MAX_CHARACTERS = 200_000;
 
 /** What stands in a row of a list. */
 export function preview(value) {
   if (value === null) return "null";
   const data = toBytes(value);
   const text = asText(data);
-  const signs = text?.match(/[\u0000-\u0008\u000e-\u001f]/g)?.length ?? 0;
-  if (text !== null && signs <= text.length / 8) return text;
+  const controlCharacters = text?.match(/[\u0000-\u0008\u000e-\u001f]/g)?.length ?? 0;
+  if (text !== null && controlCharacters <= text.length / 8) return text;
   const item = asCbor(data);
   if (item !== null && /^[[{]/.test(item)) return item.replace(/\s*\n\s*/g, " ");
   return Array.from(data.subarray(0, 60), (byte) => byte.toString(16).padStart(2, "0")).join(" ");
 }
 
 /** `[name, text]` of every form that the bytes have; the one that says most is the first. */
-function forms(data) {
+function availableFormats(data) {
   const [json, text, cbor] = [asJson(data), asText(data), asCbor(data)];
   const found = [["Hex", asHex(data)]];
   if (text !== null) found.unshift(["Text", text]);
@@ -31,14 +31,14 @@ function forms(data) {
 /** The value with a tab for each form. `chosen` is kept from record to record. */
 function viewer(value, chosen) {
   if (value === null) return h("p", { class: "quiet" }, "null (a tombstone in a compacted topic)");
-  const found = forms(toBytes(value));
+  const found = availableFormats(toBytes(value));
   const content = h("pre", { class: "content", tabIndex: 0, role: "tabpanel" });
   const tabs = found.map(([name]) => h("button", { type: "button", role: "tab", on: { click: () => { chosen.form = name; show(name); } } }, name));
   function show(name) {
-    const text = (found.find(([one]) => one === name) ?? found[0])[1];
+    const text = (found.find(([format]) => format === name) ?? found[0])[1];
     for (const tab of tabs) tab.setAttribute("aria-selected", String(tab.textContent === name));
     content.className = `content ${name.toLowerCase()}`;
-    put(content, text.length > MOST ? `${text.slice(0, MOST)}\n... ${count(text.length - MOST)} more characters` : text);
+    setChildren(content, text.length > MAX_CHARACTERS ? `${text.slice(0, MAX_CHARACTERS)}\n... ${count(text.length - MAX_CHARACTERS)} more characters` : text);
   }
   show(found.some(([name]) => name === chosen.form) ? chosen.form : found[0][0]);
   return [h("div", { class: "tabs", role: "tablist", "aria-label": "Value format" }, tabs), content];
@@ -47,12 +47,12 @@ function viewer(value, chosen) {
 async function copy(button, text) {
   try {
     await navigator.clipboard.writeText(text);
-    put(button, "Copied");
+    setChildren(button, "Copied");
   } catch {
     getSelection().selectAllChildren(button.previousSibling);
-    put(button, "Selected");
+    setChildren(button, "Selected");
   }
-  setTimeout(() => put(button, "Copy"), 1500);
+  setTimeout(() => setChildren(button, "Copy"), 1500);
 }
 
 /** A command that can be copied. */
@@ -61,17 +61,17 @@ export function command(text) {
   return h("div", { class: "command" }, h("code", {}, text), button);
 }
 
-export function whole(record, chosen, close, words) {
+export function recordDetails(record, chosen, close, commandText) {
   const size = (name) => { const data = toBytes(record[name]); return data === null ? "null" : bytes(record.cut?.[name] ?? data.length); };
   return h("section", { class: "record", "aria-label": "Record" },
-    h("header", {}, h("h2", {}, `${plain(record.topic)}-${record.partition} at ${count(record.offset)}`), h("button", { type: "button", class: "button", on: { click: close } }, "Close")),
+    h("header", {}, h("h2", {}, `${visibleText(record.topic)}-${record.partition} at ${count(record.offset)}`), h("button", { type: "button", class: "button", on: { click: close } }, "Close")),
     h("br"),
-    facts([
-      ["Time", clock(record.timestamp, { fine: true, full: true })],
+    definitionList([
+      ["Time", formatTime(record.timestamp, { withMillis: true, full: true })],
       ["Key", record.key === null ? h("span", { class: "quiet" }, "null") : h("code", {}, preview(record.key))],
       ["Size", `key ${size("key")}, value ${size("value")}`],
       ...record.headers.map(([name, value]) => [h("span", {}, h("span", { class: "quiet" }, "header "), h("code", {}, name)), h("code", {}, preview(value))]),
     ]),
     record.cut?.value && h("p", { class: "notice" }, `The first ${bytes(toBytes(record.value).length)} are shown; use the command to read the full value.`),
-    viewer(record.value, chosen), command(words));
+    viewer(record.value, chosen), command(commandText));
 }

@@ -1,7 +1,7 @@
 // Replica placement and ISR membership.
 import { h } from "./dom.js";
 
-const SAYS = { leads: "leader", synced: "in sync", copying: "being added", out: "out of sync", none: "no replica" };
+const ROLE_LABELS = { leads: "leader", synced: "in sync", copying: "being added", out: "out of sync", none: "no replica" };
 
 export function role(partition, broker) {
   if (partition.leader === broker) return "leads";
@@ -12,17 +12,17 @@ export function role(partition, broker) {
 
 /** The brokers of one partition, by their numbers. */
 export const replicas = (partition) => h("span", { class: "replicas" }, [...partition.replicas].sort((a, b) => a - b).map((broker) => {
-  const is = role(partition, broker);
-  return h("span", { class: `replica ${is}`, title: `broker ${broker} ${SAYS[is]}` }, String(broker), h("span", { class: "unseen" }, ` ${SAYS[is]}`));
+  const roleName = role(partition, broker);
+  return h("span", { class: `replica ${roleName}`, title: `broker ${broker} ${ROLE_LABELS[roleName]}` }, String(broker), h("span", { class: "unseen" }, ` ${ROLE_LABELS[roleName]}`));
 }));
 
 /** One broker's part in many partitions. */
-export function cells(partitions, broker, most = 24) {
+export function cells(partitions, broker, maxCells = 24) {
   const roles = partitions.map((partition) => role(partition, broker));
-  const number = (is) => roles.filter((one) => one === is).length;
-  const words = ["leads", "synced", "copying", "out"].filter(number).map((is) => `${number(is)} ${SAYS[is]}`).join(", ") || "no replicas";
-  if (partitions.length > most) return h("span", { class: number("out") ? "state bad" : "" }, words);
-  return h("span", { class: "cells", role: "img", "aria-label": words, title: words }, roles.map((is) => h("i", { class: `cell ${is}` })));
+  const countOf = (roleName) => roles.filter((other) => other === roleName).length;
+  const summary = ["leads", "synced", "copying", "out"].filter(countOf).map((roleName) => `${countOf(roleName)} ${ROLE_LABELS[roleName]}`).join(", ") || "no replicas";
+  if (partitions.length > maxCells) return h("span", { class: countOf("out") ? "state bad" : "" }, summary);
+  return h("span", { class: "cells", role: "img", "aria-label": summary, title: summary }, roles.map((roleName) => h("i", { class: `cell ${roleName}` })));
 }
 
-export const legend = () => h("div", { class: "key" }, Object.entries(SAYS).filter(([is]) => is !== "none").map(([is, says]) => h("span", {}, h("i", { class: `cell ${is}` }), says)));
+export const legend = () => h("div", { class: "key" }, Object.entries(ROLE_LABELS).filter(([roleName]) => roleName !== "none").map(([roleName, label]) => h("span", {}, h("i", { class: `cell ${roleName}` }), label)));

@@ -7,33 +7,33 @@ export const state = (kind, text, title) => h("span", { class: `state ${kind}`, 
 /** A sentence in place of what cannot be shown, with what to do. */
 export const notice = (text, ...more) => h("p", { class: "notice" }, text, ...more);
 
-export const problem = (error) => h("p", { class: "notice bad", role: "alert" }, error?.message ?? String(error));
+export const errorNotice = (error) => h("p", { class: "notice bad", role: "alert" }, error?.message ?? String(error));
 
 /** Names and values, one below the other. */
-export const facts = (pairs) => h("dl", { class: "facts" }, pairs.filter(Boolean).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
+export const definitionList = (pairs) => h("dl", { class: "facts" }, pairs.filter(Boolean).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
 
 /** Reasons that block clients; the others are less urgent. */
-export const BAD = new Set(["broker-fenced", "offline", "leaderless", "broker-failed", "no-controller", "quorum", "damaged-data", "data-loss", "broker-unreachable", "disk-full", "disk-stalled", "under-min-isr"]);
+export const CRITICAL_CODES = new Set(["broker-fenced", "offline", "leaderless", "broker-failed", "no-controller", "quorum", "damaged-data", "data-loss", "broker-unreachable", "disk-full", "disk-stalled", "under-min-isr"]);
 
 /** Of one kind so many are told apart; more are one thing with one cause, mostly a broker that is gone. */
-export const APART = 3;
+export const MAX_LISTED_PER_KIND = 3;
 
 /** How many things there are to look at; `counts` has the reasons of each kind. */
-export const things = (counts) => Object.values(counts ?? {}).reduce((sum, all) => sum + (all > APART ? 1 : all), 0);
+export const problemCount = (counts) => Object.values(counts ?? {}).reduce((sum, total) => sum + (total > MAX_LISTED_PER_KIND ? 1 : total), 0);
 
 /** What is wrong with partitions, by kind: the worst decides the mark. */
-export function troubles(problems) {
+export function problemSummary(problems) {
   const kinds = new Map();
   for (const problem of problems) kinds.set(problem.kind, (kinds.get(problem.kind) ?? 0) + 1);
   if (!kinds.size) return state("ok", "healthy");
-  const words = [...kinds].map(([kind, all]) => `${all > 1 ? `${all} ` : ""}${kind.replace("-min-isr", " min ISR").replaceAll("-", " ")}`);
-  return state([...kinds.keys()].some((kind) => BAD.has(kind)) ? "bad" : "warn", words.join(", "), problems.map((one) => one.reason).join("\n"));
+  const labels = [...kinds].map(([kind, total]) => `${total > 1 ? `${total} ` : ""}${kind.replace("-min-isr", " min ISR").replaceAll("-", " ")}`);
+  return state([...kinds.keys()].some((kind) => CRITICAL_CODES.has(kind)) ? "bad" : "warn", labels.join(", "), problems.map((problem) => problem.reason).join("\n"));
 }
 
 /** Where something of a reason (`broker 2`, `orders-3`) is to be seen. */
-export function place(what) {
-  if (/^broker \d+$/.test(what)) return "#/brokers";
-  if (what.startsWith("group ")) return "#/groups";
-  const found = /^(.+)-\d+$/.exec(what);
+export function linkFor(subject) {
+  if (/^broker \d+$/.test(subject)) return "#/brokers";
+  if (subject.startsWith("group ")) return "#/groups";
+  const found = /^(.+)-\d+$/.exec(subject);
   return found ? `#/topics/${encodeURIComponent(found[1])}` : null;
 }

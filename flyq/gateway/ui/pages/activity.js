@@ -1,28 +1,28 @@
 // Recent events on all brokers.
-import { h, put } from "../dom.js";
+import { h, setChildren } from "../dom.js";
 import { eventLine } from "../events.js";
-import { many } from "../format.js";
+import { plural } from "../format.js";
 
 const FILTERS = [["admin", "Changes"], ["leaders", "Leaders"], ["replicas", "Replicas"], ["topics", "Topics"], ["deletions", "Deletions"], ["brokers", "Brokers"], ["slow", "Slow requests"]];
 
 export default function activity(page) {
   page.head("Activity", { sub: "Each broker keeps the last few hundred events of each kind in memory until it restarts." });
-  const number = h("span", { class: "found" });
+  const countLabel = h("span", { class: "found" });
   const search = h("input", { type: "search", class: "search", placeholder: "Search  ( / )", "aria-label": "Search activity", on: { input: () => show() } });
-  const only = new Set();
+  const selectedKinds = new Set();
   const chips = FILTERS.map(([kind, title]) => h("button", { type: "button", class: "button", "aria-pressed": "false", on: { click: (event) => {
-    if (!only.delete(kind)) only.add(kind);
-    event.currentTarget.setAttribute("aria-pressed", String(only.has(kind)));
+    if (!selectedKinds.delete(kind)) selectedKinds.add(kind);
+    event.currentTarget.setAttribute("aria-pressed", String(selectedKinds.has(kind)));
     show();
   } } }, title));
   const list = h("ul", { class: "events" });
   let events = [];
   function show() {
     const word = search.value.trim().toLowerCase();
-    const rows = events.filter((event) => (!only.size || only.has(event.kind)) && `${event.text} ${event.who}`.toLowerCase().includes(word));
-    put(number, many(rows.length, "event"));
-    put(list, rows.map(eventLine));
+    const rows = events.filter((event) => (!selectedKinds.size || selectedKinds.has(event.kind)) && `${event.text} ${event.who}`.toLowerCase().includes(word));
+    setChildren(countLabel, plural(rows.length, "event"));
+    setChildren(list, rows.map(eventLine));
   }
-  page.node.append(h("div", { class: "tools" }, search, chips, number), list);
-  page.follow({ "/v1/activity?limit=500": (answer) => { ({ events } = answer); show(); } });
+  page.node.append(h("div", { class: "tools" }, search, chips, countLabel), list);
+  page.follow({ "/v1/activity?limit=500": (response) => { ({ events } = response); show(); } });
 }

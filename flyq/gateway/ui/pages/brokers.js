@@ -1,18 +1,18 @@
 // Broker details and the Raft quorum.
-import { h, put } from "../dom.js";
-import { bytes, bytesPerSecond, clock, count, duration, many, micros } from "../format.js";
+import { h, setChildren } from "../dom.js";
+import { bytes, bytesPerSecond, formatTime, count, duration, plural, micros } from "../format.js";
 import { History } from "../history.js";
 import { BYTES, Plot } from "../plot.js";
-import { facts, state } from "../status.js";
+import { definitionList, state } from "../status.js";
 import { Table } from "../table.js";
 
 const VOTERS = [
   { title: "Broker", of: (row) => row.broker_id, by: (row) => row.broker_id },
   { title: "Role", of: (row) => row.raft.error ? ["bad", "unreachable"] : [row.raft.role === "leader" ? "ok" : "off", row.raft.role], draw: ([kind, text]) => (kind === "ok" ? h("strong", {}, text) : kind === "bad" ? state("bad", text) : text) },
-  { title: "Term", num: true, of: (row) => count(row.raft.term) },
-  { title: "Committed", num: true, low: true, of: (row) => count(row.raft.commit) },
-  { title: "Applied", num: true, of: (row) => count(row.raft.applied) },
-  { title: "Flushed", num: true, low: true, of: (row) => count(row.raft.durable) },
+  { title: "Term", numeric: true, of: (row) => count(row.raft.term) },
+  { title: "Committed", numeric: true, hideIfNarrow: true, of: (row) => count(row.raft.commit) },
+  { title: "Applied", numeric: true, of: (row) => count(row.raft.applied) },
+  { title: "Flushed", numeric: true, hideIfNarrow: true, of: (row) => count(row.raft.durable) },
   { title: "Voting", of: (row) => row.raft.error ? "–" : !row.voter ? "no: observer" : row.raft.writer_stalled ? "no: disk stalled" : row.raft.full ? "yes" : "no: catching up" },
 ];
 
@@ -21,22 +21,22 @@ class Broker {
     this.id = id;
     this.title = h("h2", {}, `Broker ${id}`);
     this.state = h("span");
-    this.why = h("div");
+    this.reasonList = h("div");
     this.facts = h("div");
     this.plot = new Plot({ title: "Bytes in", format: bytesPerSecond, units: BYTES });
-    this.node = h("section", { class: "panel" }, h("header", {}, this.title, this.state), this.why, this.plot.node, h("br"), this.facts);
+    this.node = h("section", { class: "panel" }, h("header", {}, this.title, this.state), this.reasonList, this.plot.node, h("br"), this.facts);
   }
 
   set(row, controller) {
     const about = row.about.error ? null : row.about;
     const reasons = about ? about.reasons.map((reason) => reason.text) : [row.about.error.message];
-    put(this.state, !about ? state("bad", "unreachable") : row.fenced ? state("bad", "fenced") : reasons.length ? state("warn", "needs attention") : row.draining ? state("warn", "draining") : state("ok", "live"));
-    put(this.why, reasons.map((text) => h("p", { class: "notice bad" }, text)));
-    put(this.facts, facts([
+    setChildren(this.state, !about ? state("bad", "unreachable") : row.fenced ? state("bad", "fenced") : reasons.length ? state("warn", "needs attention") : row.draining ? state("warn", "draining") : state("ok", "live"));
+    setChildren(this.reasonList, reasons.map((text) => h("p", { class: "notice bad" }, text)));
+    setChildren(this.facts, definitionList([
       ["Address", `${row.host}:${row.port}`],
       row.rack && ["Rack", row.rack],
       ["Role", row.broker_id === controller ? h("strong", {}, "controller") : row.voter ? "follower" : "observer"],
-      ["Leaders", `${count(row.leads)} of ${many(row.replicas, "replica")}`],
+      ["Leaders", `${count(row.leads)} of ${plural(row.replicas, "replica")}`],
       ["In sync", row.in_sync === row.replicas ? "all" : state("warn", `${count(row.in_sync)} of ${count(row.replicas)}`)],
       ...(about ? [
         ["Disk free", about.disk_total > 0 ? `${bytes(about.disk_free)} of ${bytes(about.disk_total)}` : "–"],
@@ -44,8 +44,8 @@ class Broker {
         ["Event loop lag p99", micros(about.loop_lag.count ? about.loop_lag.p99_us : -1)],
         ["Memory", bytes(about.resident_bytes)],
         ["Connections", count(about.connections)],
-        ["Started", clock(about.started_ms)],
-        ["Certificate", about.certificates.length ? `${duration(Math.min(...about.certificates.map((one) => one.expires_ms)) - about.wall_ms)} left` : "none"],
+        ["Started", formatTime(about.started_ms)],
+        ["Certificate", about.certificates.length ? `${duration(Math.min(...about.certificates.map((certificate) => certificate.expires_ms)) - about.wall_ms)} left` : "none"],
         ["Version", about.version],
       ] : []),
     ]));
@@ -56,24 +56,24 @@ export default async function brokers(page) {
   page.head("Brokers");
   const panels = h("div", { class: "panels" });
   const voters = new Table({ label: "Raft", columns: VOTERS, key: (row) => row.broker_id });
-  page.ends.push(() => voters.close());
+  page.cleanups.push(() => voters.close());
   page.node.append(panels, h("h2", {}, "Raft"), h("p", { class: "quiet" }, "Raft replicates topics, leaders and configuration. Changes require a majority of the voters."), voters.node);
-  const made = new Map();
+  const brokerPanels = new Map();
   const history = new History();
-  const draw = () => { for (const broker of made.values()) broker.plot.set(history.points("received_bytes", broker.id)); };
+  const draw = () => { for (const broker of brokerPanels.values()) broker.plot.set(history.points("received_bytes", broker.id)); };
   page.follow({
-    "/v1/cluster/brokers": (answer) => {
-      for (const row of answer.brokers) {
-        if (!made.has(row.broker_id)) { made.set(row.broker_id, new Broker(row.broker_id)); panels.append(made.get(row.broker_id).node); }
-        made.get(row.broker_id).set(row, answer.controller);
+    "/v1/cluster/brokers": (response) => {
+      for (const row of response.brokers) {
+        if (!brokerPanels.has(row.broker_id)) { brokerPanels.set(row.broker_id, new Broker(row.broker_id)); panels.append(brokerPanels.get(row.broker_id).node); }
+        brokerPanels.get(row.broker_id).set(row, response.controller);
       }
-      for (const [id, broker] of made) {
-        if (!answer.brokers.some((row) => row.broker_id === id)) { broker.node.remove(); made.delete(id); }
+      for (const [id, broker] of brokerPanels) {
+        if (!response.brokers.some((row) => row.broker_id === id)) { broker.node.remove(); brokerPanels.delete(id); }
       }
-      voters.set(answer.brokers);
+      voters.set(response.brokers);
       if (history.times) draw();
     },
-    "/v1/history?last=10": (answer) => { history.add(answer); draw(); },
+    "/v1/history?last=10": (response) => { history.add(response); draw(); },
   });
   await history.load();
   draw();

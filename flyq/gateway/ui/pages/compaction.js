@@ -1,6 +1,6 @@
 // Compaction state of each replica.
-import { h, put, to } from "../dom.js";
-import { bytes, clock, count, many } from "../format.js";
+import { h, setChildren, pageUrl } from "../dom.js";
+import { bytes, formatTime, count, plural } from "../format.js";
 import { get } from "../live.js";
 import { state } from "../status.js";
 import { Table } from "../table.js";
@@ -10,39 +10,39 @@ const KINDS = { running: "ok", queued: "ok", failed: "bad", due: "warn" };
 export default async function compaction(page) {
   page.head("Compaction", { sub: "Topics with cleanup.policy=compact keep the newest record of each key. Each broker compacts its own replicas." });
   const search = h("input", { type: "search", class: "search", placeholder: "Search topics  ( / )", "aria-label": "Search topics", on: { input: () => show() } });
-  const number = h("span", { class: "found" });
+  const countLabel = h("span", { class: "found" });
   const brokers = new Map();
-  const more = new Set();
+  const truncatedBrokers = new Set();
   const table = new Table({
     label: "Compaction", key: (row) => `${row.topic_id}:${row.partition}:${row.broker}`, empty: "No compacted topics. To enable compaction: flyq admin topics alter NAME -c cleanup.policy=compact",
     columns: [
-      { title: "Partition", of: (row) => [row.topic, row.partition], draw: ([topic, partition]) => h("a", { href: to(["topics", topic]) }, `${topic}-${partition}`), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")} ${row.broker}` },
-      { title: "Broker", num: true, of: (row) => row.broker, by: (row) => row.broker },
+      { title: "Partition", of: (row) => [row.topic, row.partition], draw: ([topic, partition]) => h("a", { href: pageUrl(["topics", topic]) }, `${topic}-${partition}`), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")} ${row.broker}` },
+      { title: "Broker", numeric: true, of: (row) => row.broker, by: (row) => row.broker },
       { title: "State", of: (row) => [row.error ? "failed" : row.state, row.error ? row.error.message : row.reason], draw: ([name, why]) => state(KINDS[name] ?? "off", name.replaceAll("-", " "), why), by: (row) => row.state },
-      { title: "Dirty", num: true, of: (row) => [row.dirty_bytes, row.size], draw: ([dirty, size]) => {
+      { title: "Dirty", numeric: true, of: (row) => [row.dirty_bytes, row.size], draw: ([dirty, size]) => {
         const share = h("i");
         share.style.width = `${size ? dirty / size * 100 : 0}%`;
         return [bytes(dirty), h("span", { class: "bar" }, share)];
       }, by: (row) => row.dirty_bytes },
-      { title: "Size", num: true, of: (row) => bytes(row.size), by: (row) => row.size },
-      { title: "Reclaimed", num: true, of: (row) => bytes(row.reclaimed_bytes), by: (row) => row.reclaimed_bytes },
-      { title: "Passes", num: true, low: true, of: (row) => count(row.passes) },
-      { title: "Last pass", low: true, of: (row) => (row.last ? clock(row.last.ended_ms) : "–"), by: (row) => row.last?.ended_ms ?? 0 },
+      { title: "Size", numeric: true, of: (row) => bytes(row.size), by: (row) => row.size },
+      { title: "Reclaimed", numeric: true, of: (row) => bytes(row.reclaimed_bytes), by: (row) => row.reclaimed_bytes },
+      { title: "Passes", numeric: true, hideIfNarrow: true, of: (row) => count(row.passes) },
+      { title: "Last pass", hideIfNarrow: true, of: (row) => (row.last ? formatTime(row.last.ended_ms) : "–"), by: (row) => row.last?.ended_ms ?? 0 },
     ],
   });
   function show() {
     const word = search.value.trim().toLowerCase();
     const all = [...brokers.values()].flat();
     const rows = all.filter((row) => row.topic.toLowerCase().includes(word)).sort((a, b) => a.topic.localeCompare(b.topic) || a.partition - b.partition || a.broker - b.broker);
-    put(number, many(rows.length, "replica"), more.size > 0 && " (list truncated)");
+    setChildren(countLabel, plural(rows.length, "replica"), truncatedBrokers.size > 0 && " (list truncated)");
     table.set(rows);
   }
-  page.ends.push(() => table.close());
-  page.node.append(h("div", { class: "tools" }, search, number), table.node);
+  page.cleanups.push(() => table.close());
+  page.node.append(h("div", { class: "tools" }, search, countLabel), table.node);
   const { brokers: known } = await get("/v1/brokers");
-  page.follow(Object.fromEntries(known.map(({ broker_id: id }) => [`/v1/compaction?compacted=1&broker=${id}`, (answer) => {
-    if (answer.next_page) more.add(id); else more.delete(id);
-    brokers.set(id, answer.partitions.map((row) => ({ ...row, broker: id })));
+  page.follow(Object.fromEntries(known.map(({ broker_id: id }) => [`/v1/compaction?compacted=1&broker=${id}`, (response) => {
+    if (response.next_page) truncatedBrokers.add(id); else truncatedBrokers.delete(id);
+    brokers.set(id, response.partitions.map((row) => ({ ...row, broker: id })));
     show();
   }])), 2);
 }

@@ -1,57 +1,57 @@
 // A topic's partitions and configuration.
-import { h, put, to } from "../dom.js";
-import { bytes, clock, count, duration, many } from "../format.js";
+import { h, setChildren, pageUrl } from "../dom.js";
+import { bytes, formatTime, count, duration, plural } from "../format.js";
 import { GROUP_COLUMNS } from "../lag.js";
 import { get } from "../live.js";
 import { replicas } from "../replicas.js";
-import { facts, notice, problem, state, troubles } from "../status.js";
+import { definitionList, notice, errorNotice, state, problemSummary } from "../status.js";
 import { Table } from "../table.js";
 
 /** An index that is no further behind than that has no gap: it is at work. */
-const SOON_MS = 10_000;
+const INDEX_GRACE_MS = 10_000;
 
 /** Partitions that one answer has for certain. */
-const PAGE = 450;
+const PARTITIONS_PER_RESPONSE = 450;
 
 const GROUPS_REFRESH_MS = 5000;
 
 const SEGMENTS = [
   { title: "Segment", of: (row) => count(row.base_offset) },
-  { title: "Offsets", num: true, of: (row) => count(row.next_offset - row.base_offset) },
-  { title: "Size", num: true, of: (row) => bytes(row.size) },
-  { title: "Newest record", low: true, of: (row) => clock(row.max_timestamp) },
-  { title: "Index entries", num: true, of: (row) => count(row.index_entries) },
-  { title: "Indexed", low: true, of: (row) => [row.index_strategy, row.stale], draw: ([strategy, stale]) => (stale ? state("warn", `${strategy}, rebuild pending`) : strategy) },
+  { title: "Offsets", numeric: true, of: (row) => count(row.next_offset - row.base_offset) },
+  { title: "Size", numeric: true, of: (row) => bytes(row.size) },
+  { title: "Newest record", hideIfNarrow: true, of: (row) => formatTime(row.max_timestamp) },
+  { title: "Index entries", numeric: true, of: (row) => count(row.index_entries) },
+  { title: "Indexed", hideIfNarrow: true, of: (row) => [row.index_strategy, row.stale], draw: ([strategy, stale]) => (stale ? state("warn", `${strategy}, rebuild pending`) : strategy) },
   { title: "", of: (row) => (row.sealed ? "sealed" : "active") },
 ];
 
 const INDEXES = [
   { title: "Index", of: (row) => row.kind },
-  { title: "Entries", num: true, of: (row) => count(row.entries) },
-  { title: "Size", num: true, of: (row) => bytes(row.size) },
-  { title: "Per 1,000 records", num: true, low: true, of: (row) => row.entries_per_1000_records.toFixed(1) },
-  { title: "Not yet indexed", of: (row) => [row.stale_records, row.stale_ms], draw: ([records, ms]) => (records > 0 ? `${many(records, "record")}, ${duration(ms)}` : "none") },
-  { title: "Gaps", of: (row) => (row.gap_count === 1 && row.stale_ms < SOON_MS ? [0] : [row.gap_count, row.gaps[0]?.reason]), draw: ([gaps, why]) => (gaps ? state("warn", `${count(gaps)}: ${why}`, why) : "none") },
+  { title: "Entries", numeric: true, of: (row) => count(row.entries) },
+  { title: "Size", numeric: true, of: (row) => bytes(row.size) },
+  { title: "Per 1,000 records", numeric: true, hideIfNarrow: true, of: (row) => row.entries_per_1000_records.toFixed(1) },
+  { title: "Not yet indexed", of: (row) => [row.stale_records, row.stale_ms], draw: ([records, ms]) => (records > 0 ? `${plural(records, "record")}, ${duration(ms)}` : "none") },
+  { title: "Gaps", of: (row) => (row.gap_count === 1 && row.stale_ms < INDEX_GRACE_MS ? [0] : [row.gap_count, row.gaps[0]?.reason]), draw: ([gaps, why]) => (gaps ? state("warn", `${count(gaps)}: ${why}`, why) : "none") },
 ];
 
 /** Details of one partition, loaded on demand. */
-async function details(node, one) {
-  const path = `/v1/topics/${encodeURIComponent(one.topic)}`;
-  const from = one.partition ? `&after=${encodeURIComponent(`${one.topic}:${one.partition - 1}`)}` : "";
+async function details(node, entry) {
+  const path = `/v1/topics/${encodeURIComponent(entry.topic)}`;
+  const from = entry.partition ? `&after=${encodeURIComponent(`${entry.topic}:${entry.partition - 1}`)}` : "";
   try {
     const [logs, indexes] = await Promise.all([
       get(`${path}/partitions?segments=1${from}`),
-      get(`${path}/indexes?${one.leader === null ? "" : `broker=${one.leader}`}${from}`),
+      get(`${path}/indexes?${entry.leader === null ? "" : `broker=${entry.leader}`}${from}`),
     ]);
-    const log = logs.partitions.find((row) => row.partition === one.partition);
+    const log = logs.partitions.find((row) => row.partition === entry.partition);
     const segments = new Table({ label: "Segments", columns: SEGMENTS, key: (row) => row.base_offset });
-    const built = new Table({ label: "Indexes", columns: INDEXES, key: (row) => row.kind });
+    const indexTable = new Table({ label: "Indexes", columns: INDEXES, key: (row) => row.kind });
     segments.set([...(log?.segments ?? [])].reverse().slice(0, 100));
-    built.set(indexes.indexes.filter((row) => row.partition === one.partition));
-    put(node, h("h2", {}, `Partition ${one.partition}`), segments.node, h("br"), built.node);
-    for (const table of [segments, built]) table.close();
+    indexTable.set(indexes.indexes.filter((row) => row.partition === entry.partition));
+    setChildren(node, h("h2", {}, `Partition ${entry.partition}`), segments.node, h("br"), indexTable.node);
+    for (const table of [segments, indexTable]) table.close();
   } catch (error) {
-    put(node, problem(error));
+    setChildren(node, errorNotice(error));
   }
 }
 
@@ -72,27 +72,27 @@ function groupsOf(page, path) {
         after = response.next_page; // already percent-encoded
       } while (after);
       table.set(rows);
-      put(failure);
+      setChildren(failure);
     } catch (error) {
-      put(failure, problem(error));
+      setChildren(failure, errorNotice(error));
     }
     loading = false;
   }
   const timer = setInterval(load, GROUPS_REFRESH_MS);
-  page.ends.push(() => { clearInterval(timer); table.close(); });
+  page.cleanups.push(() => { clearInterval(timer); table.close(); });
   load();
   return h("div", {}, failure, table.node);
 }
 
 export default async function topic(page) {
   const name = page.path[1];
-  page.head(name, { back: ["#/topics", "Topics"], actions: [h("a", { class: "button main", href: to(["messages", name]) }, "Messages")] });
+  page.head(name, { back: ["#/topics", "Topics"], actions: [h("a", { class: "button main", href: pageUrl(["messages", name]) }, "Messages")] });
   const path = `/v1/topics/${encodeURIComponent(name)}`;
   const logs = new Map();
   const open = new Map();
   const rows = [];
-  let wait = 0;
-  const of = (row) => logs.get(row.partition);
+  let debounceTimer = 0;
+  const logOf = (row) => logs.get(row.partition);
   const toggle = (partition) => {
     if (!open.delete(partition)) {
       const node = h("div", {}, notice("Loading"));
@@ -101,52 +101,52 @@ export default async function topic(page) {
     }
     table.draw();
   };
-  const behind = (row) => row.followers.map((one) => [one.broker_id, one.lag_records, one.caught_up_ms]);
+  const followerLags = (row) => row.followers.map((entry) => [entry.broker_id, entry.lag_records, entry.caught_up_ms]);
   const table = new Table({
     label: "Partitions", key: (row) => row.partition, open: (row) => open.get(row.partition),
-    seen: (there) => { clearTimeout(wait); wait = setTimeout(() => follow(there), wait ? 120 : 0); },
+    onVisibleRows: (visibleRows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(visibleRows), debounceTimer ? 120 : 0); },
     columns: [
-      { title: "Partition", of: (row) => [row.partition, open.has(row.partition)], draw: ([partition, is]) => h("button", { type: "button", class: "plain", "aria-expanded": String(is), title: "Segments and indexes", on: { click: () => toggle(partition) } }, `${is ? "\u25be" : "\u25b8"} ${partition}`), by: (row) => row.partition },
+      { title: "Partition", of: (row) => [row.partition, open.has(row.partition)], draw: ([partition, expanded]) => h("button", { type: "button", class: "plain", "aria-expanded": String(expanded), title: "Segments and indexes", on: { click: () => toggle(partition) } }, `${expanded ? "\u25be" : "\u25b8"} ${partition}`), by: (row) => row.partition },
       { title: "Replicas", of: (row) => [row.leader, row.replicas, row.isr], draw: (_, row) => replicas(row) },
-      { title: "Epoch", num: true, low: true, of: (row) => row.leader_epoch },
-      { title: "Start offset", num: true, low: true, of: (row) => count(of(row)?.watermarks.low ?? null) },
-      { title: "High watermark", num: true, of: (row) => count(of(row)?.watermarks.high ?? row.high_watermark), by: (row) => of(row)?.watermarks.high ?? 0 },
-      { title: "Replica lag", num: true, of: behind, draw: (found) => {
+      { title: "Epoch", numeric: true, hideIfNarrow: true, of: (row) => row.leader_epoch },
+      { title: "Start offset", numeric: true, hideIfNarrow: true, of: (row) => count(logOf(row)?.watermarks.low ?? null) },
+      { title: "High watermark", numeric: true, of: (row) => count(logOf(row)?.watermarks.high ?? row.high_watermark), by: (row) => logOf(row)?.watermarks.high ?? 0 },
+      { title: "Replica lag", numeric: true, of: followerLags, draw: (found) => {
         const lag = Math.max(0, ...found.map(([, records]) => records));
-        const text = found.map(([broker, records, ms]) => `broker ${broker}: ${records < 0 ? "unknown" : many(records, "record")}${ms > 1000 ? `, ${duration(ms)}` : ""}`).join("\n");
+        const text = found.map(([broker, records, ms]) => `broker ${broker}: ${records < 0 ? "unknown" : plural(records, "record")}${ms > 1000 ? `, ${duration(ms)}` : ""}`).join("\n");
         return h("span", { title: text }, found.some(([, records]) => records < 0) ? "unknown" : count(lag));
-      }, by: (row) => Math.max(0, ...row.followers.map((one) => one.lag_records)) },
-      { title: "Size", num: true, of: (row) => bytes(of(row)?.size ?? null), by: (row) => of(row)?.size ?? 0 },
-      { title: "Segments", num: true, low: true, of: (row) => count(of(row)?.segment_count ?? null) },
-      { title: "Index / MiB", num: true, low: true, of: (row) => (of(row) ? of(row).index.entries_per_mib.toFixed(0) : "–") },
-      { title: "State", of: (row) => row.problems, draw: troubles },
+      }, by: (row) => Math.max(0, ...row.followers.map((entry) => entry.lag_records)) },
+      { title: "Size", numeric: true, of: (row) => bytes(logOf(row)?.size ?? null), by: (row) => logOf(row)?.size ?? 0 },
+      { title: "Segments", numeric: true, hideIfNarrow: true, of: (row) => count(logOf(row)?.segment_count ?? null) },
+      { title: "Index / MiB", numeric: true, hideIfNarrow: true, of: (row) => (logOf(row) ? logOf(row).index.entries_per_mib.toFixed(0) : "–") },
+      { title: "State", of: (row) => row.problems, draw: problemSummary },
     ],
   });
   const settings = h("div");
-  page.ends.push(() => { clearTimeout(wait); table.close(); });
+  page.cleanups.push(() => { clearTimeout(debounceTimer); table.close(); });
   page.node.append(table.node, h("h2", {}, "Groups"), groupsOf(page, path), h("h2", {}, "Settings"), settings);
   const sum = (field) => [...logs.values()].reduce((total, log) => total + field(log), 0);
   // what leaders know is asked for the partitions on the screen: there may be thousands
-  function follow(there) {
-    const first = Math.min(...there.map((row) => row.partition));
-    const after = rows.length > PAGE && first > 0 ? `after=${encodeURIComponent(`${name}:${first - 1}`)}` : "";
+  function follow(visibleRows) {
+    const first = Math.min(...visibleRows.map((row) => row.partition));
+    const after = rows.length > PARTITIONS_PER_RESPONSE && first > 0 ? `after=${encodeURIComponent(`${name}:${first - 1}`)}` : "";
     page.follow({
-      [`${path}/partitions/health?leaders=1&${after}`]: (answer) => {
-        for (const one of answer.partitions) rows[one.partition] = one;
+      [`${path}/partitions/health?leaders=1&${after}`]: (response) => {
+        for (const entry of response.partitions) rows[entry.partition] = entry;
         table.set(rows);
       },
-      [`${path}/partitions?${after}`]: (answer) => {
-        for (const log of answer.partitions) logs.set(log.partition, log);
+      [`${path}/partitions?${after}`]: (response) => {
+        for (const log of response.partitions) logs.set(log.partition, log);
         table.draw();
-        put(page.sub, [many(rows.length, "partition"), ...(logs.size >= rows.length ? [many(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"), bytes(sum((log) => log.size))] : [])].join(" · "));
+        setChildren(page.sub, [plural(rows.length, "partition"), ...(logs.size >= rows.length ? [plural(sum((log) => Math.max(0, log.watermarks.high - log.watermarks.low)), "offset"), bytes(sum((log) => log.size))] : [])].join(" · "));
       },
     });
   }
   const { configs, partitions } = await get(path);
-  rows.push(...partitions.map((one) => ({ topic: name, followers: [], problems: [], high_watermark: -1, ...one })));
+  rows.push(...partitions.map((entry) => ({ topic: name, followers: [], problems: [], high_watermark: -1, ...entry })));
   table.set(rows);
   const entries = Object.entries(configs);
-  const set = entries.filter(([, one]) => one.origin !== "default");
-  const line = ([key, one]) => [h("code", {}, key), [one.value || "–", one.origin !== "default" && h("span", { class: "quiet" }, ` (${one.origin})`)]];
-  put(settings, set.length ? facts(set.map(line)) : h("p", { class: "quiet" }, "All settings have their defaults."), h("details", {}, h("summary", {}, "All settings"), facts(entries.map(line))));
+  const overridden = entries.filter(([, entry]) => entry.origin !== "default");
+  const line = ([key, entry]) => [h("code", {}, key), [entry.value || "–", entry.origin !== "default" && h("span", { class: "quiet" }, ` (${entry.origin})`)]];
+  setChildren(settings, overridden.length ? definitionList(overridden.map(line)) : h("p", { class: "quiet" }, "All settings have their defaults."), h("details", {}, h("summary", {}, "All settings"), definitionList(entries.map(line))));
 }

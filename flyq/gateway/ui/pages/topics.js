@@ -1,47 +1,47 @@
 // The topic list. Log details are requested only for visible rows.
-import { h, put, to } from "../dom.js";
-import { bytes, bytesPerSecond, count, many } from "../format.js";
+import { h, setChildren, pageUrl } from "../dom.js";
+import { bytes, bytesPerSecond, count, plural } from "../format.js";
 import { getAll } from "../live.js";
 import { state } from "../status.js";
 import { Table } from "../table.js";
 
-export const AT_ONCE = 60;
+export const MAX_TOPICS_PER_REQUEST = 60;
 /** Topics whose partitions fit one answer. */
-export const ROOM = 450;
+export const MAX_PARTITIONS_PER_RESPONSE = 450;
 
 /** Names for one request, limited by the response size and the URL length. */
-export function ask(rows) {
-  let room = ROOM;
-  let letters = 5000;
-  return rows.slice(0, AT_ONCE).filter((row) => {
-    if (row.partitions > room || row.name.length + 3 > letters) return false;
-    room -= row.partitions;
-    letters -= row.name.length + 3;
+export function topicsToRequest(rows) {
+  let partitionsLeft = MAX_PARTITIONS_PER_RESPONSE;
+  let charactersLeft = 5000;
+  return rows.slice(0, MAX_TOPICS_PER_REQUEST).filter((row) => {
+    if (row.partitions > partitionsLeft || row.name.length + 3 > charactersLeft) return false;
+    partitionsLeft -= row.partitions;
+    charactersLeft -= row.name.length + 3;
     return true;
   }).map((row) => row.name);
 }
 
 /** A list of topics that can be searched; `found(rows)` hears the rows that are to be shown. */
-export function picker(page, found, { problems = false } = {}) {
-  const number = h("span", { class: "found", "aria-live": "polite" });
+export function topicPicker(page, onFilter, { problems = false } = {}) {
+  const countLabel = h("span", { class: "found", "aria-live": "polite" });
   const search = h("input", { type: "search", class: "search", placeholder: "Search topics  ( / )", "aria-label": "Search topics", value: page.query.get("q") ?? "", on: { input: () => show() } });
-  const only = h("input", { type: "checkbox", checked: problems || page.query.has("problems"), on: { change: () => show() } });
+  const problemsOnly = h("input", { type: "checkbox", checked: problems || page.query.has("problems"), on: { change: () => show() } });
   const internal = h("input", { type: "checkbox", on: { change: () => show() } });
   let all = [];
-  const unwell = (row) => row.leaderless + row.under_replicated > 0;
+  const hasProblems = (row) => row.leaderless + row.under_replicated > 0;
   function show() {
     const words = search.value.trim().toLowerCase().split(/\s+/);
-    const rows = all.filter((row) => words.every((word) => row.name.toLowerCase().includes(word)) && (!only.checked || unwell(row)) && (internal.checked || row.name !== "__consumer_offsets"));
-    put(number, rows.length === all.length ? many(all.length, "topic") : `${count(rows.length)} of ${many(all.length, "topic")}`);
-    found(rows);
+    const rows = all.filter((row) => words.every((word) => row.name.toLowerCase().includes(word)) && (!problemsOnly.checked || hasProblems(row)) && (internal.checked || row.name !== "__consumer_offsets"));
+    setChildren(countLabel, rows.length === all.length ? plural(all.length, "topic") : `${count(rows.length)} of ${plural(all.length, "topic")}`);
+    onFilter(rows);
   }
-  const tools = h("div", { class: "tools" }, search, h("label", {}, only, "With problems"), h("label", {}, internal, "Show internal topics"), number);
+  const tools = h("div", { class: "tools" }, search, h("label", {}, problemsOnly, "With problems"), h("label", {}, internal, "Show internal topics"), countLabel);
   const load = async () => { all = await getAll("/v1/topics", "topics"); show(); };
   return { tools, load };
 }
 
 /** How a topic is, as metadata has it. */
-export const summary = ([leaderless, behind]) => (leaderless ? state("bad", `${count(leaderless)} without leader`) : behind ? state("warn", `${count(behind)} under-replicated`) : state("ok", "in sync"));
+export const summary = ([leaderless, underReplicated]) => (leaderless ? state("bad", `${count(leaderless)} without leader`) : underReplicated ? state("warn", `${count(underReplicated)} under-replicated`) : state("ok", "in sync"));
 
 /** Offset range, size and write rate of topics. Compaction leaves gaps, so the range is not a record count. */
 class Sizes {
@@ -50,12 +50,12 @@ class Sizes {
   add(partitions) {
     const now = performance.now();
     const sums = new Map();
-    for (const one of partitions) {
-      const sum = sums.get(one.topic) ?? { records: 0, size: 0, end: 0, at: now };
-      sum.records += Math.max(0, one.watermarks.high - one.watermarks.low);
-      sum.end += Math.max(0, one.watermarks.log_end);
-      sum.size += one.size;
-      sums.set(one.topic, sum);
+    for (const entry of partitions) {
+      const sum = sums.get(entry.topic) ?? { records: 0, size: 0, end: 0, at: now };
+      sum.records += Math.max(0, entry.watermarks.high - entry.watermarks.low);
+      sum.end += Math.max(0, entry.watermarks.log_end);
+      sum.size += entry.size;
+      sums.set(entry.topic, sum);
     }
     for (const [topic, sum] of sums) {
       const before = this.known.get(topic);
@@ -69,35 +69,35 @@ class Sizes {
 export default async function topics(page) {
   page.head("Topics");
   const sizes = new Sizes();
-  const of = (field) => (row) => sizes.known.get(row.name)?.[field] ?? null;
-  const { tools, load } = picker(page, (rows) => table.set(rows));
-  let wait = 0;
+  const sizeField = (field) => (row) => sizes.known.get(row.name)?.[field] ?? null;
+  const { tools, load } = topicPicker(page, (rows) => table.set(rows));
+  let debounceTimer = 0;
   const table = new Table({
     label: "Topics", key: (row) => row.name, empty: "No matching topics. To create one: flyq admin topics create NAME",
     columns: [
-      { title: "Topic", of: (row) => row.name, draw: (name) => h("a", { href: to(["topics", name]), title: name }, name), by: (row) => row.name },
-      { title: "Partitions", num: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
-      { title: "Replicas", num: true, low: true, of: (row) => row.replicas, by: (row) => row.replicas },
+      { title: "Topic", of: (row) => row.name, draw: (name) => h("a", { href: pageUrl(["topics", name]), title: name }, name), by: (row) => row.name },
+      { title: "Partitions", numeric: true, of: (row) => count(row.partitions), by: (row) => row.partitions },
+      { title: "Replicas", numeric: true, hideIfNarrow: true, of: (row) => row.replicas, by: (row) => row.replicas },
       { title: "State", of: (row) => [row.leaderless, row.under_replicated], draw: summary, by: (row) => row.leaderless * 1e6 + row.under_replicated },
-      { title: "Offsets", num: true, low: true, of: (row) => count(of("records")(row)) },
-      { title: "Size", num: true, of: (row) => bytes(of("size")(row)) },
-      { title: "Bytes in", num: true, of: (row) => bytesPerSecond(of("speed")(row)) },
+      { title: "Offsets", numeric: true, hideIfNarrow: true, of: (row) => count(sizeField("records")(row)) },
+      { title: "Size", numeric: true, of: (row) => bytes(sizeField("size")(row)) },
+      { title: "Bytes in", numeric: true, of: (row) => bytesPerSecond(sizeField("speed")(row)) },
     ],
-    seen: (rows) => { clearTimeout(wait); wait = setTimeout(() => follow(rows), wait ? 120 : 0); },
+    onVisibleRows: (rows) => { clearTimeout(debounceTimer); debounceTimer = setTimeout(() => follow(rows), debounceTimer ? 120 : 0); },
   });
-  let index = null;
+  let lastSummary = null;
   const follow = (rows) => {
-    const names = ask(rows);
+    const names = topicsToRequest(rows);
     page.follow({
       "/v1/cluster": (cluster) => {
-        const mark = `${cluster.topics} ${cluster.partitions} ${cluster.leaderless} ${cluster.under_replicated}`;
-        if (index !== null && index !== mark) page.run(load);
-        index = mark;
+        const currentSummary = `${cluster.topics} ${cluster.partitions} ${cluster.leaderless} ${cluster.under_replicated}`;
+        if (lastSummary !== null && lastSummary !== currentSummary) page.run(load);
+        lastSummary = currentSummary;
       },
-      ...(names.length ? { [`/v1/partitions?topics=${names.join(",")}`]: (answer) => { sizes.add(answer.partitions); table.draw(); } } : {}),
+      ...(names.length ? { [`/v1/partitions?topics=${names.join(",")}`]: (response) => { sizes.add(response.partitions); table.draw(); } } : {}),
     }, 2);
   };
-  page.ends.push(() => { clearTimeout(wait); table.close(); });
+  page.cleanups.push(() => { clearTimeout(debounceTimer); table.close(); });
   page.node.append(tools, table.node);
   await load();
   if (!table.rows.length) follow([]);
