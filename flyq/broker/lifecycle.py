@@ -308,7 +308,7 @@ class BrokerCore:
         return await asyncio.shield(self._failed)
 
     async def stop_requests(self) -> None:
-        """Hand over partition leadership, refuse new requests, finish those in flight, and close connections (B4)."""
+        """Transfer partition leadership, refuse new requests, finish those in flight, and close connections (B4)."""
         self.stopping = True
         if self.started and self.failure is None and self._control_plane is not None and self._partitions is not None:
             await self._transfer_leadership(self._control_plane, self._partitions)
@@ -319,7 +319,7 @@ class BrokerCore:
         await self.registry.close(self._settings.shutdown_seconds)
 
     async def _transfer_leadership(self, control_plane: ControlPlane, partitions: PartitionManager) -> None:
-        """Resign all partitions and fence this broker (B4). Give up as soon as no other broker can take over."""
+        """Resign all partitions and fence this broker (B4). Stop waiting once no other broker can lead."""
 
         async def work() -> None:
             await partitions.resign_all(min(_RESIGN_SECONDS, self._settings.shutdown_seconds))

@@ -19,7 +19,7 @@ from flyq.net.registry import ConnectionRegistry
 MAX_BODY_BYTES = 8 * MIB
 """The size limit of a body after decompression. Processing that much takes most of the request memory budget."""
 MAX_WAITING = 64
-"""The most requests that may wait for memory. Each holds the start of its body, which the budget does not count."""
+"""The limit on requests waiting for memory. Each holds the start of its body, which the budget does not count."""
 _SMALL_BODY = 64 * KIB
 _DISCARD_SECONDS = 2.0
 

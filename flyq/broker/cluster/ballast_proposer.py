@@ -1,6 +1,6 @@
 """Propose commands on a full disk (S7).
 
-Only commands that keep the cluster running or free space may use the disk reserve ("ballast").
+Only commands that keep the cluster running or free space may use the disk reserve.
 """
 
 from __future__ import annotations

@@ -189,7 +189,7 @@ class GroupDriver:
     # -- commits ------------------------------------------------------------------------------------------------
 
     def commit(self, commit: AnyCommit, make_response: Callable[[Done], T], timeout: float) -> asyncio.Future[T]:
-        """Queue an offset commit. The future resolves to `make_response(done)` once the commit is applied locally.
+        """Queue an offset commit. The future resolves to `make_response(result)` once it is applied locally.
 
         This uses no task or coroutine, because there are thousands of commits per second. Raises `BrokerBusy`,
         `InvalidRequest` or `BrokerShuttingDown`; the future may also raise `OutcomeUnknown`.

@@ -40,7 +40,7 @@ class Groups:
         control_plane.tell(self.driver.changed)
 
     async def start(self) -> None:
-        """Take over the offsets logs, and start writing them. Raises `StorageFailed`."""
+        """Open the offsets logs, and start writing them. Raises `StorageFailed`."""
         await self.logs.start(self._control_plane.machine.image, self._opened)
 
     async def stop_requests(self) -> None:

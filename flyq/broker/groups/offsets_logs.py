@@ -139,7 +139,7 @@ class OffsetsLogs:
     def _create_logs(
         self, missing: list[PartitionId], identities: list[tuple[PartitionIdentity, TopicConfig]]
     ) -> list[Log]:
-        """Create logs, in a worker. A damaged or incomplete replica is set aside, as the metadata can replace it."""
+        """Create logs, in a worker. A damaged or incomplete replica is quarantined, as the metadata can replace it."""
         manager = self._context.logs
         try:
             for partition_id in missing:

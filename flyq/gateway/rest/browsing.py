@@ -20,7 +20,7 @@ from flyq.records.slices import open_slices, whole
 PAGE_BYTES = 4 * MIB
 """The size limit of a page's JSON. The last record may exceed it."""
 _DECODED_BYTES = 8 * MIB
-"""`take` and `take_before` return after decoding this many bytes, so that they release the memory budget soon."""
+"""Filling a page pauses after this many decoded bytes, so that the memory budget is released soon."""
 _MAX_HEADER_BYTES = MIB
 
 

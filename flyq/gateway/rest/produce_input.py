@@ -26,7 +26,7 @@ from flyq.records.partitioner import DEFAULT_PARTITIONER, PARTITIONERS
 
 MAX_RECORDS = 10_000
 MAX_HEADERS = 50_000
-"""The most record headers in one request, over all its records."""
+"""The limit on record headers in one request, over all its records."""
 MAX_HEADERS_BYTES = 256 * KIB
 """The size limit of the JSON of one record's headers."""
 

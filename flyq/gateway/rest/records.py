@@ -33,7 +33,7 @@ MAX_FIELD_BYTES = MIB
 _PAGE_SECONDS = 1.5
 """After this time a partial page is returned, because a filter may match nothing in a long log."""
 _MAX_CONCURRENT = 2
-"""The most requests served concurrently, and also the most partitions that one request reads concurrently."""
+"""The limit on concurrent requests, and also on the partitions that one request reads concurrently."""
 _RESPONSE_BYTES = 8 * MIB
 """The size limit of the records' JSON, over all partitions. A single record may exceed it."""
 _READ_BYTES = 256 * KIB

@@ -25,7 +25,7 @@ let offlineTimer = 0;
 let page = null;
 let navigationId = 0;
 
-/** The stream is there, or is not: then other brokers can be looked at, which know the whole cluster too. */
+/** Show the state of the live stream. If it stays down, link to the dashboards of the other brokers. */
 function onConnectionChange(on) {
   connectionState.className = `state ${on ? "ok" : "warn"}`;
   setChildren(connectionState, on ? "Live" : "Reconnecting");
@@ -40,7 +40,7 @@ function onConnectionChange(on) {
   }, 1500);
 }
 
-/** What a page has: its place, its stream, and what is to be done when it goes. */
+/** The current page: its route, its live stream, and the cleanup functions to run on navigation. */
 class Page {
   constructor(path, query) {
     this.path = path;
@@ -51,7 +51,7 @@ class Page {
     this.errors = h("div");
   }
 
-  /** Title, a sentence, and what can be done. Both may change. */
+  /** Add the heading, subtitle and action buttons. `this.title` and `this.sub` can be updated later. */
   head(title, { sub = "", back = null, actions = [] } = {}) {
     document.title = `${visibleText(title)} · FlyQ`;
     this.sub = h("p", { class: "sub" }, sub);
@@ -59,7 +59,7 @@ class Page {
     this.node.append(h("div", { class: "head" }, h("div", { class: "words" }, back && h("a", { class: "crumb", href: back[0] }, `\u2190 ${back[1]}`), this.title, this.sub), actions), this.errors);
   }
 
-  /** Hear these answers whenever they change: `{path: (answer) => ...}`. */
+  /** Call a handler whenever the response of its path changes: `{path: (response) => ...}`. */
   follow(handlers, every = 1) {
     const parts = Object.entries(handlers).map(([path, handler]) => [path, (response) => this.dispatch(path, response, handler)]);
     parts.push(["/v1/cluster/health?lag=1", (response) => this.health(response, handlers["/v1/cluster/health"])]);
@@ -89,7 +89,7 @@ class Page {
   }
 }
 
-/** Ids of groups may be bytes that are no text: these stay as they are in the address. */
+/** Decode a URL segment. A group ID may not be valid UTF-8; it then stays percent-encoded. */
 const decoded = (part) => { try { return decodeURIComponent(part); } catch { return part; } };
 
 function parseLocation() {

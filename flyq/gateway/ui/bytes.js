@@ -4,7 +4,7 @@ const encoder = new TextEncoder();
 const strictDecoder = new TextDecoder("utf-8", { fatal: true });
 const MAX_DEPTH = 64;
 
-/** Of the JSON form of the interface: text, `{base64}` or null. */
+/** Convert a field from the REST API (a string, `{base64}` or null) to bytes. */
 export function toBytes(value) {
   if (value === null) return null;
   if (typeof value === "string") return encoder.encode(value);
@@ -12,12 +12,12 @@ export function toBytes(value) {
   return Uint8Array.from(text, (char) => char.charCodeAt(0));
 }
 
-/** Text, or null when the bytes are none. */
+/** Decode UTF-8. Return null if the bytes are not valid UTF-8. */
 export function asText(bytes) {
   try { return strictDecoder.decode(bytes); } catch { return null; }
 }
 
-/** Indented JSON, or null. Numbers stay as they were written. */
+/** Return indented JSON, or null if the bytes are not JSON. Numbers keep their original spelling. */
 export function asJson(bytes) {
   const text = asText(bytes);
   if (text === null || !/^\s*[[{"\d-tfn]/.test(text)) return null;
@@ -25,7 +25,7 @@ export function asJson(bytes) {
   return indent(text);
 }
 
-/** Line breaks and blanks between the tokens of valid JSON. */
+/** Insert line breaks and indentation between the tokens of valid JSON. */
 function indent(text) {
   let depth = 0;
   const line = () => `\n${"  ".repeat(Math.min(depth, MAX_DEPTH))}`;
@@ -39,7 +39,7 @@ function indent(text) {
   }).join("");
 }
 
-/** Offset, sixteen bytes, and what of them is text. */
+/** Return a hex dump: each line has the offset, sixteen bytes and their ASCII characters. */
 export function asHex(bytes, maxBytes = 16 * 1024) {
   const lines = [];
   for (let position = 0; position < Math.min(bytes.length, maxBytes); position += 16) {
@@ -53,7 +53,7 @@ export function asHex(bytes, maxBytes = 16 * 1024) {
   return lines.join("\n");
 }
 
-/** CBOR in diagnostic notation (RFC 8949, 8), indented; null when it is none, or not all of it is one item. */
+/** Return CBOR diagnostic notation (RFC 8949, section 8), or null unless the bytes are exactly one CBOR item. */
 export function asCbor(bytes) {
   try {
     const reader = new Reader(bytes);
@@ -75,7 +75,7 @@ class Reader {
     return this.bytes.subarray(this.position - length, this.position);
   }
 
-  /** The argument of a head; null = of indefinite length. */
+  /** Read the argument that follows an item's initial byte. Return null for an indefinite length. */
   argument(info) {
     if (info < 24) return info;
     if (info === 31) return null;

@@ -1,6 +1,6 @@
 // Build the shell command equivalent to the current view.
 
-/** One word for a POSIX shell, whatever is in it. */
+/** Quote text as a single shell argument. */
 export const quoted = (text) => {
   const word = String(text);
   if (/^[\w@%+=:,./-]+$/.test(word)) return word;
@@ -9,7 +9,7 @@ export const quoted = (text) => {
   return `$'${escaped}'`;
 };
 
-/** `flyq consume` or `tail` with these options; an option of `true` has no value, one that is empty is left out. */
+/** Build a `flyq consume` or `flyq tail` command. An option set to `true` is a flag; empty options are omitted. */
 export function flyq(name, topic, options) {
   const words = Object.entries(options).filter(([, value]) => value !== "" && value !== null && value !== undefined && value !== false);
   const parts = [`flyq ${name}`, quoted(topic), ...words.map(([name, value]) => (value === true ? name : `${name} ${quoted(value)}`))];

@@ -1,7 +1,7 @@
 // Build DOM elements. Strings are always inserted as text, never as markup.
 
 const SVG = "http://www.w3.org/2000/svg";
-// control characters would not be seen, and those that turn the direction of writing would lie
+// Control characters are invisible, and bidirectional overrides can make text misleading.
 const INVISIBLE = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff]/g;
 
 const escapeCharacter = (char) => {
@@ -10,7 +10,7 @@ const escapeCharacter = (char) => {
   return code === 0x7f ? "\u2421" : `\u27e8U+${code.toString(16).toUpperCase().padStart(4, "0")}\u27e9`;
 };
 
-/** Text in which every character can be seen. */
+/** Replace invisible characters with visible escapes. */
 export const visibleText = (text) => String(text).replace(INVISIBLE, escapeCharacter);
 
 function appendChildren(element, children) {
@@ -21,7 +21,7 @@ function appendChildren(element, children) {
   return element;
 }
 
-/** An element: properties by name, `on` for listeners, `aria-*`, `data-*` and the like as attributes. */
+/** Create an element. In `props`, `on` holds event listeners; other keys set properties or attributes. */
 export function h(tag, props = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(props)) {
@@ -34,14 +34,14 @@ export function h(tag, props = {}, ...children) {
   return appendChildren(element, children);
 }
 
-/** The same for drawings. */
+/** Create an SVG element. */
 export function svg(tag, attributes = {}, ...children) {
   const element = document.createElementNS(SVG, tag);
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
   return appendChildren(element, children);
 }
 
-/** Other content for an element; what is the same stays, so that focus and selection do. */
+/** Replace an element's children. Identical content is left in place, to preserve focus and selection. */
 export function setChildren(element, ...children) {
   const next = appendChildren(document.createDocumentFragment(), children);
   if (next.textContent === element.textContent && next.isEqualNode(asFragment(element))) return element;
@@ -55,7 +55,7 @@ function asFragment(element) {
   return copy;
 }
 
-/** A link to a page of the dashboard: parts of its path, then its query. */
+/** Build the URL of a dashboard page from path segments and query parameters. */
 export function pageUrl(path, query = {}) {
   const search = new URLSearchParams(Object.entries(query).filter(([, value]) => value !== "" && value !== null && value !== undefined));
   const parts = path.map(encodeURIComponent).join("/");

@@ -10,7 +10,7 @@ export const eventLine = (event) => h("li", {},
   h("span", { class: "text" }, event.topic ? withTopicLink(event) : event.text),
   (event.who || event.broker_id !== null) && h("span", { class: "who" }, [event.who, event.broker_id !== null && `on broker ${event.broker_id}`].filter(Boolean).join(", ")));
 
-/** The topic's name in the sentence leads to it. */
+/** Turn the topic name in an event's text into a link. */
 function withTopicLink({ text, topic }) {
   const position = text.indexOf(topic);
   if (position < 0) return text;

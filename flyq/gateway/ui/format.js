@@ -4,7 +4,7 @@ const integerFormat = new Intl.NumberFormat("en");
 const SIZES = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const DAY = 86_400_000;
 
-/** Three digits that count. */
+/** Round to two or three significant digits, or to an integer from 100 on. */
 const roundForDisplay = (value) => value >= 100 ? String(Math.round(value)) : String(Number(value.toPrecision(value >= 10 ? 3 : 2)));
 
 export const count = (value) => value === null || value === undefined || value < 0 ? "–" : integerFormat.format(value);
@@ -24,7 +24,7 @@ export function perSecond(value) {
   return `${value >= 100 ? integerFormat.format(Math.round(value)) : roundForDisplay(value)}/s`;
 }
 
-/** Of milliseconds: `0.4 ms`, `12 s`, `3 min`, `2 h 5 min`, `4 days`. */
+/** Format milliseconds as `0.4 ms`, `12 s`, `3 min`, `2 h 5 min` or `4 days`. */
 export function duration(ms) {
   if (ms === null || ms === undefined || ms < 0) return "–";
   if (ms < 1000) return `${roundForDisplay(ms)} ms`;

@@ -6,7 +6,7 @@ import { MAX_LISTED_PER_KIND, CRITICAL_CODES, linkFor, state } from "./status.js
 
 let runbook = null;
 
-/** `code` in a paragraph of the runbook. */
+/** Render the backtick spans of a runbook paragraph as code. */
 const inline = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
 
 async function advice(code, node) {
@@ -15,7 +15,7 @@ async function advice(code, node) {
   setChildren(node, entry ? entry.map((part) => (Array.isArray(part) ? h("ul", {}, part.map((item) => h("li", {}, inline(item)))) : h("p", {}, inline(part)))) : h("p", {}, `docs/runbook.md#${code}`));
 }
 
-/** One entry a reason; of many of a kind the first, and their number. */
+/** The list of health problems. Many problems of one kind share an entry, with their count and the first example. */
 export class Reasons {
   constructor() {
     this.node = h("ul", { class: "reasons", hidden: true });

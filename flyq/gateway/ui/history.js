@@ -3,7 +3,7 @@ import { get } from "./live.js";
 
 const SUMMED = ["received_bytes", "received_records", "sent_bytes", "requests", "errors"];
 
-/** Numbers of all brokers by the time that they belong to. */
+/** The metric samples of all brokers, grouped by sampling time. */
 export class History {
   constructor() {
     this.slots = new Map();
@@ -28,7 +28,7 @@ export class History {
     this.times = [...this.slots.keys()].sort((a, b) => a - b);
   }
 
-  /** `field` per second, summed, or its largest where it is a time; null where nothing was measured. */
+  /** Return a time series: the summed rate for a counter, or else the maximum over brokers. Null means no sample. */
   points(field, brokerId = null) {
     return this.times.map((at) => {
       const samples = [...this.slots.get(at)].filter(([broker]) => brokerId === null || broker === brokerId).map(([, sample]) => sample);

@@ -7,7 +7,7 @@ export async function get(path) {
   return body;
 }
 
-/** All pages of a list: `key` names it in the responses. */
+/** Fetch all pages of a list. `key` is the response field that holds the items. */
 export async function getAll(path, key, maxItems = 100_000) {
   const found = [];
   for (let after = ""; found.length < maxItems;) {
@@ -19,7 +19,7 @@ export async function getAll(path, key, maxItems = 100_000) {
   return found;
 }
 
-/** Follows `[[path, heard], ...]`; `told` hears whether it is connected. `change` takes other paths, `stop` ends it. */
+/** A server-sent event stream. `change` replaces its subscriptions, given as `[[path, handler], ...]`. */
 export class Live {
   constructor(onConnectionChange) {
     this.onConnectionChange = onConnectionChange;

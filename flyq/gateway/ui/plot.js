@@ -32,7 +32,7 @@ function timeLabels(start, end) {
   return labels;
 }
 
-/** Pieces of a line; a value of null is a gap. */
+/** Split points into continuous segments. A null value is a gap. */
 function splitAtGaps(points, x, y) {
   const found = [];
   let piece = null;
@@ -46,10 +46,10 @@ function splitAtGaps(points, x, y) {
 
 const line = (piece) => piece.map(([x, y], at) => `${at ? "L" : "M"}${x.toFixed(1)} ${y.toFixed(1)}`).join("");
 
-/** Minutes that are worth showing: a cluster that has just started has a short past. */
+/** The length of the time axis. It is shorter for a new cluster, which has little history. */
 export const minutesToShow = (points) => Math.min(15, Math.max(2, Math.ceil((Date.now() - (points[0]?.at ?? Date.now())) / 60_000)));
 
-/** A figure: title, the newest value, and its way there. `bars` for what is counted. */
+/** A chart with a title and the latest value. `bars` draws bars instead of a line, for event counts. */
 export class Plot {
   constructor({ title, format, bars = false, units = [1], sum = false, about = "" }) {
     Object.assign(this, { format, bars, units, sum, title });
@@ -71,7 +71,7 @@ export class Plot {
     this.node = h("figure", { class: "plot" }, h("figcaption", { title: about }, h("span", { class: "name" }, title), this.value, this.when), this.valueAxis, this.frame, this.timeAxis);
   }
 
-  /** `[{at: ms, value: number or null}]`, the oldest first. */
+  /** Draw `[{at: ms, value: number or null}]`, ordered oldest first. */
   set(points) {
     this.end = Math.max(Date.now(), points.at(-1)?.at ?? 0);
     this.minutes = minutesToShow(points);
@@ -121,7 +121,7 @@ export class Plot {
   }
 }
 
-/** A line in a row of a table. */
+/** A small line chart for a table cell. */
 export function sparkline(values) {
   const top = Math.max(1, ...values);
   const step = 100 / Math.max(1, values.length - 1);

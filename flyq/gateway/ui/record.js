@@ -6,7 +6,7 @@ import { definitionList } from "./status.js";
 
 const MAX_CHARACTERS = 200_000;
 
-/** What stands in a row of a list. */
+/** Format a key or value for one table row. */
 export function preview(value) {
   if (value === null) return "null";
   const data = toBytes(value);
@@ -18,7 +18,7 @@ export function preview(value) {
   return Array.from(data.subarray(0, 60), (byte) => byte.toString(16).padStart(2, "0")).join(" ");
 }
 
-/** `[name, text]` of every form that the bytes have; the one that says most is the first. */
+/** Return `[name, text]` for each format in which the bytes are valid, the most readable first. */
 function availableFormats(data) {
   const [json, text, cbor] = [asJson(data), asText(data), asCbor(data)];
   const found = [["Hex", asHex(data)]];
@@ -28,7 +28,7 @@ function availableFormats(data) {
   return found;
 }
 
-/** The value with a tab for each form. `chosen` is kept from record to record. */
+/** Show a value with one tab per format. `chosen` remembers the selected tab across records. */
 function viewer(value, chosen) {
   if (value === null) return h("p", { class: "quiet" }, "null (a tombstone in a compacted topic)");
   const found = availableFormats(toBytes(value));
@@ -55,7 +55,7 @@ async function copy(button, text) {
   setTimeout(() => setChildren(button, "Copy"), 1500);
 }
 
-/** A command that can be copied. */
+/** Show a shell command with a Copy button. */
 export function command(text) {
   const button = h("button", { type: "button", class: "button", on: { click: () => copy(button, text) } }, "Copy");
   return h("div", { class: "command" }, h("code", {}, text), button);

@@ -10,13 +10,13 @@ export function role(partition, broker) {
   return partition.adding?.includes(broker) ? "copying" : "out";
 }
 
-/** The brokers of one partition, by their numbers. */
+/** Render a partition's replicas, ordered by broker ID. */
 export const replicas = (partition) => h("span", { class: "replicas" }, [...partition.replicas].sort((a, b) => a - b).map((broker) => {
   const roleName = role(partition, broker);
   return h("span", { class: `replica ${roleName}`, title: `broker ${broker} ${ROLE_LABELS[roleName]}` }, String(broker), h("span", { class: "unseen" }, ` ${ROLE_LABELS[roleName]}`));
 }));
 
-/** One broker's part in many partitions. */
+/** Render a broker's role in each partition as a square, or as counts if there are many partitions. */
 export function cells(partitions, broker, maxCells = 24) {
   const roles = partitions.map((partition) => role(partition, broker));
   const countOf = (roleName) => roles.filter((other) => other === roleName).length;

@@ -1,27 +1,27 @@
 // Status indicators, which never rely on colour alone.
 import { h } from "./dom.js";
 
-/** `kind`: ok, warn, bad or off. */
+/** A status badge. `kind` is ok, warn, bad or off. */
 export const state = (kind, text, title) => h("span", { class: `state ${kind}`, title }, text);
 
-/** A sentence in place of what cannot be shown, with what to do. */
+/** A message shown in place of missing content. */
 export const notice = (text, ...more) => h("p", { class: "notice" }, text, ...more);
 
 export const errorNotice = (error) => h("p", { class: "notice bad", role: "alert" }, error?.message ?? String(error));
 
-/** Names and values, one below the other. */
+/** Render `[name, value]` pairs, skipping falsy entries. */
 export const definitionList = (pairs) => h("dl", { class: "facts" }, pairs.filter(Boolean).map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
 
-/** Reasons that block clients; the others are less urgent. */
+/** The codes of problems that block clients. The others are less urgent. */
 export const CRITICAL_CODES = new Set(["broker-fenced", "offline", "leaderless", "broker-failed", "no-controller", "quorum", "damaged-data", "data-loss", "broker-unreachable", "disk-full", "disk-stalled", "under-min-isr"]);
 
-/** Of one kind so many are told apart; more are one thing with one cause, mostly a broker that is gone. */
+/** More problems of one kind count as one, because they usually share a cause such as a failed broker. */
 export const MAX_LISTED_PER_KIND = 3;
 
-/** How many things there are to look at; `counts` has the reasons of each kind. */
+/** Count the problems to display. `counts` maps each problem code to its number of occurrences. */
 export const problemCount = (counts) => Object.values(counts ?? {}).reduce((sum, total) => sum + (total > MAX_LISTED_PER_KIND ? 1 : total), 0);
 
-/** What is wrong with partitions, by kind: the worst decides the mark. */
+/** Summarize partition problems by kind in one badge, coloured by the most severe. */
 export function problemSummary(problems) {
   const kinds = new Map();
   for (const problem of problems) kinds.set(problem.kind, (kinds.get(problem.kind) ?? 0) + 1);
@@ -30,7 +30,7 @@ export function problemSummary(problems) {
   return state([...kinds.keys()].some((kind) => CRITICAL_CODES.has(kind)) ? "bad" : "warn", labels.join(", "), problems.map((problem) => problem.reason).join("\n"));
 }
 
-/** Where something of a reason (`broker 2`, `orders-3`) is to be seen. */
+/** Return the URL of the page for a problem's subject, such as `broker 2` or `orders-3`, or null. */
 export function linkFor(subject) {
   if (/^broker \d+$/.test(subject)) return "#/brokers";
   if (subject.startsWith("group ")) return "#/groups";

@@ -6,9 +6,11 @@ const OVERSCAN_ROWS = 12;
 const MAX_UNVIRTUALIZED_ROWS = 150;
 
 /**
- * Columns: `title`; `of(row)` gives the value; `draw(value, row)` nodes for it, else it is text; `num`: a number, to the
- * right; `low`: left out where there is little room; `by(row)`: what to sort by, if it can be sorted by.
- * `key(row)` names a row for as long as it lives. `seen(rows)` hears which rows are on the screen.
+ * Each column has a `title` and `of(row)`, which returns the cell's value. Optional column fields:
+ * `draw(value, row)` renders the value, which is otherwise shown as text; `by(row)` returns the sort key;
+ * `numeric` aligns the column to the right; `hideIfNarrow` hides it on small screens.
+ *
+ * `key(row)` returns a row's stable ID. `onVisibleRows(rows)` is called when the rendered rows change.
  */
 export class Table {
   constructor({ label, columns, key, empty = "No data.", onVisibleRows = null, open = null, sort = null }) {
@@ -63,7 +65,7 @@ export class Table {
     setChildren(this.emptyNotice, text);
   }
 
-  /** First and last row on the screen and a little around it. */
+  /** Return the range of rows to render: the visible ones, plus a margin. */
   range() {
     if (this.rows.length <= MAX_UNVIRTUALIZED_ROWS) return [0, this.rows.length];
     const top = this.body.getBoundingClientRect().top;
@@ -119,7 +121,7 @@ export class Table {
     }
   }
 
-  /** Arrows go from row to row. */
+  /** Move the focus between rows with the arrow keys. */
   onArrowKey(event) {
     const direction = { ArrowDown: 1, ArrowUp: -1 }[event.key];
     const line = event.target.closest("tr");
@@ -139,7 +141,7 @@ export class Table {
 
 const columnClasses = (column) => [column.numeric && "num", column.hideIfNarrow && "low", column.kind].filter(Boolean).join(" ");
 
-/** The children in this order, touching only those that are elsewhere. */
+/** Make `elements` the children of `parent`, moving only those that are out of place. */
 function arrange(parent, elements) {
   const keep = new Set(elements);
   for (const child of [...parent.children]) if (!keep.has(child)) child.remove();

@@ -35,7 +35,7 @@ async function choose(page) {
   await load();
 }
 
-/** What the form asks for. */
+/** The search form, and the request and shell command that correspond to it. */
 class QueryForm {
   constructor(topic, query, info) {
     const given = (name, value = "") => query.get(name) ?? value;
@@ -101,7 +101,7 @@ class QueryForm {
     return `${base}/records?${query}`;
   }
 
-  /** What prints the records that are shown (so many), and what is not said by it. `places`: partitions as they are. */
+  /** Return the command that prints the `shown` records, then notes on how it differs. `ranges` has each partition's offsets. */
   command(shown, ranges) {
     const filters = { "--key": this.key.value, "--header": this.header.value };
     const partition = this.partition.value;
@@ -118,7 +118,7 @@ class QueryForm {
     ];
   }
 
-  /** In the address, so that it can be shared and gone back to. */
+  /** Store the query in the URL, so that it can be shared and survives the Back button. */
   saveInUrl() {
     const modeParameters = { newest: {}, start: {}, offset: { from: this.offset.value }, time: { time: this.time.value }, index: { field: this.index.value, is: this.found.value } }[this.kind];
     const query = { show: this.kind === "newest" ? "" : this.kind, partition: this.partition.value, ...modeParameters, key: this.key.value, header: this.header.value, value: this.value.value };
@@ -126,7 +126,7 @@ class QueryForm {
   }
 }
 
-/** The records that are shown, and the one that is open. */
+/** The table of records. `opened` is called with the record that the user selects. */
 class Records {
   constructor(opened) {
     this.body = h("tbody", { on: { keydown: (event) => this.onArrowKey(event) } });
@@ -154,7 +154,7 @@ class Records {
 
   add(records) { this.body.append(...records.map((record) => this.line(record))); }
 
-  /** The newest ones in place of what is there; lines that stay are not touched. */
+  /** Replace the displayed records, reusing the rows of those that remain. */
   replaceRows(records) {
     const existing = new Map([...this.body.children].map((line) => [line.dataset.at, line]));
     const lines = records.map((record) => existing.get(`${record.partition}:${record.offset}`) ?? this.line(record));
@@ -198,7 +198,7 @@ export default async function messages(page) {
   let ranges = [];
   let loadId = 0;
 
-  /** The command for what is shown, if it is visible. */
+  /** Update the equivalent command, if its panel is open. */
   function showCommand() {
     if (!details.open) return;
     const [text, ...notes] = queryForm.command(records.body.children.length, ranges);

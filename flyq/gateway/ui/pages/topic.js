@@ -7,10 +7,10 @@ import { replicas } from "../replicas.js";
 import { definitionList, notice, errorNotice, state, problemSummary } from "../status.js";
 import { Table } from "../table.js";
 
-/** An index that is no further behind than that has no gap: it is at work. */
+/** An index that lags by less than this is still catching up, so its single gap is not reported. */
 const INDEX_GRACE_MS = 10_000;
 
-/** Partitions that one answer has for certain. */
+/** The number of partitions that always fits into one response. */
 const PARTITIONS_PER_RESPONSE = 450;
 
 const GROUPS_REFRESH_MS = 5000;
@@ -126,7 +126,7 @@ export default async function topic(page) {
   page.cleanups.push(() => { clearTimeout(debounceTimer); table.close(); });
   page.node.append(table.node, h("h2", {}, "Groups"), groupsOf(page, path), h("h2", {}, "Settings"), settings);
   const sum = (field) => [...logs.values()].reduce((total, log) => total + field(log), 0);
-  // what leaders know is asked for the partitions on the screen: there may be thousands
+  // Request leader details only from the first visible partition on, because there may be thousands.
   function follow(visibleRows) {
     const first = Math.min(...visibleRows.map((row) => row.partition));
     const after = rows.length > PARTITIONS_PER_RESPONSE && first > 0 ? `after=${encodeURIComponent(`${name}:${first - 1}`)}` : "";

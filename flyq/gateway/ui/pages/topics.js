@@ -6,10 +6,10 @@ import { state } from "../status.js";
 import { Table } from "../table.js";
 
 export const MAX_TOPICS_PER_REQUEST = 60;
-/** Topics whose partitions fit one answer. */
+/** The number of partitions that always fits into one response. */
 export const MAX_PARTITIONS_PER_RESPONSE = 450;
 
-/** Names for one request, limited by the response size and the URL length. */
+/** Choose the topic names for one request, within the limits on response size and URL length. */
 export function topicsToRequest(rows) {
   let partitionsLeft = MAX_PARTITIONS_PER_RESPONSE;
   let charactersLeft = 5000;
@@ -21,7 +21,7 @@ export function topicsToRequest(rows) {
   }).map((row) => row.name);
 }
 
-/** A list of topics that can be searched; `found(rows)` hears the rows that are to be shown. */
+/** Search and filter controls for topics. `onFilter(rows)` receives the matching topics. */
 export function topicPicker(page, onFilter, { problems = false } = {}) {
   const countLabel = h("span", { class: "found", "aria-live": "polite" });
   const search = h("input", { type: "search", class: "search", placeholder: "Search topics  ( / )", "aria-label": "Search topics", value: page.query.get("q") ?? "", on: { input: () => show() } });
@@ -40,7 +40,7 @@ export function topicPicker(page, onFilter, { problems = false } = {}) {
   return { tools, load };
 }
 
-/** How a topic is, as metadata has it. */
+/** A status badge from a topic's counts of leaderless and under-replicated partitions. */
 export const summary = ([leaderless, underReplicated]) => (leaderless ? state("bad", `${count(leaderless)} without leader`) : underReplicated ? state("warn", `${count(underReplicated)} under-replicated`) : state("ok", "in sync"));
 
 /** Offset range, size and write rate of topics. Compaction leaves gaps, so the range is not a record count. */
