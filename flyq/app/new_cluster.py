@@ -200,7 +200,7 @@ def _write_broker(
         write_durably(fs, f"{directory}/authority.pem", authority.certificate)
         _write_pair(fs, f"{directory}/node.pem", f"{directory}/node.key", pair)
     MemberStore(fs, f"{directory}/data/raft", plan.cluster_id, broker_id).initialise()
-    write_voters(fs, f"{directory}/data", VoterSet(tuple(sorted(each.member.broker_id for each in plan.brokers))))
+    write_voters(fs, f"{directory}/data", VoterSet(tuple(sorted(other.member.broker_id for other in plan.brokers))))
     write_durably(fs, f"{directory}/flyq.toml", configuration(plan, broker))
 
 

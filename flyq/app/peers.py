@@ -52,13 +52,13 @@ def peer_setup(config: BrokerConfig, fs: FileSystem, clock: Clock) -> PeerSetup 
         return None
     peer = config.peer
     identity = Identity(config.broker.cluster_id, config.broker.id)
-    others = [member for member in voters_by_id.values() if member.broker_id != identity.node_id]
+    other_voters = [member for member in voters_by_id.values() if member.broker_id != identity.node_id]
     return PeerSetup(
         identity=identity,
         listen=Address(peer.host, peer.port),
         raft_listen=Address(peer.host, peer.raft_port),
-        peers={member.broker_id: Address(member.host, member.port) for member in others},
-        raft_peers={member.broker_id: Address(member.host, member.raft_port) for member in others},
+        peers={member.broker_id: Address(member.host, member.port) for member in other_voters},
+        raft_peers={member.broker_id: Address(member.host, member.raft_port) for member in other_voters},
         tls=_tls(config, identity, fs, clock) if peer.tls else None,
         voters=tuple(sorted(voters_by_id)),
     )

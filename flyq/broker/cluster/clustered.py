@@ -44,6 +44,7 @@ PROPOSAL_SECONDS = 5.0
 """The timeout of a background proposal. Its caller proposes again if the change is still needed."""
 
 FIRST_HEARTBEAT_SECONDS = 2.0
+"""How long startup waits for the first heartbeat response."""
 
 _AUTHENTICATION_FAILURES = (Refusal.TLS, Refusal.IDENTITY, Refusal.CLUSTER, Refusal.DUPLICATE)
 
@@ -88,10 +89,10 @@ class ClusterControlPlane(ControlPlane):
     def __init__(self, context: ControlPlaneContext, parts: ClusterParts) -> None:
         super().__init__(context)
         self._parts = parts
-        self._me = context.broker_id
-        self._other_voters = [voter for voter in parts.voters if voter != self._me]
-        self._observer = self._me not in parts.voters
-        self._voter_check = VoterCheck(context.fs, context.data_dir, context.cluster_id, self._me, parts.voters)
+        self._broker_id = context.broker_id
+        self._other_voters = [voter for voter in parts.voters if voter != self._broker_id]
+        self._observer = self._broker_id not in parts.voters
+        self._voter_check = VoterCheck(context.fs, context.data_dir, context.cluster_id, self._broker_id, parts.voters)
         self._node = ClusterNode(
             context.fs,
             self._raft_dir,
@@ -112,7 +113,9 @@ class ClusterControlPlane(ControlPlane):
         self.frames = parts.network
         self.calls = parts.network
         self.bounded = self._consensus.within
-        self._watch = MetadataWatch(self._node, self.machine, self._me, context.on_failure, self._on_peer_incarnation)
+        self._watch = MetadataWatch(
+            self._node, self.machine, self._broker_id, context.on_failure, self._on_peer_incarnation
+        )
         self._proposals = Proposals(lambda command: self._propose(command, PROPOSAL_SECONDS))
         self._controller_proposals = Proposals(self._consensus.propose_locally)
         self._membership = Membership(
@@ -135,7 +138,9 @@ class ClusterControlPlane(ControlPlane):
         images = RecentImages(lambda: (self._node.driver.applied, self.machine.image))
         self._node.subscribe(images.on_applied, images.on_restored)
         store = partial(mark_metadata_differs, context.fs, context.data_dir)
-        return MetadataCheck(self._me, parts.voters, images, parts.network, context.clock, store, context.on_failure)
+        return MetadataCheck(
+            self._broker_id, parts.voters, images, parts.network, context.clock, store, context.on_failure
+        )
 
     # -- start ----------------------------------------------------------------------------------------------
 
@@ -165,7 +170,7 @@ class ClusterControlPlane(ControlPlane):
         context = self._context
         registrar = self._registrar = BrokerRegistrar(
             context.logs,
-            self._me,
+            self._broker_id,
             lambda: self.machine.image,
             context.clock,
             lambda command: self._propose(command, REGISTER_SECONDS),
@@ -192,7 +197,7 @@ class ClusterControlPlane(ControlPlane):
 
     def _on_peer_incarnation(self, broker: int, incarnation: int) -> None:
         """Report a peer's incarnation to Raft (RF19). Deferred, because the node may be in the middle of a step."""
-        if broker != self._me:
+        if broker != self._broker_id:
             asyncio.get_running_loop().call_soon(self._note_incarnation, broker, incarnation)
 
     def _note_incarnation(self, broker: int, incarnation: int) -> None:
@@ -210,9 +215,9 @@ class ClusterControlPlane(ControlPlane):
 
     def _update_peers(self, image: MetadataImage) -> None:
         """Update the peer addresses of the peer and Raft transports. Raises `FlyqError` if this broker must stop."""
-        check_not_removed(image, self._me)
+        check_not_removed(image, self._broker_id)
         self._voter_check.check_image(image)
-        members = {*self._other_voters, *image.roster.added} - {self._me}
+        members = {*self._other_voters, *image.roster.added} - {self._broker_id}
         for name, transport in (("peer", self._parts.network), ("raft", self._parts.raft)):
             for peer in self._other_voters if name == "raft" and self._observer else members:
                 endpoint = image.brokers[peer].endpoints.get(name) if peer in image.brokers else None
@@ -267,7 +272,7 @@ class ClusterControlPlane(ControlPlane):
             reason = self._registrar.reason if self._registrar is not None else "its logs are being recovered"
             return [*reasons, f"the broker is not registered in the cluster: {reason}"]
         image = self.machine.image
-        if self._me in image.fenced:
+        if self._broker_id in image.fenced:
             reasons.append("this broker is fenced: its heartbeats did not reach the controller")
         elif self._lease is not None and not self._lease.held(self._context.clock.monotonic()):
             reasons.append("the controller is not responding to this broker's heartbeats")
@@ -298,7 +303,7 @@ class ClusterControlPlane(ControlPlane):
         if not self._joined:
             return
         self._membership.fall_silent()
-        fence = FenceBroker(self._me, self._context.logs.life.incarnation)
+        fence = FenceBroker(self._broker_id, self._context.logs.life.incarnation)
         try:
             await self._propose(encode_command(fence), timeout)
         except FlyqError as error:

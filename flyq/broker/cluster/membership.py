@@ -61,7 +61,7 @@ class Membership:
         *,
         preferred_seconds: float = SETTLED_SECONDS,
     ) -> None:
-        self._me = node.node_id
+        self._broker_id = node.node_id
         self._node = node
         self._calls = calls
         self._clock = clock
@@ -129,29 +129,31 @@ class Membership:
         lease, leader = self._lease, self._node.leader()
         if lease is None or leader is None:
             return
-        beat = lease.beat(now, self._node.applied_index())
-        if beat is None:
+        heartbeat = lease.beat(now, self._node.applied_index())
+        if heartbeat is None:
             return
-        if leader == self._me:
-            if self._record_heartbeat(self._me, beat, now):
-                self._renew_lease(lease, beat)
+        if leader == self._broker_id:
+            if self._record_heartbeat(self._broker_id, heartbeat, now):
+                self._renew_lease(lease, heartbeat)
             return
-        task = asyncio.get_running_loop().create_task(self._send_to_controller(lease, leader, beat), name="flyq-beat")
+        task = asyncio.get_running_loop().create_task(
+            self._send_to_controller(lease, leader, heartbeat), name="flyq-beat"
+        )
         self._heartbeat_tasks.add(task)
         task.add_done_callback(self._heartbeat_tasks.discard)
 
-    async def _send_to_controller(self, lease: Lease, leader: int, beat: BrokerHeartbeat) -> None:
-        body = cbor.encode([VERSION, *beat])
+    async def _send_to_controller(self, lease: Lease, leader: int, heartbeat: BrokerHeartbeat) -> None:
+        body = cbor.encode([VERSION, *heartbeat])
         try:
             response, _ = await self._calls.call(leader, Method.BEAT, body, timeout=LEASE_SECONDS)
             fields: Any = cbor.decode(response)
         except FlyqError:
             return  # no retry: the next heartbeat looks up the leader again
-        if fields == [beat.number]:
-            self._renew_lease(lease, beat)
+        if fields == [heartbeat.number]:
+            self._renew_lease(lease, heartbeat)
 
-    def _renew_lease(self, lease: Lease, beat: BrokerHeartbeat) -> None:
-        lease.answered(beat.number)
+    def _renew_lease(self, lease: Lease, heartbeat: BrokerHeartbeat) -> None:
+        lease.answered(heartbeat.number)
         if lease is self._lease:
             self._lease_granted.set()
 
@@ -159,11 +161,11 @@ class Membership:
 
     def answer_beat(self, peer: int, body: bytes, payload: memoryview) -> Awaitable[tuple[bytes, Sequence[Buffer]]]:
         """Handle BEAT. Raises `NotLeader`, `MalformedCbor` or `InvalidRequest`."""
-        beat = decode_beat(body)
-        if not self._record_heartbeat(peer, beat, self._clock.monotonic()):
+        heartbeat = decode_beat(body)
+        if not self._record_heartbeat(peer, heartbeat, self._clock.monotonic()):
             raise NotLeader("this broker is not the confirmed controller, or the sender's metadata is outdated")
         response: asyncio.Future[tuple[bytes, Sequence[Buffer]]] = asyncio.get_running_loop().create_future()
-        response.set_result((cbor.encode([beat.number]), ()))
+        response.set_result((cbor.encode([heartbeat.number]), ()))
         return response
 
     def peer_refused(self, peer: int) -> None:
@@ -171,9 +173,9 @@ class Membership:
         if self._sessions is not None:
             self._sessions.refused(peer, self._clock.monotonic())
 
-    def _record_heartbeat(self, broker: int, beat: BrokerHeartbeat, now: float) -> bool:
+    def _record_heartbeat(self, broker: int, heartbeat: BrokerHeartbeat, now: float) -> bool:
         sessions = self._controller_sessions(now)
-        return sessions is not None and sessions.heard(broker, beat, now)
+        return sessions is not None and sessions.heard(broker, heartbeat, now)
 
     def _controller_sessions(self, now: float) -> Sessions | None:
         """Return the broker sessions, or None unless this node is certain that it leads Raft.
@@ -183,7 +185,7 @@ class Membership:
         if self._stopped or not self._node.is_leader():
             self._sessions = None
         elif self._sessions is None:
-            self._sessions = Sessions(self._me, now)
+            self._sessions = Sessions(self._broker_id, now)
             self._preferred_election = Preferred(settled_seconds=self._preferred_seconds)
         return self._sessions
 

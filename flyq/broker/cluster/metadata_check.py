@@ -141,7 +141,7 @@ class MetadataCheck:
             if use_checkpoint and not self._images.checkpoints:
                 break
             index, image = self._images.checkpoints[-1] if use_checkpoint else self._images.current()
-            own_checksum = await self._compute(image)
+            own_checksum = await self._compute_checksum(image)
             results = await asyncio.gather(
                 *(self._compare_with_peer(peer, index, own_checksum) for peer in self._other_voters),
                 return_exceptions=True,
@@ -171,7 +171,7 @@ class MetadataCheck:
         (checksum,) = _decode(response, tuple[int | None])
         if checksum is None:
             return None
-        self._record(peer, index, equal=checksum == own_checksum)
+        self._record_comparison(peer, index, equal=checksum == own_checksum)
         return int(checksum)
 
     async def respond(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
@@ -181,11 +181,11 @@ class MetadataCheck:
             raise UnsupportedVersion(f"this broker does not support version {version} of the metadata checksum")
         image, own_checksum = self._images.at(index), None
         if image is not None:
-            own_checksum = await self._compute(image)
-            self._record(peer, index, equal=checksum == own_checksum)
+            own_checksum = await self._compute_checksum(image)
+            self._record_comparison(peer, index, equal=checksum == own_checksum)
         return cbor.encode([own_checksum]), ()
 
-    def _record(self, peer: int, index: int, *, equal: bool) -> None:
+    def _record_comparison(self, peer: int, index: int, *, equal: bool) -> None:
         differing_index = self._differing.get(peer)
         if not equal:
             self._differing[peer] = max(index, differing_index or 0)
@@ -195,7 +195,7 @@ class MetadataCheck:
         elif differing_index is not None and index >= differing_index:
             del self._differing[peer]
 
-    async def _compute(self, image: MetadataImage) -> int:
+    async def _compute_checksum(self, image: MetadataImage) -> int:
         steps, started_at = self._checksum.compute(image), self._clock.monotonic()
         while True:
             try:

@@ -56,7 +56,7 @@ class GroupDriver:
         lease: Callable[[], bool],
         propose: Callable[[bytes], Awaitable[Applied]],
     ) -> None:
-        self._me = broker_id
+        self._broker_id = broker_id
         self._clock = clock
         self._lease = lease
         self._propose = propose
@@ -260,7 +260,7 @@ class GroupDriver:
             return
         self._expiry_due = now + EXPIRY_SECONDS
         for partition in groups.partitions:
-            if partition.coordinator == self._me:
+            if partition.coordinator == self._broker_id:
                 for command in expired(partition, self._clock.wall_ms()):
                     self._spawn(self._propose_ignoring_errors(command))
 

@@ -135,8 +135,8 @@ class BrokerCollector:
         yield one("flyq_raft_proposals_total", counts.proposals)
         yield one("flyq_raft_proposals_pending", state.pending_proposals)
         nodes = (*state.voters, *state.observers)
-        others = [node for node in nodes if node.node_id != state.node_id and node.matched >= 0]
-        lags = [((str(voter.node_id),), max(0, state.last - voter.matched)) for voter in others]
+        followers = [node for node in nodes if node.node_id != state.node_id and node.matched >= 0]
+        lags = [((str(voter.node_id),), max(0, state.last - voter.matched)) for voter in followers]
         yield reading("flyq_raft_follower_lag_entries", lags)
 
     def _replication(self) -> Iterator[Snapshot]:

@@ -42,7 +42,7 @@ class RecentEvents:
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         self._wall_ms = wall_ms
-        self._kinds: dict[str, deque[EventInfo]] = {}
+        self._events_by_kind: dict[str, deque[EventInfo]] = {}
         self._slow: dict[str, _SlowRequests] = {}
         self._starts: dict[tuple[str, int], int] = {}
         self.leader_changes = 0
@@ -50,11 +50,11 @@ class RecentEvents:
 
     def add(self, kind: str, text: str, *, who: str = "", topic: str = "", index: int = 0) -> None:
         event = EventInfo(self._wall_ms(), kind, text[:1000], who, topic, index)
-        self._kinds.setdefault(kind, deque(maxlen=KEPT)).append(event)
+        self._events_by_kind.setdefault(kind, deque(maxlen=KEPT)).append(event)
 
     def since(self, since_ms: int) -> list[EventInfo]:
         """Return the events at or after `since_ms`, oldest first."""
-        found = [event for events in self._kinds.values() for event in events if event.at_ms >= since_ms]
+        found = [event for events in self._events_by_kind.values() for event in events if event.at_ms >= since_ms]
         return sorted(found, key=lambda event: event.at_ms)
 
     def request(self, api: NamedApi, seconds: float, error: int) -> None:
@@ -65,7 +65,7 @@ class RecentEvents:
         if last is None or not 0 <= now - last.event.at_ms < SLOW_MERGE_WINDOW_MS:
             failed = f", and failed with error {error}" if error else ""
             self.add(SLOW, f"{api.name} took {seconds:.1f} s{failed}")
-            self._slow[api.name] = _SlowRequests(self._kinds[SLOW][-1], 1, seconds)
+            self._slow[api.name] = _SlowRequests(self._events_by_kind[SLOW][-1], 1, seconds)
             return
         last = self._slow[api.name] = _SlowRequests(last.event, last.requests + 1, max(last.seconds, seconds))
         last.event.text = f"{last.requests} {api.name} requests took up to {last.seconds:.1f} s"

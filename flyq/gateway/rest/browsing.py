@@ -101,7 +101,7 @@ def take(data: Buffer, page: Page, page_request: PageRequest, end: int) -> Page:
                 if len(records) >= page_request.limit or size >= PAGE_BYTES:
                     return Page(records, record.offset, size)
                 if page_request.filter.fits(record):
-                    records.append(format_record(record, page_request.cut))
+                    records.append(document(record, page_request.cut))
                     size += json_size(records[-1])
         position, decoded = position + header.size, decoded + plain_size
         next_offset = max(next_offset, min(header.next_offset, end))
@@ -119,7 +119,7 @@ def take_before(data: Buffer, page: Page, page_request: PageRequest, low: int) -
         with _open_records(memoryview(data)[position : position + header.size], header) as (found, plain_size):
             for record in found:
                 if start <= record.offset < page.next and page_request.filter.fits(record):
-                    formatted = format_record(record, page_request.cut)
+                    formatted = document(record, page_request.cut)
                     newest.append((formatted, json_size(formatted)))
                     size += newest[-1][1]
                     while len(newest) > 1 and (len(newest) > page_request.limit or size > 2 * PAGE_BYTES):
@@ -143,7 +143,7 @@ def _open_records(batch: Buffer, header: BatchHeader) -> Iterator[tuple[Iterable
         yield slices.records(), slices.size
 
 
-def format_record(record: StoredRecord, cut: int) -> dict[str, Any]:
+def document(record: StoredRecord, cut: int) -> dict[str, Any]:
     """Format a record like `flyq consume -f json`, truncating its fields to `cut` bytes.
 
     The result's "cut" entry has the original size of a truncated key or value, and the number of headers if some were

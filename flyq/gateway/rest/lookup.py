@@ -11,7 +11,7 @@ from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, partition_of
 from flyq.gateway.responses import json_response
-from flyq.gateway.rest.browsing import format_record, json_size
+from flyq.gateway.rest.browsing import document, json_size
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, InvalidRequest, error_from_code
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE, MIB
@@ -141,7 +141,7 @@ def _take(offsets: list[int], payload: Buffer, bytes_left: int) -> tuple[list[di
         with open_slices(memoryview(payload)[position : position + header.size], header) as slices:
             for record in slices.records_at(batch_offsets):
                 found.append(
-                    format_record(
+                    document(
                         record, _TRUNCATED_FIELD_BYTES if header.codec and _exceeds_page(record) else MAX_BATCH_BYTES
                     )
                 )
