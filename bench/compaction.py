@@ -51,7 +51,7 @@ def compact(log: Log, budget: int) -> None:
     count = len(log.compaction_view(now_ms).segments)
     began, cpu = time.perf_counter(), time.process_time()
     compaction = log.begin_compaction(count, now_ms, budget=budget, salt=secrets.token_bytes(16), pace=lambda _: None)
-    compaction.learn()
+    compaction.build_key_map()
     for prepared in compaction.rewrite():
         log.swap(prepared)
     log.compacted(compaction, now_ms)

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 from prometheus_client import Metric, generate_latest
 
 from flyq.telemetry.catalogue import METRICS
-from flyq.telemetry.exposition import Snapshot, pieces
-from flyq.telemetry.metrics import reading
+from flyq.telemetry.exposition import Snapshot, render_chunks
+from flyq.telemetry.metrics import metric_snapshot
 
 PARTITIONS = 1_000
 ROUNDS = 15
@@ -48,12 +48,14 @@ def step_ms(steps: Iterable[object]) -> list[float]:
 def main() -> None:
     """Render one series per partition of every per-partition metric."""
     snapshots = [
-        reading(name, [(tuple(str(n) if x == "partition" else x for x in metric.labels), n) for n in range(PARTITIONS)])
+        metric_snapshot(
+            name, [(tuple(str(n) if x == "partition" else x for x in metric.labels), n) for n in range(PARTITIONS)]
+        )
         for name, metric in METRICS.items()
         if "partition" in metric.labels
     ]
     print(f"{len(snapshots) * PARTITIONS:,} series, median of {ROUNDS} rounds")
-    for name, render in (("FlyQ", pieces), ("prometheus-client", library_pieces)):
+    for name, render in (("FlyQ", render_chunks), ("prometheus-client", library_pieces)):
         rounds = [step_ms(render(snapshots)) for _ in range(ROUNDS)]
         total = statistics.median(sum(times) for times in rounds)
         longest = statistics.median(max(times) for times in rounds)

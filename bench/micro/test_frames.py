@@ -19,7 +19,7 @@ def assemble(assembler: FrameAssembler, budget: ByteBudget, stream: memoryview) 
         buffer[:count] = stream[position : position + count]
         position += count
         for frame in assembler.received(count):
-            budget.give(frame.cost)
+            budget.release(frame.cost)
             frames.append(frame)
     return frames
 

@@ -12,7 +12,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.segment.active_index import ActiveIndex
-from flyq.storage.segment.index_strategy import index_choice
+from flyq.storage.segment.index_strategy import resolve_index_strategy
 from flyq.storage.segment.sealed_index import SealedIndex
 from flyq.storage.segment.segment import Segment
 
@@ -24,7 +24,7 @@ OFFSETS = range(0, BATCHES * RECORDS, BATCHES * RECORDS // 1000)
 @pytest.fixture(params=["active", "sealed"])
 def index(request: pytest.FixtureRequest, tmp_path: Path) -> ActiveIndex | SealedIndex:
     """The index of a segment that starts at offset 0, with the default topic settings."""
-    choice = index_choice(TopicConfig(), 0)
+    choice = resolve_index_strategy(TopicConfig(), 0)
     segment = Segment.new_active(OsFileSystem(), FileCache(), str(tmp_path), 0, choice)
     for number in range(BATCHES):
         first = number * RECORDS

@@ -113,4 +113,4 @@ def test_recovery_scan(benchmark: BenchmarkFixture, tmp_path: Path) -> None:
 
     benchmark.extra_info["round"] = f"{size} B in {REQUESTS * LOG_MIB} batches"
     result = benchmark(recover)
-    assert (result.log_end_offset, result.report.scanned_bytes, result.report.cut_bytes) == (end, size, 0)
+    assert (result.log_end_offset, result.report.scanned_bytes, result.report.truncated_bytes) == (end, size, 0)

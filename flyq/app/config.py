@@ -38,11 +38,11 @@ from flyq.model.limits import (
     CONNECTION_BYTE_BUDGET,
     GIB,
     HELLO_TIMEOUT_MS,
-    LEAST_COMPACTION_KEY_BYTES,
     MAX_CONNECTIONS,
     MAX_OPEN_SEGMENT_FILES,
     MAX_PARTITIONS_PER_TOPIC,
     MIB,
+    MIN_COMPACTION_KEY_BYTES,
 )
 from flyq.model.nearest import did_you_mean
 from flyq.model.text import decode_text
@@ -243,7 +243,7 @@ KEYS: dict[str, Key] = {
         size(0, 64 * GIB), "maximum compaction I/O in bytes per second; 0 = no limit"
     ),
     "storage.compaction_key_bytes": Key(
-        size(LEAST_COMPACTION_KEY_BYTES, 64 * GIB), "memory for the compaction key map, about 21 bytes per key"
+        size(MIN_COMPACTION_KEY_BYTES, 64 * GIB), "memory for the compaction key map, about 21 bytes per key"
     ),
     "storage.secondary_index_bytes_per_second": Key(
         size(0, 64 * GIB), "maximum I/O for building secondary indexes, in bytes per second; 0 = no limit"

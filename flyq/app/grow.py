@@ -42,7 +42,7 @@ from flyq.storage.datadir.directory import (
     GROWN_FORMAT_VERSION,
     check_directory_meta,
     read_directory_meta,
-    translated,
+    translate_os_errors,
     write_directory_meta,
 )
 from flyq.storage.datadir.voters import VoterSet, read_voters, write_voters
@@ -98,7 +98,7 @@ class Growth:
         paths = paths or (find_configs(self._fs, self._directory) if self._directory else ())
         if not paths:
             raise UsageError("no broker was found; pass the flyq.toml of each broker on this machine")
-        with contextlib.ExitStack() as locks, translated("growing the cluster", "a broker's directory"):
+        with contextlib.ExitStack() as locks, translate_os_errors("growing the cluster", "a broker's directory"):
             self._brokers = [self._open(path, locks) for path in dict.fromkeys(map(os.path.abspath, paths))]
             if len({existing.cluster_id for existing in self._brokers}) > 1:
                 raise UsageError("the brokers belong to different clusters")

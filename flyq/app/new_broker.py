@@ -18,7 +18,7 @@ from flyq.host.os_filesystem import write_private
 from flyq.model.errors import ConfigError, UnknownBroker, UsageError
 from flyq.security.tls.certificates import KeyPair, is_trusted, issue_node
 from flyq.security.tls.identity import Identity
-from flyq.storage.datadir.directory import translated
+from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.datadir.voters import VoterSet, write_voters
 
 if TYPE_CHECKING:
@@ -75,7 +75,7 @@ class BrokerFiles(NamedTuple):
 
 def find_configs(fs: FileSystem, directory: str) -> list[str]:
     """The paths of all DIR/ID/flyq.toml, by id."""
-    with translated(f"reading {directory}", directory):
+    with translate_os_errors(f"reading {directory}", directory):
         names = sorted(filter(str.isdecimal, fs.list_dir(directory)), key=int) if fs.is_dir(directory) else []
     return [path for name in names if fs.exists(path := f"{directory}/{name}/flyq.toml")]
 
@@ -256,7 +256,7 @@ def write_broker(fs: FileSystem, broker: BrokerFiles, write_raft: Callable[[str]
     """
     parent, name = os.path.split(os.path.dirname(broker.file.path))
     staging_dir = f"{parent}/.new-broker-{name}"
-    with translated(f"writing {parent}/{name}", parent):
+    with translate_os_errors(f"writing {parent}/{name}", parent):
         fs.remove_tree(staging_dir)
         fs.make_dirs(f"{staging_dir}/data")
         write_voters(fs, f"{staging_dir}/data", VoterSet(tuple(sorted(broker.file.config().cluster.members()))))

@@ -25,7 +25,7 @@ from flyq.security.tls.port_tls import PortFiles, PortTls, load_port_tls
 
 _log = logging.getLogger("flyq.broker")
 
-LOOK_SECONDS = 5.0
+RELOAD_INTERVAL_SECONDS = 5.0
 """Interval between checks for changed files."""
 
 
@@ -46,7 +46,7 @@ class ClientListenerTls:
         """Return the TLS state for new connections."""
         return self.current
 
-    def look(self) -> bool:
+    def reload(self) -> bool:
         """Reload the files if they changed, and return whether a new certificate is in use. Blocks."""
         with self._lock:
             try:
@@ -66,7 +66,7 @@ class ClientListenerTls:
 
     def describe(self) -> CertificateInfo:
         """Reload, then return the certificate in use and any problem with the files on disk. Blocks."""
-        self.look()
+        self.reload()
         return msgspec.structs.replace(self._certificate, problem=self._problem)
 
     def _load(self, certificate: bytes) -> tuple[PortTls, CertificateInfo]:
@@ -89,13 +89,13 @@ async def reload_certificates(peer: PeerCertificateCheck, listener: ClientListen
     """Load changed TLS files until cancelled."""
     reported = ""
     while True:
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(RELOAD_INTERVAL_SECONDS)
         problem = await asyncio.to_thread(peer.problem)
         if problem and problem != reported:
             _log.error("keeping the current peer certificate: %s", problem)
         reported = problem
         if listener is not None:
-            await asyncio.to_thread(listener.look)
+            await asyncio.to_thread(listener.reload)
 
 
 def check_tls_files(config: BrokerConfig, warn: Callable[[str], None]) -> None:

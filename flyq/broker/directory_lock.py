@@ -12,7 +12,7 @@ from flyq.host.descriptors import descriptor_budget
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState, StorageFull
 from flyq.raft.store.offline import is_full_member, mark_copied
-from flyq.storage.datadir.directory import DIRECTORY_META, read_directory_meta, translated
+from flyq.storage.datadir.directory import DIRECTORY_META, read_directory_meta, translate_os_errors
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
@@ -32,7 +32,7 @@ def lock_data_directory(
             raise
         opened = _lock(fs, clock, settings)
     with contextlib.suppress(OSError):  # the periodic disk check reports the error
-        disk_reserve.look()
+        disk_reserve.refresh()
     return opened
 
 
@@ -44,19 +44,19 @@ def _lock(fs: FileSystem, clock: Clock, settings: BrokerSettings) -> tuple[str, 
     budget = descriptor_budget(settings.open_segment_files)
     cache = FileCache(budget.reading, appending=budget.appending)
     logs = LogManager(fs, settings.data_dir, cluster_id, clock, cache, broker_id=settings.broker_id)
-    note_first_start(fs, settings.data_dir, cluster_id, settings.broker_id)
+    record_first_start(fs, settings.data_dir, cluster_id, settings.broker_id)
     logs.lock()
     return cluster_id, logs
 
 
-def note_first_start(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:
+def record_first_start(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:
     """On a new broker's first start, record that `cluster grow` copied its Raft log from another broker (RF22).
 
     The copied files look like those of any follower, so this must precede the first lock, which writes `flyq.meta`.
     """
     raft_dir = f"{data_dir}/raft"
     # Raft reports damaged or missing files, with the remedy.
-    with translated(f"opening {raft_dir}", data_dir), contextlib.suppress(CorruptState, FileNotFoundError):
+    with translate_os_errors(f"opening {raft_dir}", data_dir), contextlib.suppress(CorruptState, FileNotFoundError):
         if not fs.exists(f"{data_dir}/{DIRECTORY_META}") and is_full_member(fs, raft_dir):
             brokers = stored_image(fs, raft_dir, cluster_id).brokers
             if brokers and broker_id not in brokers:

@@ -26,7 +26,7 @@ from flyq.broker.monitoring.describe_broker import BrokerDescriber
 from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import start_monitoring
-from flyq.broker.monitoring.observation import ProcessMonitor
+from flyq.broker.monitoring.process_monitor import ProcessMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, RecentEvents
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.security import SecurityServices
@@ -50,7 +50,7 @@ from flyq.raft.store.store import check_mode
 from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.replica.manager import PartitionManager
 from flyq.replica.peers.calls import Method
-from flyq.storage.datadir.directory import translated
+from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.datadir.voters import check_not_growing
 from flyq.storage.manager import LogManager
@@ -82,7 +82,7 @@ class BrokerCore:
             fs, clock, settings, self._broker_metrics, lambda: self.image.security, lambda: not self.started
         )
         self.logins = self._security.logins
-        self.registry = ConnectionRegistry(self.handle, observe=self._on_request_finished, gate=self.logins)
+        self.registry = ConnectionRegistry(self.handle, observe=self._on_request_finished, session_policy=self.logins)
         self.started = False
         self.stopping = False
         self.failure: FlyqError | None = None
@@ -99,7 +99,7 @@ class BrokerCore:
         self._rewinder: OffsetRewinder | None = None
         self._history: History | None = None
         self.cluster_id = ""
-        self._room = DiskReserve(fs, settings.data_dir, settings.reserve_bytes)
+        self._disk_reserve = DiskReserve(fs, settings.data_dir, settings.reserve_bytes)
 
     # -- requests -----------------------------------------------------------------------------------------
 
@@ -134,11 +134,11 @@ class BrokerCore:
         `ConfigError`.
         """
         data_dir = self._settings.data_dir
-        with translated(f"opening data directory {data_dir}", data_dir):  # before locking, which writes
+        with translate_os_errors(f"opening data directory {data_dir}", data_dir):  # before locking, which writes
             await asyncio.to_thread(check_not_growing, self._fs, data_dir)
             await asyncio.to_thread(check_mode, self._fs, data_dir, standalone=self._cluster is None)
         self.cluster_id, self._logs = await asyncio.to_thread(
-            lock_data_directory, self._fs, self._clock, self._settings, self._room
+            lock_data_directory, self._fs, self._clock, self._settings, self._disk_reserve
         )
 
     async def start(self, host: str, port: int, extra_endpoints: Mapping[str, BrokerEndpoint] | None = None) -> None:
@@ -174,7 +174,7 @@ class BrokerCore:
             topic_defaults=settings.topic_defaults,
             flush_threads=settings.flush_threads,
             on_sync=self._on_flush,
-            room=self._room,
+            disk_reserve=self._disk_reserve,
             housekeeping_seconds=settings.housekeeping_seconds,
             peers=control_plane.frames,
             propose=control_plane.propose,
@@ -191,11 +191,11 @@ class BrokerCore:
         ):
             lease = await control_plane.join(endpoints, settings.rack, report)
         # Subscribe only now: the changes replayed while joining are old, and would be recorded with the wrong time.
-        control_plane.tell(self._events.changed)
+        control_plane.add_listener(self._events.changed)
         self._security.audit_first_user(
             await create_first_user(settings.first_user, control_plane, self._fs, self._clock)
         )
-        await self._partitions.settle(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
+        await self._partitions.start(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
         await self._partitions.context.run(self._logs.clear_lossy)
         self._groups = Groups(control_plane, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
         await self._groups.start()
@@ -224,7 +224,7 @@ class BrokerCore:
             broker_id=settings.broker_id,
             logs=logs,
             on_failure=self.fail,
-            make_room=self._room.make_room,
+            make_room=self._disk_reserve.make_room,
             on_journal_sync=self._broker_metrics.journal_fsync.observe,
         )
         return StandaloneControlPlane(context) if self._cluster is None else ClusterControlPlane(context, self._cluster)
@@ -240,22 +240,22 @@ class BrokerCore:
             consensus=control_plane.consensus,
             advertised=settings.advertised,
             topic_defaults=dict(settings.topic_defaults),
-            make_room=self._room.make_room,
+            make_room=self._disk_reserve.make_room,
             disk_full=partitions.context.recheck_disk,
             raft=control_plane.raft,
             peer_calls=control_plane.calls,
-            bounded=control_plane.bounded,
+            consensus_until=control_plane.bounded,
         )
         logs = LogContext(
             *common,
             partitions=AllPartitions(partitions, groups.logs),
             workers=self._workers,
-            answer_allowance=self.registry.answer_allowance,
+            response_size_limit=self.registry.response_size_limit,
             secondary=SecondaryIndexes(partitions.directory, partitions.indexer.lookups),
             compactor=partitions.compactor,
             health=lambda: [reason.text for reason in not_healthy(self.facts())],
             follower_lag=partitions.directory.follower_lag,
-            copies=partitions.directory.copies,
+            new_replica_problems=partitions.directory.new_replica_problems,
             when_flushed=partitions.driver.flushes.add if partitions.driver is not None else None,
             isolation=self._security.isolation,
         )
@@ -273,13 +273,18 @@ class BrokerCore:
             partitions,
             control_plane,
             self.facts,
-            self._room,
+            self._disk_reserve,
             settings.certificates,
             by_topic=settings.metrics_by_topic,
         )
         describer = BrokerDescriber(logs, self.cluster_id, settings, self.registry, self.facts, self.metrics.text)
         self._history = History(
-            settings.broker_id, self.metrics, self._events, lag, self._clock.wall_ms, partitions.directory.led_starts
+            settings.broker_id,
+            self.metrics,
+            self._events,
+            lag,
+            self._clock.wall_ms,
+            partitions.directory.leader_log_starts,
         )
         self._history.start()
         self._rewinder = OffsetRewinder(cluster, logs.partitions)
@@ -287,9 +292,9 @@ class BrokerCore:
         self._services = BrokerServices(
             cluster, logs, self._security.quotas, auditor, groups.driver, describer.describe, self._history.describe
         )
-        self._pipeline = Pipeline(self._services, cluster, logs.answer_allowance, self.logins)
+        self._pipeline = Pipeline(self._services, cluster, logs.response_size_limit, self.logins)
         waits = ServingWait(settings.broker_id, partitions, cluster.image)
-        control_plane.serve(Method.WAIT_SERVING, waits.answer)
+        control_plane.serve(Method.WAIT_SERVING, waits.handle_call)
         if self._pipeline.forwarding is not None:
             control_plane.serve(Method.FORWARD, self._pipeline.forwarding.receive)
 
@@ -403,7 +408,7 @@ class BrokerCore:
             producer_limits=self._producer_limits(),
             quarantined=self._partitions.quarantined if self._partitions is not None else (),
             removal_errors=self._partitions.removal_errors if self._partitions is not None else (),
-            apart=tuple(self._control_plane.not_ready()) if self._control_plane is not None else (),
+            membership_problems=tuple(self._control_plane.not_ready()) if self._control_plane is not None else (),
             differing_brokers=self._control_plane.differing_brokers() if self._control_plane is not None else {},
             disk_free=free,
             disk_total=total,

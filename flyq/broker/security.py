@@ -46,7 +46,7 @@ class SecurityServices:
             clock.monotonic,
             rules=settings.principals,
             session_ms=settings.session_ms,
-            told=self._on_login,
+            observer=self._on_login,
             starting=starting,
             private=settings.reachable or bool(settings.first_user),
         )
@@ -69,13 +69,13 @@ class SecurityServices:
         """Open the audit log and follow the metadata. `facts` is polled for damaged and offline partitions."""
         self._registry = registry
         self._facts = facts
-        self.quotas.told = registry.throttled
+        self.quotas.observer = registry.throttled
         settings = self._settings
         self._audit = AuditLog(self._fs, settings.data_dir, self._clock.wall_ms, self._metrics.audit_lost)
         self._audit.start(f"broker {settings.broker_id}, FlyQ {__version__}")
         self._apply_quotas(control_plane.machine.image)
-        control_plane.tell(self._changed)
-        self._look()
+        control_plane.add_listener(self._changed)
+        self._audit_damage()
         resets = PasswordResets(self._fs, self._clock, settings, control_plane, self.audit)
         self._resets = asyncio.create_task(resets.run(), name="flyq-password-reset")
 
@@ -123,7 +123,7 @@ class SecurityServices:
         self.quotas.use(image.security.quotas)
         self._registry.meter = self.quotas if self.quotas.is_set else None
 
-    def _look(self) -> None:
+    def _audit_damage(self) -> None:
         """Audit each damaged or offline partition once. This polls, because many components can find damage."""
         facts = self._facts()
         found = {
@@ -133,4 +133,4 @@ class SecurityServices:
         for text in sorted(found - self._audited_damage):
             self.audit(Event(DAMAGE, about=text))
         self._audited_damage = found
-        self._timer = asyncio.get_running_loop().call_later(_DAMAGE_POLL_SECONDS, self._look)
+        self._timer = asyncio.get_running_loop().call_later(_DAMAGE_POLL_SECONDS, self._audit_damage)

@@ -9,7 +9,7 @@ import msgspec
 from flyq.model.limits import MAX_OPEN_SEGMENT_FILES, MIB
 from flyq.model.messages.broker import CertificateInfo
 from flyq.replica.core.state import Limits
-from flyq.replica.maintenance.compactor import DEFAULTS, CompactionSettings
+from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSettings
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, IndexerSettings
 from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, ScrubSettings
 from flyq.security.authn.principal_rules import PrincipalRule
@@ -43,7 +43,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     housekeeping_seconds: float = 5.0
     reserve_bytes: int = 64 * MIB
     shutdown_seconds: float = 30.0
-    compaction: CompactionSettings = DEFAULTS
+    compaction: CompactionSettings = COMPACTION_DEFAULTS
     indexing: IndexerSettings = INDEXER_DEFAULTS
     scrubbing: ScrubSettings = SCRUB_DEFAULTS
     replication: Limits = Limits()

@@ -7,7 +7,7 @@ from collections.abc import Container
 
 from flyq.model.messages.broker import ExpiredInfo
 from flyq.model.request import StageTimer
-from flyq.telemetry.catalogue import described
+from flyq.telemetry.catalogue import registration_args
 from flyq.telemetry.metrics import Cell, HistogramCell, Metrics
 
 _MAX_EXPIRED_TOPICS = 100
@@ -32,23 +32,23 @@ class BrokerMetrics:
 
     def __init__(self, metrics: Metrics) -> None:
         self.metrics = metrics
-        self._requests = metrics.counter(*described("flyq_requests_total"))
-        self._durations = metrics.histogram(*described("flyq_request_duration_seconds"))
-        self._received_bytes = metrics.counter(*described("flyq_topic_received_bytes_total"))
-        self._received_records = metrics.counter(*described("flyq_topic_received_records_total"))
-        self._sent_bytes = metrics.counter(*described("flyq_topic_sent_bytes_total"))
-        self._item_errors = metrics.counter(*described("flyq_request_item_errors_total"))
-        self._forwarded = metrics.counter(*described("flyq_forwarded_requests_total"))
-        self._validator_refusals = metrics.counter(*described("flyq_validator_refusals_total"))
-        self._audit_lost = metrics.counter(*described("flyq_audit_lost_total")).cell()
-        self.logins = metrics.counter(*described("flyq_logins_total"))
+        self._requests = metrics.counter(*registration_args("flyq_requests_total"))
+        self._durations = metrics.histogram(*registration_args("flyq_request_duration_seconds"))
+        self._received_bytes = metrics.counter(*registration_args("flyq_topic_received_bytes_total"))
+        self._received_records = metrics.counter(*registration_args("flyq_topic_received_records_total"))
+        self._sent_bytes = metrics.counter(*registration_args("flyq_topic_sent_bytes_total"))
+        self._item_errors = metrics.counter(*registration_args("flyq_request_item_errors_total"))
+        self._forwarded = metrics.counter(*registration_args("flyq_forwarded_requests_total"))
+        self._validator_refusals = metrics.counter(*registration_args("flyq_validator_refusals_total"))
+        self._audit_lost = metrics.counter(*registration_args("flyq_audit_lost_total")).cell()
+        self.logins = metrics.counter(*registration_args("flyq_logins_total"))
         for outcome in ("ok", "refused", "paused"):
             self.logins.cell(outcome)  # export 0 from the start, so that the first login shows as an increase
-        self.corrupt_batches = metrics.counter(*described("flyq_corrupt_batches_total")).cell()
-        self.fsync = metrics.histogram(*described("flyq_log_fsync_duration_seconds")).cell()
-        self.journal_fsync = metrics.histogram(*described("flyq_raft_journal_fsync_duration_seconds")).cell()
-        self.loop_lag = metrics.histogram(*described("flyq_event_loop_lag_seconds")).cell()
-        pauses = metrics.histogram(*described("flyq_gc_pause_seconds"))
+        self.corrupt_batches = metrics.counter(*registration_args("flyq_corrupt_batches_total")).cell()
+        self.fsync = metrics.histogram(*registration_args("flyq_log_fsync_duration_seconds")).cell()
+        self.journal_fsync = metrics.histogram(*registration_args("flyq_raft_journal_fsync_duration_seconds")).cell()
+        self.loop_lag = metrics.histogram(*registration_args("flyq_event_loop_lag_seconds")).cell()
+        pauses = metrics.histogram(*registration_args("flyq_gc_pause_seconds"))
         self.gc_pauses = [pauses.cell(str(generation)) for generation in range(3)]
         self._topics: dict[str, TopicCells] = {}
         self._by_api: dict[tuple[str, int], tuple[Cell, HistogramCell]] = {}

@@ -19,7 +19,7 @@ from flyq.client.cluster.connection import Connection, Connector
 from flyq.client.cluster.login import Login, LoginBackoff, open_connection
 from flyq.client.consumer.consumer import Consumer
 from flyq.client.consumer.discovery import TopicDiscovery
-from flyq.client.consumer.lookup import look_up, wanted
+from flyq.client.consumer.lookup import build_query, look_up
 from flyq.client.events import Notifier, OnState
 from flyq.client.group.consumer import GroupConsumer
 from flyq.client.group.heartbeats import Heartbeats
@@ -363,7 +363,7 @@ class Client:
             UnknownPartition: A partition does not exist.
             UsageError: An argument is invalid.
         """
-        query = wanted(field, value, prefix=prefix, newest_first=newest_first, limit=limit, start=start)
+        query = build_query(field, value, prefix=prefix, newest_first=newest_first, limit=limit, start=start)
         async for record in look_up(self._open_cluster(), topic, query, partitions):
             yield record
 

@@ -67,7 +67,7 @@ class RecordSerializer:
         self.value = _serializer("value_serializer", value)
         self._has_typed_values = value is not None
 
-    def many(self, records: Iterable[Any]) -> list[Any]:
+    def serialize_many(self, records: Iterable[Any]) -> list[Any]:
         """Serialize the argument of `send_many`. A record that fails is replaced by its error."""
         if isinstance(records, Mapping):  # iterating would send its keys and drop its values
             raise wrong_type("records", "a list of values or of (key, value) pairs", records)
@@ -99,7 +99,7 @@ class RecordDeserializer:
         """Return None if both keys and values stay bytes."""
         return None if key is None and value is None else cls(key, value)
 
-    def one(self, raw: ConsumerRecord) -> AnyRecord:
+    def deserialize(self, raw: ConsumerRecord) -> AnyRecord:
         """Return the typed record. Raises `UndecodableRecord`."""
         field, key, value = "key", raw.key, raw.value
         try:
@@ -125,11 +125,11 @@ class RecordDeserializer:
         typed: list[AnyRecord] = []
         try:
             for record in records:
-                typed.append(self.one(record))  # noqa: PERF401
+                typed.append(self.deserialize(record))  # noqa: PERF401
         except UndecodableRecord as error:
             return typed, error
         return typed, None
 
     def call(self, handler: Callable[[AnyRecord], T], raw: ConsumerRecord) -> T:
         """Call a handler with a new typed record, so that a retry does not see an earlier attempt's changes."""
-        return handler(self.one(raw))
+        return handler(self.deserialize(raw))

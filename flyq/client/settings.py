@@ -24,7 +24,7 @@ ACKS: Mapping[int | str, int] = {0: 0, "0": 0, 1: 1, "1": 1, -1: -1, "-1": -1, "
 
 DEFAULT_REQUEST_BYTES = 4 * MIB
 
-RESETS = ("earliest", "latest", "none")
+OFFSET_RESET_POLICIES = ("earliest", "latest", "none")
 
 
 def _require_at_least(settings: Any, minimum: int, *names: str) -> None:
@@ -120,8 +120,10 @@ class ConsumerSettings(msgspec.Struct, frozen=True, kw_only=True):
     check_crcs: bool = True
 
     def __post_init__(self) -> None:
-        if self.auto_offset_reset not in RESETS:
-            raise UsageError(f"auto_offset_reset must be one of {', '.join(RESETS)}, not {self.auto_offset_reset!r}")
+        if self.auto_offset_reset not in OFFSET_RESET_POLICIES:
+            raise UsageError(
+                f"auto_offset_reset must be one of {', '.join(OFFSET_RESET_POLICIES)}, not {self.auto_offset_reset!r}"
+            )
         _require_at_least(self, 0, "fetch_max_wait_ms", "fetch_min_bytes")
         _require_at_least(self, 1, "max_poll_records", "max_decompressed_bytes")
         _require_at_least(self, KIB, "fetch_max_bytes", "max_partition_fetch_bytes", "prefetch_bytes")

@@ -16,7 +16,7 @@ from flyq.broker.monitoring.health import FactsSource
 from flyq.gateway.assets import PAGES, Assets
 from flyq.gateway.authenticator import HttpAuthenticator
 from flyq.gateway.login import LoginPage, wants_page
-from flyq.gateway.origin import allowed_names, refusal
+from flyq.gateway.origin import allowed_names, rejection_reason
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
 from flyq.gateway.quotas import metered
 from flyq.gateway.responses import error_response, json_response
@@ -41,7 +41,7 @@ from flyq.net.tls_acceptor import HandshakeOptions, TlsAcceptor, start_tls_accep
 from flyq.security.authn.logins import Logins
 from flyq.security.tls.port_tls import PortTls
 from flyq.telemetry.exposition import CONTENT_TYPE, Snapshot
-from flyq.telemetry.metrics import Metrics, one, reading
+from flyq.telemetry.metrics import Metrics, metric_snapshot, single_snapshot
 from flyq.version import __version__
 
 _log = logging.getLogger("flyq.gateway")
@@ -172,7 +172,7 @@ class Gateway:
         # Following a link to the dashboard is a cross-site request. It is allowed, because the page holds no data.
         is_navigation = request.method == "GET" and headers.get("Sec-Fetch-Dest") == "document"
         is_navigation = is_navigation and request.path in (*PAGES, "/login")
-        reason = refusal(
+        reason = rejection_reason(
             headers.get("Host"),
             headers.get("Origin"),
             None if is_navigation else headers.get("Sec-Fetch-Site"),
@@ -180,7 +180,7 @@ class Gateway:
             local[0] if local else "",
         )
         if reason is not None:
-            self.counts.turned_away += 1
+            self.counts.origin_rejections += 1
             _log.warning("request from %s refused: %s", request.remote, reason)
             return error_response(NotAuthorized(reason), 403)
         try:
@@ -224,11 +224,11 @@ class Gateway:
         return _health_response(facts, health.not_healthy(facts), include_text=self._can_describe_cluster(request))
 
     def _can_describe_cluster(self, request: web.Request) -> bool:
-        return self._logins is None or self._logins.sees_cluster(session_of(request))
+        return self._logins is None or self._logins.can_describe_cluster(session_of(request))
 
     async def _read_metrics(self, request: web.Request) -> web.Response:
         if self._logins is not None and not self._can_describe_cluster(request):
-            self._logins.kept_out(address_of(request), session_of(request))
+            self._logins.report_metrics_denied(address_of(request), session_of(request))
             raise NotAuthorized("reading metrics requires the describe permission on the cluster")
         text = await self._metrics.text()
         return web.Response(body=text, headers={"Content-Type": CONTENT_TYPE, "Cache-Control": "no-store"})
@@ -238,13 +238,13 @@ class Gateway:
         counts = self.counts
         http = max(0, counts.open - len(self._registry.connections))
         acceptor = self._server if isinstance(self._server, TlsAcceptor) else None
-        handshakes = (acceptor.done, acceptor.failed, acceptor.cut) if acceptor else (0, 0, 0)
+        handshakes = (acceptor.done, acceptor.failed, acceptor.evicted) if acceptor else (0, 0, 0)
         return [
-            reading("flyq_tls_handshakes_total", list(zip(_HANDSHAKE_LABELS, handshakes, strict=True))),
-            reading("flyq_connections", [(("http",), http)]),
-            reading("flyq_limit_refusals_total", [(("connections",), counts.refused)]),
-            reading("flyq_auth_failures_total", [(("http",), counts.turned_away)]),
-            one("flyq_http_bad_requests_total", counts.bad_requests),
+            metric_snapshot("flyq_tls_handshakes_total", list(zip(_HANDSHAKE_LABELS, handshakes, strict=True))),
+            metric_snapshot("flyq_connections", [(("http",), http)]),
+            metric_snapshot("flyq_limit_refusals_total", [(("connections",), counts.refused)]),
+            metric_snapshot("flyq_auth_failures_total", [(("http",), counts.origin_rejections)]),
+            single_snapshot("flyq_http_bad_requests_total", counts.bad_requests),
         ]
 
 

@@ -35,7 +35,7 @@ class HttpAuthenticator:
     def require_session(self, request: web.Request) -> Session | None:
         """Like `authenticate`, but raise `NotAuthorized` for an anonymous request if authentication is required."""
         session = self.authenticate(request)
-        if session is None and self._logins.asks():
+        if session is None and self._logins.requires_login():
             raise NotAuthorized("authentication required: log in at /login or send a bearer token")
         return session
 

@@ -11,7 +11,7 @@ from flyq.gateway.authenticator import COOKIE
 from flyq.gateway.upgrade import address_of
 from flyq.model.errors import AuthenticationFailed, BrokerBusy, InvalidRequest
 from flyq.model.limits import KIB
-from flyq.security.authn.logins import PAGE_SECONDS, Logins
+from flyq.security.authn.logins import COOKIE_SECONDS, Logins
 
 _POLICY = ("default-src 'none'", "style-src 'unsafe-inline'", "form-action 'self'", "frame-ancestors 'none'")
 _HEADERS = {
@@ -74,7 +74,7 @@ class LoginPage:
             return _page(error.message, 401)
         response = web.Response(status=303, headers={**_HEADERS, "Location": self._home})
         secure = request.transport is not None and request.transport.get_extra_info("sslcontext") is not None
-        response.set_cookie(COOKIE, cookie, max_age=PAGE_SECONDS, httponly=True, samesite="Strict", secure=secure)
+        response.set_cookie(COOKIE, cookie, max_age=COOKIE_SECONDS, httponly=True, samesite="Strict", secure=secure)
         return response
 
     async def _cookie(self, remote: str, user: str, password: str) -> str:
@@ -85,7 +85,7 @@ class LoginPage:
             self._password_check
         ):  # one check at a time limits CPU use, and stops concurrent guesses evading the backoff
             logins.check_pause(remote, user)
-            credential = await asyncio.to_thread(logins.fitting, user, password)
+            credential = await asyncio.to_thread(logins.check_password, user, password)
             if credential is None:
                 logins.failed(remote, user)
                 raise AuthenticationFailed("the user name or the password is wrong")

@@ -33,7 +33,7 @@ def allowed_names(names: Iterable[str]) -> frozenset[str]:
     return LOCAL_NAMES | {name.strip("[]").lower().removesuffix(".") for name in names if name}
 
 
-def refusal(
+def rejection_reason(
     host: str | None, origin: str | None, fetch_site: str | None, allowed: frozenset[str], local_address: str
 ) -> str | None:
     """Return the reason to refuse a request, or None.

@@ -63,7 +63,7 @@ class GatewayCounts:
         self.refused = 0
         self.bad_requests = 0
         self.kafka_warned_at = -_KAFKA_WARNING_SECONDS
-        self.turned_away = 0
+        self.origin_rejections = 0
         """Requests refused for a disallowed `Host`, or for coming from another site."""
 
 

@@ -25,14 +25,16 @@ async def metered(
     if meter is None or request.path in UNMETERED_PATHS:
         return await handler(request)
     clock = asyncio.get_running_loop().time
-    payer = meter.payer(peer_of(request))
-    if (wait := payer.wait(clock())) > 0:
+    client_quota = meter.client_quota(peer_of(request))
+    if (wait := client_quota.wait(clock())) > 0:
         seconds = math.ceil(wait)
         rejection = error_response(BrokerBusy(f"quota exceeded; retry in {seconds} s"), 429)
         rejection.headers["Retry-After"] = str(seconds)
         return rejection
-    payer.received(len(request.path_qs) + sum(len(name) + len(value) for name, value in request.raw_headers), clock())
+    client_quota.received(
+        len(request.path_qs) + sum(len(name) + len(value) for name, value in request.raw_headers), clock()
+    )
     response = await handler(request)
     if isinstance(response, web.Response) and isinstance(response.body, bytes):
-        payer.sent(len(response.body), clock())
+        client_quota.sent(len(response.body), clock())
     return response

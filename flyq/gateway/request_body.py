@@ -66,9 +66,9 @@ class BodyReader:
         finally:
             body.data = bytearray()
             if body.in_use:
-                asyncio.gather(*body.in_use, return_exceptions=True).add_done_callback(lambda _: budget.give(cost))
+                asyncio.gather(*body.in_use, return_exceptions=True).add_done_callback(lambda _: budget.release(cost))
             else:
-                budget.give(cost)
+                budget.release(cost)
 
     async def _reserve(self, cost: int) -> None:
         budget, clock = self._registry.budget, asyncio.get_running_loop().time
@@ -83,13 +83,13 @@ class BodyReader:
                     await asyncio.wait_for(granted.wait(), STALL_TIMEOUT_MS / 1000)
             except asyncio.CancelledError:
                 if granted.is_set():
-                    budget.give(cost)
+                    budget.release(cost)
                 raise
             finally:
                 self._waiting -= 1
                 cancel_wait()
             if granted.is_set():
-                self._registry.waited(clock() - started)
+                self._registry.record_memory_wait(clock() - started)
                 return
         raise BrokerBusy("request memory is exhausted; retry with backoff")
 
@@ -98,11 +98,11 @@ class BodyReader:
         registry, clock = self._registry, asyncio.get_running_loop().time
         try:
             while len(data) <= limit and not request.content.at_eof():
-                async with asyncio.timeout_at(min(deadline, clock() + registry.patience(clock(), holds_much=True))):
+                async with asyncio.timeout_at(min(deadline, clock() + registry.stall_timeout(clock(), is_large=True))):
                     chunk = await request.content.read(_SMALL_BODY)
                 data += chunk
                 if registry.meter is not None:
-                    registry.payer(peer).received(len(chunk), clock(), requests=0)
+                    registry.client_quota(peer).received(len(chunk), clock(), requests=0)
                 await asyncio.sleep(0)  # reading a compressed body may never yield to the event loop
         except TimeoutError:
             raise web.HTTPRequestTimeout(reason="the request body did not arrive in time") from None

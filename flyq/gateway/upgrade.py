@@ -89,7 +89,7 @@ def peer_of(request: web.Request) -> Peer:
     peer.binding = getattr(request.protocol, "binding", None)
     session = session_of(request)
     if session is not None:
-        peer.enter(session)
+        peer.set_session(session)
     return peer
 
 

@@ -17,9 +17,9 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.limits import MAX_ASSIGNED_PARTITIONS
 from flyq.model.messages.group import ASSIGNED, ASSIGNING, AWAITING_RELEASE
 
-GATHER_SECONDS = 0.05
+REBALANCE_DELAY_SECONDS = 0.05
 """Delay before the target is recomputed, so that several membership changes share one rebalance."""
-EAGER_MS = 300
+REBALANCE_HEARTBEAT_MS = 300
 """Heartbeat interval for a member with a pending assignment change."""
 
 
@@ -42,7 +42,7 @@ class ActiveGroup:
     def schedule_rebalance(self, now: float) -> None:
         """Schedule a recomputation of the target assignment."""
         if self.rebalance_at is None:
-            self.rebalance_at = now + GATHER_SECONDS
+            self.rebalance_at = now + REBALANCE_DELAY_SECONDS
             self._pending_groups.add(self.group_id)
 
     def mark_for_reconcile(self, members: Iterable[bytes]) -> None:

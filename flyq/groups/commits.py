@@ -19,11 +19,11 @@ from flyq.model.limits import MAX_COMMAND_BYTES, MAX_PARTITIONS_PER_TOPIC
 
 LINGER_SECONDS = 0.002
 """How long a commit waits for others to batch with, when no command is in flight."""
-BUSY_SECONDS = 0.018
+BUSY_LINGER_SECONDS = 0.018
 """The maximum wait while a command is in flight (O1). The waiting commits share the next command."""
-MOST_ENTRIES = 500
+MAX_ENTRIES_PER_COMMAND = 500
 """Maximum offsets per command, unless a single commit has more."""
-MOST_BYTES = MAX_COMMAND_BYTES // 4
+MAX_COMMIT_BYTES_PER_COMMAND = MAX_COMMAND_BYTES // 4
 MAX_PENDING_BYTES = 8 * MAX_COMMAND_BYTES
 """Limit on commits that are queued or in flight. Further ones fail with `BrokerBusy`."""
 ENTRY_BYTES = 64
@@ -45,7 +45,7 @@ class PartitionOutcome(NamedTuple):
     entry_index: int
 
 
-class Done(NamedTuple):
+class CommitResult(NamedTuple):
     """The result of one commit: an outcome per partition, or an error for the whole commit."""
 
     token: Token
@@ -71,9 +71,13 @@ class CommitQueue:
     @property
     def next_due(self) -> float | None:
         """When queued commits are due, or None if there are none. `add`, `done` and `failed` can move it earlier."""
-        if self._first_queued_at is None or self._entries >= MOST_ENTRIES or self._bytes >= MOST_BYTES:
+        if (
+            self._first_queued_at is None
+            or self._entries >= MAX_ENTRIES_PER_COMMAND
+            or self._bytes >= MAX_COMMIT_BYTES_PER_COMMAND
+        ):
             return self._first_queued_at
-        return self._first_queued_at + (BUSY_SECONDS if self._in_flight else LINGER_SECONDS)
+        return self._first_queued_at + (BUSY_LINGER_SECONDS if self._in_flight else LINGER_SECONDS)
 
     def add(self, token: Token, commit: AnyCommit, now: float) -> None:
         """Queue a commit. Raises `BrokerBusy`, or `InvalidRequest` if it is too large or has a value out of range."""
@@ -100,7 +104,10 @@ class CommitQueue:
         entries = size = 0
         for token, commit in self._waiting:
             commit_size = _size(commit)
-            if commits and (entries + len(commit.offsets) > MOST_ENTRIES or size + commit_size > MOST_BYTES):
+            if commits and (
+                entries + len(commit.offsets) > MAX_ENTRIES_PER_COMMAND
+                or size + commit_size > MAX_COMMIT_BYTES_PER_COMMAND
+            ):
                 batches.append(self._start_batch(commits, size))
                 commits, entries, size = [], 0, 0
             commits.append((token, commit))
@@ -114,22 +121,22 @@ class CommitQueue:
         self._in_flight[self._number] = commits, size
         return Batch(self._number, self._command([commit for _, commit in commits]))
 
-    def done(self, number: int, results: Sequence[Sequence[Sequence[int]]]) -> list[Done]:
+    def done(self, number: int, results: Sequence[Sequence[Sequence[int]]]) -> list[CommitResult]:
         """Complete the commits of an applied command, using the `results` from its reply."""
         commits, size = self._in_flight.pop(number)
         self._pending_bytes -= size
         return [
-            Done(token, tuple(PartitionOutcome(_error(code), index) for code, index in commit_results))
+            CommitResult(token, tuple(PartitionOutcome(_error(code), index) for code, index in commit_results))
             for (token, _), commit_results in zip(commits, results, strict=True)
         ]
 
-    def failed(self, number: int, error: FlyqError) -> list[Done]:
+    def failed(self, number: int, error: FlyqError) -> list[CommitResult]:
         """Fail the commits of a command that was rejected or has an unknown outcome. They are safe to retry (O1)."""
         commits, size = self._in_flight.pop(number)
         self._pending_bytes -= size
-        return [Done(token, (), error) for token, _ in commits]
+        return [CommitResult(token, (), error) for token, _ in commits]
 
-    def give_up(self) -> list[Done]:
+    def fail_all(self) -> list[CommitResult]:
         """Fail all pending commits because the broker is stopping."""
         error = OutcomeUnknown("the broker is stopping; retry the commit on another broker with the same epoch and seq")
         tokens = [token for commits, _ in self._in_flight.values() for token, _ in commits]
@@ -137,7 +144,7 @@ class CommitQueue:
         self._in_flight.clear()
         self._pending_bytes = 0
         self._reset_queue()
-        return [Done(token, (), error) for token in tokens]
+        return [CommitResult(token, (), error) for token in tokens]
 
 
 def _check(commit: AnyCommit) -> None:

@@ -13,7 +13,7 @@ from heapq import heappop, heappush
 
 from msgspec.structs import replace
 
-from flyq.groups.active import EAGER_MS, ActiveGroup
+from flyq.groups.active import REBALANCE_HEARTBEAT_MS, ActiveGroup
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.members import (
     NEVER,
@@ -32,7 +32,7 @@ from flyq.groups.members import (
 )
 from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember
 from flyq.metadata.image.delta import GroupsDelta
-from flyq.metadata.image.group_configs import HEARTBEAT_MS, MAX_MEMBERS, SESSION_MS, number_of
+from flyq.metadata.image.group_configs import HEARTBEAT_MS, MAX_MEMBERS, SESSION_MS, numeric_config
 from flyq.metadata.image.group_image import GroupState, MemberState
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
@@ -341,9 +341,9 @@ class GroupCoordinator:
                 self._schedule_check(group.group_id, state.member_id, live, live.release_deadline)
         else:
             live.release_deadline = None
-        interval = number_of(group.state.configs, HEARTBEAT_MS)
+        interval = numeric_config(group.state.configs, HEARTBEAT_MS)
         if group.has_pending_change(state, live):
-            interval = min(interval, EAGER_MS)
+            interval = min(interval, REBALANCE_HEARTBEAT_MS)
         response = GroupHeartbeatResponse(
             epoch=state.epoch, assigned=sorted(assignment), session_ms=state.session_ms, heartbeat_ms=interval
         )
@@ -471,7 +471,7 @@ class GroupCoordinator:
         group = self._groups.get(request.group)
         if group is None or (request.instance is not None and request.instance in group.state.instances):
             return  # a static member replaces its predecessor
-        if len(group.state.members) >= number_of(group.state.configs, MAX_MEMBERS):
+        if len(group.state.members) >= numeric_config(group.state.configs, MAX_MEMBERS):
             raise GroupFull(f"the group is full: it has {len(group.state.members)} members")
 
     def _propose_join(self, request: GroupHeartbeatRequest, client_id: str, host: str) -> None:
@@ -484,7 +484,7 @@ class GroupCoordinator:
             request.member,
             list(request.topics or ()),
             request.rebalance_timeout_ms,
-            number_of(state.configs if state is not None else {}, SESSION_MS),
+            numeric_config(state.configs if state is not None else {}, SESSION_MS),
             request.instance,
             client_id,
             host,

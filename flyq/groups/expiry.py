@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from flyq.metadata.commands.group_commands import ExpireOffsets
-from flyq.metadata.image.group_configs import NUMBERS, RETENTION_MS
+from flyq.metadata.image.group_configs import NUMERIC_CONFIGS, RETENTION_MS
 from flyq.metadata.image.group_image import GroupState, OffsetsPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 
@@ -21,7 +21,7 @@ def expired(
     partition: OffsetsPartition,
     wall_ms: int,
     *,
-    retention_ms: int = NUMBERS[RETENTION_MS][0],
+    retention_ms: int = NUMERIC_CONFIGS[RETENTION_MS][0],
     tombstone_ms: int = TOMBSTONE_MS,
 ) -> Iterator[ExpireOffsets]:
     """Yield the expiry commands for the coordinator of `partition` to propose.

@@ -15,11 +15,11 @@ from flyq.metadata.image.group_image import OffsetsPartition
 from flyq.metadata.image.records import GroupsChanged
 from flyq.records.builder import encode_batch, hole_batch
 
-MOST_RECORDS = 1_000
+MAX_RECORDS_PER_BATCH = 1_000
 """Maximum records per batch of a rebuilt log."""
-MOST_BYTES = 1024 * 1024
+MAX_BYTES_PER_BATCH = 1024 * 1024
 """Maximum key and value bytes per batch of a rebuilt log."""
-LONGEST = 2**30
+MAX_OFFSET_SPAN = 2**30
 """Maximum offset span per batch of a rebuilt log, because segments use 32-bit relative offsets."""
 
 
@@ -59,7 +59,7 @@ Row = tuple[int, int, bytes, bytes | None]
 """(log offset, time, key, value)"""
 
 
-def rebuilt(partition: OffsetsPartition) -> Iterator[bytearray]:
+def rebuilt_batches(partition: OffsetsPartition) -> Iterator[bytearray]:
     """Yield the contiguous batches of the whole log, from offset 0 to `next_offset`.
 
     Live entries and tombstones keep their offsets and leader epochs. Hole batches, which have no records, fill gaps.
@@ -98,9 +98,9 @@ def _epoch_batches(rows: list[Row], epoch: int, start: int, end: int) -> Iterato
         first, size, last = rows[index][0], 0, index
         while (
             last < len(rows)
-            and last - index < MOST_RECORDS
-            and (last == index or size + _size(rows[last]) <= MOST_BYTES)
-            and rows[last][0] - first < LONGEST
+            and last - index < MAX_RECORDS_PER_BATCH
+            and (last == index or size + _size(rows[last]) <= MAX_BYTES_PER_BATCH)
+            and rows[last][0] - first < MAX_OFFSET_SPAN
         ):
             size += _size(rows[last])
             last += 1
@@ -130,6 +130,6 @@ def _sparse_batch(rows: list[Row], epoch: int) -> bytearray:
 
 def _holes(start: int, end: int, epoch: int) -> Iterator[bytearray]:
     while start < end:
-        last = min(end, start + LONGEST) - 1
+        last = min(end, start + MAX_OFFSET_SPAN) - 1
         yield hole_batch(start, last, epoch)
         start = last + 1

@@ -16,14 +16,14 @@ from functools import cache
 
 _THRESHOLD_BYTES = 31 * 1024 * 1024
 _M_ARENA_MAX = -8
-_done = False
+_threshold_raised = False
 
 
 def reuse_freed_memory() -> None:
     """Raise glibc's mmap threshold, once per process. Harmless with another C library."""
-    global _done
-    if not _done:
-        _done = True
+    global _threshold_raised
+    if not _threshold_raised:
+        _threshold_raised = True
         bytes(_THRESHOLD_BYTES)  # allocated and freed without touching any page
 
 

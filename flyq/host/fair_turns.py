@@ -14,16 +14,16 @@ SLICE_SECONDS = 0.004
 _SLEEP_SECONDS = 0.00005  # long enough for another thread to wake
 
 
-class _Turn(threading.local):
+class _TimeSlice(threading.local):
     ends_at = 0.0
 
 
-_turn = _Turn()
+_slice = _TimeSlice()
 
 
-def give_way() -> None:
+def yield_gil() -> None:
     """Sleep briefly if this thread has not done so for `SLICE_SECONDS`."""
     now = time.perf_counter()
-    if now >= _turn.ends_at:
+    if now >= _slice.ends_at:
         time.sleep(_SLEEP_SECONDS)
-        _turn.ends_at = now + SLICE_SECONDS
+        _slice.ends_at = now + SLICE_SECONDS

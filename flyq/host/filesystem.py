@@ -28,7 +28,7 @@ class DiskUsage(NamedTuple):
     free: int
 
 
-NO_ROOM = frozenset((errno.ENOSPC, errno.EDQUOT))
+DISK_FULL_ERRNOS = frozenset((errno.ENOSPC, errno.EDQUOT))
 """The errors for a full disk or quota. The disk is not faulty, so a later attempt may succeed."""
 
 
@@ -220,7 +220,7 @@ def write_durably(fs: FileSystem, path: str, data: Buffer) -> None:
     except OSError as error:
         with contextlib.suppress(OSError):
             fs.unlink(temporary)
-        if error.errno in NO_ROOM:
+        if error.errno in DISK_FULL_ERRNOS:
             raise NothingReplaced(error.errno, error.strerror, path) from error
         raise
     fs.sync_dir(path.rpartition("/")[0])

@@ -42,7 +42,7 @@ class Helper:
             child_end.close()
         self._socket = parent_end
 
-    def ask(self, request: bytes, seconds: float) -> bytes:
+    def call(self, request: bytes, seconds: float) -> bytes:
         """Return the response to a request. Raises `TimeoutError`, or `EOFError` or `OSError` if the helper exited."""
         deadline = time.monotonic() + seconds
         self._socket.settimeout(seconds)

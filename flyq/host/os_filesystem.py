@@ -15,7 +15,7 @@ import tempfile
 import uuid
 from collections.abc import Callable, Sequence
 
-from flyq.host.fair_turns import give_way
+from flyq.host.fair_turns import yield_gil
 from flyq.host.filesystem import Buffer, DirectoryLock, DiskUsage, File, FileTimes, MappedFile
 from flyq.model.errors import DataFolderLocked
 from flyq.model.limits import GIB
@@ -42,7 +42,7 @@ class OsFile:
         return os.fstat(self._fd).st_size
 
     def pread(self, length: int, offset: int) -> bytearray:
-        give_way()
+        yield_gil()
         buffer = bytearray(length)
         view = memoryview(buffer)
         done = 0

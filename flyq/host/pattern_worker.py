@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from flyq.host.helper import Helper, serve_requests
 from flyq.model.limits import MIB
-from flyq.model.regex import OPEN_REPETITION, compile_re2, python_spelling
+from flyq.model.regex import OPEN_REPETITION, compile_re2, to_python_syntax
 
 NAME_SECONDS = 0.1
 """The CPU time limit for matching one name with `re`. A name that takes longer counts as not matching."""
@@ -52,7 +52,7 @@ class PatternProcess:
             self._helper = Helper(__name__, ())
         try:
             request = json.dumps([pattern, flags, names[:MAX_NAMES]]).encode()
-            return Progress(*json.loads(self._helper.ask(request, _RESPONSE_SECONDS)))
+            return Progress(*json.loads(self._helper.call(request, _RESPONSE_SECONDS)))
         except BaseException:
             self.end()
             raise
@@ -90,12 +90,12 @@ def _compile_kafka(pattern: str) -> Callable[[str], bool]:
     """Compile with RE2 if possible. FlyQ 0.2.0 used `re`, so patterns that only `re` accepts must stay valid."""
     if OPEN_REPETITION.search(pattern):
         with suppress(ValueError):
-            return _compile_python(python_spelling(pattern), 0)
+            return _compile_python(to_python_syntax(pattern), 0)
     try:
         return compile_re2(pattern)
     except ValueError:
         with suppress(ValueError):
-            return _compile_python(python_spelling(pattern), 0)
+            return _compile_python(to_python_syntax(pattern), 0)
         raise
 
 

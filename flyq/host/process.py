@@ -70,7 +70,7 @@ def freed_bytes() -> int:
     return int(mallinfo2().fordblks)
 
 
-def numbers() -> dict[str, float]:
+def process_metrics() -> dict[str, float]:
     """Return the available process metrics by Prometheus name, without the `process_` prefix. Blocks briefly."""
     times = os.times()
     found: dict[str, float] = {"cpu_seconds_total": times.user + times.system}

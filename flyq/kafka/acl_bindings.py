@@ -48,7 +48,7 @@ def to_acl(binding: AclBinding) -> AclInfo:
     elif kind in _ESCAPED and (prefix or name != "*"):
         name = resource_name(name.encode())
     principal = ANONYMOUS if binding.principal == _ANONYMOUS else binding.principal
-    check_principal(principal, every=True)
+    check_principal(principal, allow_wildcard=True)
     check_pattern(kind, name, prefix)
     check_acl_operation(OPERATIONS[binding.operation], kind)
     return AclInfo(principal, OPERATIONS[binding.operation], kind, name, prefix, binding.permission_type == _ALLOW)

@@ -124,7 +124,7 @@ def when_replied(result: ServiceResult[R_co], respond: Callable[[Reply[R_co]], B
             response.settle(body)
 
     if isinstance(pending, EagerFuture):
-        pending.tell(done)
+        pending.set_listener(done)
     else:
         pending.add_done_callback(done)
     return response

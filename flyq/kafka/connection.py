@@ -111,7 +111,7 @@ class KafkaConnection(BaseServerConnection):
         encrypted = transport.get_extra_info("sslcontext") is not None
         session.confidential = encrypted or ipaddress.ip_address(remote[0]).is_loopback
         if login := session.broker.logins.by_certificate(peer.remote, transport.get_extra_info("peercert")):
-            peer.enter(login)
+            peer.set_session(login)
             self._registry.set_limits(self._assembler, peer)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -172,7 +172,7 @@ class KafkaConnection(BaseServerConnection):
                 break
         self._serving = False
         self._outbox.send()
-        self._read_or_not()
+        self._update_reading()
 
     def _start(self, frame: Frame) -> None:
         exchange = _Exchange(frame.header.api_key, frame.cost, self._arrived)
@@ -188,7 +188,7 @@ class KafkaConnection(BaseServerConnection):
             self._finish(exchange, result)
             return
         if isinstance(result, EagerFuture):
-            result.tell(lambda: self._finish(exchange, outcome(result)))
+            result.set_listener(lambda: self._finish(exchange, outcome(result)))
         else:
             task = asyncio.ensure_future(result)
             self._tasks.add(task)
@@ -214,7 +214,7 @@ class KafkaConnection(BaseServerConnection):
             if api is API_VERSIONS:
                 return [encode(supported_versions(Code.UNSUPPORTED_VERSION), 0, False)]
             raise UnsupportedVersion(f"version {version} of Kafka API {api.title} is not supported")
-        anonymous = self.peer.session is None and session.broker.logins.asks()
+        anonymous = self.peer.session is None and session.broker.logins.requires_login()
         if (anonymous or session.mechanism) and api.key not in _HANDSHAKE:
             raise NotAuthorized("authentication required: configure the Kafka client for SASL with SCRAM-SHA-256")
         if reader.flexible:
@@ -225,7 +225,7 @@ class KafkaConnection(BaseServerConnection):
         call = exchange.call = Call(session, version, reader.flexible, exchange.stages)
         if registry.meter is not None:
             call.rates = _RATES.get(api.key, ())
-            self._throttle.enter(frame.header)
+            self._throttle.charge_request(frame.header)
         return api.serve(call, reader)
 
     def _admit(self) -> None:
@@ -287,7 +287,7 @@ class KafkaConnection(BaseServerConnection):
         size = len(header) + sum(map(len, body))
         small: list[Buffer] = [INT32.pack(size), header]
         if self._registry.meter is not None:
-            self._throttle.leave(key, header, body)
+            self._throttle.charge_response(key, header, body)
         if size < _COPY_BELOW:
             self._outbox.add(b"".join(small + body), self._serving)
             return

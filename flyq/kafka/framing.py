@@ -26,7 +26,7 @@ class _Header(FrameHeader, frozen=True, gc=False):
 class KafkaAssembler(FrameAssembler):
     """Assembles Kafka requests. A frame's payload is the whole request except for its size prefix."""
 
-    def _cut(self, frames: list[Frame], end: int) -> tuple[int, FrameHeader | None]:
+    def _split_frames(self, frames: list[Frame], end: int) -> tuple[int, FrameHeader | None]:
         position, shared = 0, self._shared
         while end - position >= 8:
             size, key, version = _START.unpack_from(shared, position)

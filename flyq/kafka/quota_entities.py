@@ -9,7 +9,7 @@ from typing import TypeAlias
 from flyq.kafka.tables import quotas as t
 from flyq.model import quota_subjects as subjects
 from flyq.model.errors import InvalidRequest, UnsupportedVersion
-from flyq.model.security import ANONYMOUS, EVERY_USER, LEAST_QUOTAS, USER_PREFIX, check_user_name, user_principal
+from flyq.model.security import ANONYMOUS, EVERY_USER, MIN_QUOTAS, USER_PREFIX, check_user_name, user_principal
 
 Entity: TypeAlias = dict[str, str | None]
 """A Kafka quota entity: a name for each entity type. None stands for the default user or client id."""
@@ -78,7 +78,7 @@ def _limit(key: str, value: float) -> tuple[str, int]:
         )
     if key not in LIMITS:
         raise InvalidRequest(f"unknown quota key {key[:100]!r}; valid keys: {', '.join(LIMITS)}")
-    minimum = LEAST_QUOTAS[LIMITS[key]]
+    minimum = MIN_QUOTAS[LIMITS[key]]
     if not minimum <= value <= 2**63 or value != math.floor(value):
         raise InvalidRequest(f"{key} must be a 64-bit integer of at least {minimum}, not {value:g}")
     return LIMITS[key], min(int(value), _MAX_RATE)  # Long.MAX_VALUE is the usual way to write "unlimited"

@@ -80,7 +80,7 @@ class KafkaBroker:
 
     def is_isolated(self) -> bool:
         """Whether this broker has lost contact with the controller, so that its partitions may have newer leaders."""
-        return bool(self._core.facts().apart)
+        return bool(self._core.facts().membership_problems)
 
     @property
     def image(self) -> MetadataImage:
@@ -160,7 +160,7 @@ class Call:
         meter = self.broker.registry.meter
         if meter is None:
             return 0
-        wait = meter.payer(self.peer).wait(asyncio.get_running_loop().time(), sum(map(len, payload)), self.rates)
+        wait = meter.client_quota(self.peer).wait(asyncio.get_running_loop().time(), sum(map(len, payload)), self.rates)
         return min(math.ceil(bounded_throttle_time(wait, self.rates) * 1000), 2**31 - 1)
 
     def nodes(self) -> dict[int, Node]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from flyq.metadata.commands.commands import decode_command
-from flyq.metadata.commands.reply import Reply, refusal
+from flyq.metadata.commands.reply import Reply, error_reply
 from flyq.metadata.controller.controller import handle
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import Record, TopicDeleted
@@ -81,11 +81,11 @@ class MetadataMachine:
         try:
             return handle(self.image, index, decode_command(data))
         except (MalformedCbor, InvalidRequest) as error:
-            return (), refusal(error)
+            return (), error_reply(error)
         except (MemoryError, RecursionError):
             raise  # These depend on the host, not on the command, so continuing could make brokers diverge.
         except Exception as error:
             # A bug, but a deterministic one. Rejecting loses one command; raising would stop every broker permanently.
-            return (), refusal(
+            return (), error_reply(
                 FlyqError(f"internal error (a bug in FlyQ); nothing changed: {type(error).__name__}: {error}"[:300])
             )

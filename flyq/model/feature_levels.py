@@ -2,7 +2,7 @@
 
 SECURITY_LEVEL = 2
 """Users, ACLs and quotas."""
-OWNERS_LEVEL = 3
+PRODUCER_OWNERS_LEVEL = 3
 """Producer ids that belong to a user."""
 START_OFFSETS_LEVEL = 4
 """Start offsets: where a consumer group starts in a partition before its first commit."""

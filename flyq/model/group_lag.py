@@ -6,6 +6,6 @@ GROUP_LATE_SECONDS = 300
 """The alert FlyqGroupLate has the same threshold."""
 
 
-def is_late(lag_seconds: float) -> bool:
+def is_lagging(lag_seconds: float) -> bool:
     """Return whether a group needs attention, given the age of its next uncommitted record in any one partition."""
     return lag_seconds > GROUP_LATE_SECONDS

@@ -60,20 +60,20 @@ RECORD_SETTINGS = {
 """Keys that take effect from feature level 6. At level 5 they are Kafka-only keys that accept just these defaults."""
 
 
-def needed_level(configs: Mapping[str, str], *, of_topic: bool = True) -> int:
-    """Return the feature level needed to store canonical `configs`. `of_topic` is false for cluster-wide defaults."""
+def needed_level(configs: Mapping[str, str], *, for_topic: bool = True) -> int:
+    """Return the feature level needed to store canonical `configs`. `for_topic` is false for cluster-wide defaults."""
     level = 1
     for key, value in configs.items():
-        if key in RECORD_SETTINGS and not (of_topic and value == RECORD_SETTINGS[key]):
+        if key in RECORD_SETTINGS and not (for_topic and value == RECORD_SETTINGS[key]):
             return RECORD_SETTINGS_LEVEL
         if key in RECORD_SETTINGS or key in KAFKA_ONLY_KEYS:
             level = KAFKA_LEVEL
     return level
 
 
-def is_storable(key: str, level: int, *, of_topic: bool = True) -> bool:
+def is_storable(key: str, level: int, *, for_topic: bool = True) -> bool:
     """Return whether some value of a known key can be stored at a feature level."""
-    return needed_level({key: RECORD_SETTINGS.get(key, "")}, of_topic=of_topic) <= level
+    return needed_level({key: RECORD_SETTINGS.get(key, "")}, for_topic=for_topic) <= level
 
 
 def split_kafka_only(configs: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:

@@ -41,7 +41,7 @@ HANDSHAKE_SHARE = 0.2
 """Maximum share of event loop time for handshakes. P-384 takes six times as long as P-256."""
 HANDSHAKE_TIMEOUT_MS = 10_000
 """Deadline for a TLS handshake."""
-GOODBYE_TIMEOUT_MS = 3_000
+SHUTDOWN_CLOSE_TIMEOUT_MS = 3_000
 """How long a stopping broker waits for a client to read its last response and close TLS."""
 LINGER_TIMEOUT_MS = 1_000
 """How long the broker keeps reading from a closing producer connection, so that no final write or response is lost."""
@@ -52,7 +52,7 @@ MEMORY_TIMEOUT_MS = 25_000
 STALL_TIMEOUT_MS = 10_000
 """Longest pause while sending a frame. A client may leave responses unread for six times as long. Both are limited
 because they occupy memory that all connections share."""
-CROWDED_STALL_MS = 1_000
+CONTENDED_STALL_TIMEOUT_MS = 1_000
 """Replaces `STALL_TIMEOUT_MS` for a large frame once other connections have waited that long for memory. A sender that
 was queued has had time to fill its socket buffer, so it should not pause."""
 
@@ -91,7 +91,7 @@ MAX_LOOKUP_VALUE = 32 * KIB
 """The value to look up must fit in a request."""
 MAX_LOOKUP_SCAN_BYTES = 32 * MIB
 """Bytes that a lookup scans before it returns a cursor."""
-LEAST_COMPACTION_KEY_BYTES = 32 * MIB
+MIN_COMPACTION_KEY_BYTES = 32 * MIB
 """The smallest allowed compaction key map. It holds the keys of any single batch."""
 
 # -- producers --------------------------------------------------------------------------------------------
@@ -182,7 +182,7 @@ MAX_PENDING_PROPOSAL_BYTES = 16 * MIB
 """In-flight proposals per node, including PROPOSAL_OVERHEAD; beyond it, `propose` fails with BrokerBusy (RF13)."""
 PROPOSAL_OVERHEAD = 512
 """Memory of a pending proposal in addition to its command."""
-MAX_GROUP_BYTES = 4 * MIB
+MAX_JOURNAL_GROUP_BYTES = 4 * MIB
 """Approximate limit of the command bytes in a journal group: the entries that share one fdatasync."""
 JOURNAL_SNAPSHOT_BYTES = 8 * MIB
 """A snapshot is taken, and the journal rewritten, when the journal has grown by this many bytes."""
@@ -224,7 +224,7 @@ MAX_RAFT_FRAME = MAX_RAFT_MESSAGE + 1
 """A message and its kind byte."""
 RAFT_TAIL_BYTES = 4 * MIB
 """Entries before a snapshot that stay in memory, so that a slightly lagging peer does not need the snapshot."""
-MAX_UNDURABLE_BYTES = 64 * MIB
+MAX_RAFT_UNFLUSHED_BYTES = 64 * MIB
 """Entries accepted but not yet flushed; no more are accepted beyond it."""
 
 # -- between brokers --------------------------------------------------------------------------------------

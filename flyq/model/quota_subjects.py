@@ -63,7 +63,7 @@ def canonical_subject(text: str) -> str:
             )
         if principal == EVERY_USER and client is not None:
             raise InvalidName(f"{EVERY_USER} cannot be combined with a client id; use {DEFAULT}/client:ID")
-        check_principal(principal, every=True)
+        check_principal(principal, allow_wildcard=True)
     if client is not None and client != EVERY_CLIENT:
         client_id = unescape_client_id(client)
         if not 0 < len(client_id.encode()) <= _MAX_CLIENT_ID:

@@ -30,7 +30,7 @@ _SPELLINGS = {
 }
 
 
-def python_spelling(pattern: str) -> str:
+def to_python_syntax(pattern: str) -> str:
     """Translate the constructs that only RE2 has, where `re` has an equivalent."""
     return _RE2.sub(lambda m: _SPELLINGS.get(m[0], m[0]) if m[1] is None else re.escape(m[1]), pattern)
 

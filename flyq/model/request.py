@@ -48,7 +48,7 @@ class Peer(msgspec.Struct):
     binding: tuple[str, bytes] | None = None
     login: Any = None
 
-    def enter(self, session: Session) -> None:
+    def set_session(self, session: Session) -> None:
         """Record a successful authentication."""
         self.principal, self.scopes, self.session = session.principal, session.scopes, session
 

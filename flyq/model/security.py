@@ -171,7 +171,7 @@ QUOTA_LIMITS: Mapping[str, str] = MappingProxyType(
     }
 )
 """The name of each limit that a quota can have, and a description of what it counts."""
-LEAST_QUOTAS: Mapping[str, int] = MappingProxyType(
+MIN_QUOTAS: Mapping[str, int] = MappingProxyType(
     {"bytes_in_per_second": 1024, "bytes_out_per_second": 1024, "requests_per_second": 1, "connections": 1}
 )
 """The lowest allowed limits. With less, a user could not connect to undo the quota. To block a user, use a deny ACL."""
@@ -238,9 +238,9 @@ def user_principal(name: str) -> str:
     return USER_PREFIX + name
 
 
-def check_principal(principal: str, *, every: bool = False) -> str:
-    """Return `principal`, or raise `InvalidName`. With `every`, `User:*` is accepted too."""
-    if principal != ANONYMOUS and not (every and principal == EVERY_USER):
+def check_principal(principal: str, *, allow_wildcard: bool = False) -> str:
+    """Return `principal`, or raise `InvalidName`. With `allow_wildcard`, `User:*` is accepted too."""
+    if principal != ANONYMOUS and not (allow_wildcard and principal == EVERY_USER):
         if not principal.startswith(USER_PREFIX):
             raise InvalidName(f"a principal must be {USER_PREFIX}NAME or {ANONYMOUS}, not {principal[:80]!r}")
         check_user_name(principal.removeprefix(USER_PREFIX))

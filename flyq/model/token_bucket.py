@@ -2,39 +2,39 @@
 
 from __future__ import annotations
 
-LONGEST = 3600.0
+MAX_WAIT_SECONDS = 3600.0
 """The longest wait that is reported, in seconds, even for a rate of 0."""
 
 
 class TokenBucket:
     """A token bucket with amounts in any unit, and times in seconds of one monotonic clock. Rate 0 allows nothing."""
 
-    __slots__ = ("_level", "_updated_at", "burst", "rate")
+    __slots__ = ("_balance", "_updated_at", "burst", "rate")
 
     def __init__(self, rate: float, burst: float, now: float) -> None:
         """Create a full bucket that refills at `rate` units per second."""
         self.rate = rate
         self.burst = burst
-        self._level = burst
+        self._balance = burst
         self._updated_at = now
 
     def take(self, amount: float, now: float) -> None:
         """Charge for work that is already done. The balance may become negative."""
-        self._level = self._now(now) - amount
+        self._balance = self._balance_at(now) - amount
         self._updated_at = now
 
     def wait(self, now: float, amount: float = 0) -> float:
         """Return the seconds until the balance is no longer negative, if `amount` were taken now."""
         if self.rate <= 0:
-            return LONGEST
-        balance = self._now(now) - amount
-        return 0.0 if balance >= 0 else min(LONGEST, -balance / self.rate)
+            return MAX_WAIT_SECONDS
+        balance = self._balance_at(now) - amount
+        return 0.0 if balance >= 0 else min(MAX_WAIT_SECONDS, -balance / self.rate)
 
     def has(self, amount: float, now: float) -> bool:
-        return self._now(now) >= amount
+        return self._balance_at(now) >= amount
 
-    def _now(self, now: float) -> float:
-        return min(self.burst, self._level + max(0.0, now - self._updated_at) * self.rate)
+    def _balance_at(self, now: float) -> float:
+        return min(self.burst, self._balance + max(0.0, now - self._updated_at) * self.rate)
 
 
 class Throttle:

@@ -119,7 +119,7 @@ class ClientConnection(FrameConnection):
                 raise
             assert isinstance(response, ApiVersionsResponse)
             connection.hello = response
-            connection._beat()
+            connection._heartbeat()
             return connection
 
         try:
@@ -237,7 +237,7 @@ class ClientConnection(FrameConnection):
                 self._read_upgrade_response(self._handshake, nbytes)
                 return
             for frame in self._assembler.received(nbytes):
-                self._budget.give(frame.cost)  # the caller now owns this memory
+                self._budget.release(frame.cost)  # the caller now owns this memory
                 self._handle_frame(frame)
         except FlyqError as error:
             self._fail(error)
@@ -331,7 +331,7 @@ class ClientConnection(FrameConnection):
 
     # -- heartbeats and closing ---------------------------------------------------------------------------
 
-    def _beat(self) -> None:
+    def _heartbeat(self) -> None:
         """Detect a dead broker with heartbeats. TCP alone would take many minutes."""
         idle_seconds = self._loop.time() - self.last_received
         if self.last_received == self._received_before_heartbeat:
@@ -340,7 +340,7 @@ class ClientConnection(FrameConnection):
         if idle_seconds >= _HEARTBEAT_SECONDS / 2:
             self._received_before_heartbeat = self.last_received
             self.send_frame(Kind.HEARTBEAT, 0, 0, 0, b"")
-        self._heartbeat_timer = self._loop.call_later(_HEARTBEAT_SECONDS, self._beat)
+        self._heartbeat_timer = self._loop.call_later(_HEARTBEAT_SECONDS, self._heartbeat)
 
     def resume_writing(self) -> None:
         super().resume_writing()

@@ -12,55 +12,63 @@ class Deadlines:
     The connection keeps the fields up to date.
     """
 
-    __slots__ = ("ends_at", "failed_at", "frame_began", "greeted", "made", "paused_at", "waits_since")
+    __slots__ = (
+        "closing_since",
+        "connected_at",
+        "failed_at",
+        "frame_started_at",
+        "has_first_frame",
+        "memory_wait_since",
+        "paused_at",
+    )
 
     def __init__(self, now: float) -> None:
-        self.made = now
-        self.greeted = False
+        self.connected_at = now
+        self.has_first_frame = False
         """Whether the first complete frame has arrived."""
-        self.frame_began: float | None = None
-        self.waits_since: float | None = None
+        self.frame_started_at: float | None = None
+        self.memory_wait_since: float | None = None
         """When a frame began to wait for memory."""
         self.paused_at: float | None = None
         """When writing was paused because the peer is not reading its responses."""
-        self.ends_at: float | None = None
+        self.closing_since: float | None = None
         """When the connection began to close."""
         self.failed_at: float | None = None
         """When the connection failed. It closes once its writes in flight have finished."""
 
     def granted(self, now: float) -> float:
         """End a frame's wait for memory, and return how long it waited."""
-        since, self.waits_since = self.waits_since, None
+        since, self.memory_wait_since = self.memory_wait_since, None
         return now - since if since is not None else 0.0
 
     def is_stuck(self, now: float) -> bool:
         """Return whether the connection has been blocked or closing for so long that it must be aborted."""
-        if self.ends_at is not None:
-            return now - self.ends_at > limits.STALL_TIMEOUT_MS / 1000
+        if self.closing_since is not None:
+            return now - self.closing_since > limits.STALL_TIMEOUT_MS / 1000
         since = self.paused_at if self.failed_at is None else self.failed_at
         return since is not None and now - since > 6 * limits.STALL_TIMEOUT_MS / 1000
 
-    def broken(
-        self, now: float, last_received: float, is_read: bool, patience: float, unacknowledged: bool = False
+    def timeout_error(
+        self, now: float, last_received: float, is_reading: bool, stall_timeout: float, unacknowledged: bool = False
     ) -> FlyqError | None:
         """Return the timeout error to send before closing the connection, or None.
 
-        `is_read` says whether the broker is reading the socket. Only then does a partly received frame time out:
-        after `patience` seconds without data, or when it has taken too long in total.
+        `is_reading` says whether the broker is reading the socket. Only then does a partly received frame time out:
+        after `stall_timeout` seconds without data, or when it has taken too long in total.
 
         A frame that waits for memory has a separate timeout, because the client is not at fault. That timeout does not
         apply if the client sends acks=0 writes (`unacknowledged`), since closing would lose them.
         """
-        if self.ends_at is not None or self.paused_at is not None:
+        if self.closing_since is not None or self.paused_at is not None:
             return None
-        if not self.greeted and now - self.made > limits.HELLO_TIMEOUT_MS / 1000:
+        if not self.has_first_frame and now - self.connected_at > limits.HELLO_TIMEOUT_MS / 1000:
             return RequestTimedOut("timed out waiting for the first frame")
-        if self.waits_since is not None:
-            if not unacknowledged and now - self.waits_since > limits.MEMORY_TIMEOUT_MS / 1000:
+        if self.memory_wait_since is not None:
+            if not unacknowledged and now - self.memory_wait_since > limits.MEMORY_TIMEOUT_MS / 1000:
                 return BrokerBusy("timed out waiting for memory for a request of this size; retry with backoff")
-        elif self.frame_began is not None and is_read:
-            if now - last_received > patience:
+        elif self.frame_started_at is not None and is_reading:
+            if now - last_received > stall_timeout:
                 return RequestTimedOut("timed out waiting for the rest of a frame")
-            if now - self.frame_began > limits.FRAME_TIMEOUT_MS / 1000:
+            if now - self.frame_started_at > limits.FRAME_TIMEOUT_MS / 1000:
                 return RequestTimedOut("a frame took too long to arrive")
         return None

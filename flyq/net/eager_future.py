@@ -19,7 +19,7 @@ class EagerFuture(asyncio.Future[T]):
 
     _listener: Callable[[], Any] | None = None
 
-    def tell(self, listener: Callable[[], Any]) -> None:
+    def set_listener(self, listener: Callable[[], Any]) -> None:
         """Set the only listener. If the future is already done, the listener runs in the next loop iteration."""
         assert self._listener is None, "an EagerFuture supports only one listener"
         if self.done():

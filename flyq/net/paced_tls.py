@@ -14,7 +14,7 @@ from typing import Any
 from flyq.host.filesystem import Buffer
 from flyq.model.limits import KIB
 
-PIECE = 64 * KIB
+CHUNK_BYTES = 64 * KIB
 """The largest single write, and the loop's default buffer limit. About twice this can be buffered below TLS."""
 
 
@@ -36,11 +36,11 @@ class PacedTls(asyncio.Transport):
         self.is_full = False
         """Whether the transport has requested a pause in writing."""
         self._closing = False
-        transport.set_write_buffer_limits(high=PIECE)
+        transport.set_write_buffer_limits(high=CHUNK_BYTES)
 
     def write(self, data: Buffer) -> None:
         """Send `data` when there is room. It must not be modified until then."""
-        if not self._waiting and not self.is_full and len(data) <= PIECE:
+        if not self._waiting and not self.is_full and len(data) <= CHUNK_BYTES:
             self._transport.write(data)
             return
         self._waiting.append(memoryview(data))
@@ -62,10 +62,10 @@ class PacedTls(asyncio.Transport):
         waiting = self._waiting
         while waiting and not self.is_full:
             data = waiting[0]
-            if len(data) <= PIECE:
+            if len(data) <= CHUNK_BYTES:
                 waiting.popleft()
             else:
-                waiting[0], data = data[PIECE:], data[:PIECE]
+                waiting[0], data = data[CHUNK_BYTES:], data[:CHUNK_BYTES]
             self._size -= len(data)
             self._transport.write(data)
         if self._closing and not waiting:
@@ -74,7 +74,7 @@ class PacedTls(asyncio.Transport):
     def get_write_buffer_size(self) -> int:
         """Return the unsent bytes, including an estimate for the buffer that the event loop does not count."""
         buffered = self._transport.get_write_buffer_size()
-        return self._size + buffered + (PIECE if buffered else 0)
+        return self._size + buffered + (CHUNK_BYTES if buffered else 0)
 
     def close(self) -> None:
         self._closing = True

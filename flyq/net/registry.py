@@ -15,7 +15,7 @@ from flyq.protocol.assembler import FrameAssembler
 from flyq.protocol.budget import ByteBudget
 from flyq.protocol.request import Handler, Peer, Stages
 
-MEASURED_EACH = 17
+SAMPLE_INTERVAL = 17
 """Stage timings are sampled for one in this many requests of each API, starting with the first. The number is prime so
 that, when clients send in rotation, the sample does not always fall on the same client."""
 
@@ -53,11 +53,11 @@ class TrackedConnection(ResponseBuffer, Protocol):
 class SessionPolicy(Protocol):
     """Decides whether clients must log in and when sessions end. See `flyq.security.authn.logins.Logins`."""
 
-    def asks(self) -> bool:
+    def requires_login(self) -> bool:
         """Return whether clients must authenticate."""
         ...
 
-    def over(self, session: Session) -> str:
+    def end_reason(self, session: Session) -> str:
         """Return why the session is no longer valid, or an empty string if it is."""
         ...
 
@@ -69,10 +69,10 @@ class SessionPolicy(Protocol):
 class AnonymousSessionPolicy:
     """The policy of a broker without authentication."""
 
-    def asks(self) -> bool:
+    def requires_login(self) -> bool:
         return False
 
-    def over(self, session: Session) -> str:
+    def end_reason(self, session: Session) -> str:
         return ""
 
     def needs_reauthentication(self, session: Session) -> bool:
@@ -98,10 +98,10 @@ class ConnectionRegistry:
     """All client connections of a broker."""
 
     def __init__(
-        self, handler: Handler, *, observe: RequestObserver = _ignore, gate: SessionPolicy | None = None
+        self, handler: Handler, *, observe: RequestObserver = _ignore, session_policy: SessionPolicy | None = None
     ) -> None:
         self.handler = handler
-        self._session_policy = gate or AnonymousSessionPolicy()
+        self._session_policy = session_policy or AnonymousSessionPolicy()
         self.observe = observe
         self.budget = ByteBudget()
         self.meter: Meter | None = None
@@ -120,7 +120,7 @@ class ConnectionRegistry:
         self._http_writes: set[asyncio.Future[None]] = set()
         self._contended_since: float | None = None
 
-    def answer_allowance(self) -> int:
+    def response_size_limit(self) -> int:
         """Return the size limit for a response, which is at least 64 KiB.
 
         The limit is a third of the free response memory, so that clients that do not read cannot fill the broker's RAM.
@@ -129,7 +129,7 @@ class ConnectionRegistry:
 
     def set_limits(self, assembler: FrameAssembler, peer: Peer, *, negotiated: bool = True) -> None:
         """Set the request size limits, which are small until ApiVersions (`negotiated`) and any required login."""
-        authorized = peer.session is not None or not self._session_policy.asks()
+        authorized = peer.session is not None or not self._session_policy.requires_login()
         assembler.max_metadata = (
             limits.MAX_METADATA if authorized and negotiated else limits.MAX_METADATA_UNAUTHENTICATED
         )
@@ -142,18 +142,18 @@ class ConnectionRegistry:
             now = asyncio.get_running_loop().time()
             self.meter.check_connections(peer, lambda: [connection.peer for connection in self.connections], now)
 
-    def payer(self, peer: Peer) -> ClientQuota:
+    def client_quota(self, peer: Peer) -> ClientQuota:
         """Return the quota to charge for a client. Call it only while `meter` is set."""
         assert self.meter is not None
-        return self.meter.payer(peer)
+        return self.meter.client_quota(peer)
 
     def session_error(self, peer: Peer, age: float) -> FlyqError | None:
         """Return an error if the session was revoked or a required login is overdue. `age` is the connection's age."""
         if peer.session is not None:
-            reason = self._session_policy.over(peer.session)
+            reason = self._session_policy.end_reason(peer.session)
             revoked = reason and not self._session_policy.needs_reauthentication(peer.session)
             return AuthenticationFailed(f"{reason}: log in again") if revoked else None
-        if age > limits.HELLO_TIMEOUT_MS / 1000 and self._session_policy.asks():
+        if age > limits.HELLO_TIMEOUT_MS / 1000 and self._session_policy.requires_login():
             return NotAuthorized(
                 "authentication required: pass --config client.toml, or set FLYQ_CLIENT__USER and FLYQ_CLIENT__PASSWORD"
             )
@@ -169,12 +169,12 @@ class ConnectionRegistry:
         if left:
             self._until_next_sample[api.name] = left - 1
             return None
-        self._until_next_sample[api.name] = MEASURED_EACH - 1
+        self._until_next_sample[api.name] = SAMPLE_INTERVAL - 1
         stages = Stages(received)
         stages.mark("queue")
         return stages
 
-    def waited(self, seconds: float) -> None:
+    def record_memory_wait(self, seconds: float) -> None:
         """Record that a frame was granted memory after waiting for `seconds`."""
         self.memory_waits += 1
         self.throttled("memory", seconds)
@@ -225,15 +225,15 @@ class ConnectionRegistry:
     def is_closing(self) -> bool:
         return self._closing
 
-    def patience(self, now: float, holds_much: bool) -> float:
+    def stall_timeout(self, now: float, is_large: bool) -> float:
         """Return the seconds for which a partly received frame may stall.
 
         If the queue for request memory has been non-empty for a whole stall timeout, a frame that has reserved a lot of
-        memory (`holds_much`) gets less time. Otherwise each stalling client could block the others for a full timeout.
+        memory (`is_large`) gets less time. Otherwise each stalling client could block the others for a full timeout.
         """
         timeout = limits.STALL_TIMEOUT_MS / 1000
-        if holds_much and self._contended_since is not None and now - self._contended_since >= timeout:
-            return limits.CROWDED_STALL_MS / 1000
+        if is_large and self._contended_since is not None and now - self._contended_since >= timeout:
+            return limits.CONTENDED_STALL_TIMEOUT_MS / 1000
         return timeout
 
     def sweep(self, now: float) -> None:

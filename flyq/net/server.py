@@ -121,7 +121,7 @@ class BaseServerConnection(FrameConnection):
         self._has_written = False
         self._has_unacknowledged = False
         self._outbox = Outbox(loop, self._write)
-        self._throttle = ConnectionThrottle(registry.payer, peer, registry.budget, self._serve, policy)
+        self._throttle = ConnectionThrottle(registry.client_quota, peer, registry.budget, self._serve, policy)
 
     # -- receiving ----------------------------------------------------------------------------------------
 
@@ -141,16 +141,16 @@ class BaseServerConnection(FrameConnection):
         deadlines = self._deadlines
         if frames:
             self._arrived = stopwatch()
-            deadlines.greeted = True
+            deadlines.has_first_frame = True
             self._waiting.extend(frames)
             if self._draining:
                 self._drop_waiting(keep_unacknowledged=True)
         if self._assembler.is_idle:
-            deadlines.frame_began = None
-        elif deadlines.frame_began is None or frames:
-            deadlines.frame_began = self.last_received
+            deadlines.frame_started_at = None
+        elif deadlines.frame_started_at is None or frames:
+            deadlines.frame_started_at = self.last_received
         if self._assembler.wanted:
-            deadlines.waits_since = self.last_received
+            deadlines.memory_wait_since = self.last_received
             self._cancel_wait = self._registry.budget.wait(
                 self._assembler.wanted, self._on_memory_granted, self._assembler.held
             )
@@ -182,12 +182,12 @@ class BaseServerConnection(FrameConnection):
         """Continue a frame that was waiting for memory, and restart its timeout."""
         self._cancel_wait = None
         self._assembler.granted()
-        self._deadlines.frame_began = self.last_received = self._loop.time()
-        self._registry.waited(self._deadlines.granted(self.last_received))
+        self._deadlines.frame_started_at = self.last_received = self._loop.time()
+        self._registry.record_memory_wait(self._deadlines.granted(self.last_received))
         self._process_early_data()
-        self._read_or_not()
+        self._update_reading()
 
-    def _read_or_not(self) -> None:
+    def _update_reading(self) -> None:
         """Pause or resume reading, depending on whether there is room for more input."""
         assembler = self._assembler
         if self._eof or (self._failed and not self._draining and self._lingering is None):
@@ -205,18 +205,18 @@ class BaseServerConnection(FrameConnection):
             if self._throttle.reads_paused and not self._draining:
                 # Although throttled, finish a frame that has reserved memory if other connections need that memory.
                 should_read = should_read and assembler.reserved > 0 and self._registry.budget.is_contended
-            if should_read and self._registry.budget.is_over and not assembler.reserved:
+            if should_read and self._registry.budget.is_overcommitted and not assembler.reserved:
                 should_read = False
                 if not self._waiting_for_budget:
                     self._waiting_for_budget = True
-                    self._registry.budget.when_lower(self._on_budget_available)
+                    self._registry.budget.call_when_available(self._on_budget_available)
         if should_read is self._reading or self._transport is None or self.is_closed:
             return
         self._reading = should_read
         if should_read:
             self.last_received = self._loop.time()
-            if self._deadlines.frame_began is not None:  # the pause does not count against the client
-                self._deadlines.frame_began = self.last_received
+            if self._deadlines.frame_started_at is not None:  # the pause does not count against the client
+                self._deadlines.frame_started_at = self.last_received
             self._transport.resume_reading()
         else:
             self._transport.pause_reading()
@@ -224,7 +224,7 @@ class BaseServerConnection(FrameConnection):
     def _on_budget_available(self) -> None:
         """Resume reading after the broker's memory use has fallen back within its budget."""
         self._waiting_for_budget = False
-        self._read_or_not()
+        self._update_reading()
 
     # -- requests -----------------------------------------------------------------------------------------
 
@@ -270,9 +270,9 @@ class BaseServerConnection(FrameConnection):
         """Release a finished request's memory once `settled`, if given, is done. Then serve the next request."""
         budget = self._registry.budget
         if settled is None or settled.done():
-            budget.give(cost)
+            budget.release(cost)
         else:
-            settled.add_done_callback(lambda _: budget.give(cost))  # the request's buffer outlives its response
+            settled.add_done_callback(lambda _: budget.release(cost))  # the request's buffer outlives its response
         if self._failed:
             self._close_when_done()
         if not self._serving and (self._waiting or not self._reading):
@@ -290,7 +290,7 @@ class BaseServerConnection(FrameConnection):
         self._outbox.send()
         super().close()
         if self._registry.is_closing:
-            self._loop.call_later(limits.GOODBYE_TIMEOUT_MS / 1000, self.abort)
+            self._loop.call_later(limits.SHUTDOWN_CLOSE_TIMEOUT_MS / 1000, self.abort)
 
     def _fail(self, error: FlyqError, *, trusted: bool = False) -> None:
         """Respond to the writes in flight, report `error` and close. If `trusted`, still append acks=0 writes."""
@@ -329,7 +329,7 @@ class BaseServerConnection(FrameConnection):
                 self.close()
             return
         self._outbox.send()
-        self._deadlines.ends_at = self._loop.time()
+        self._deadlines.closing_since = self._loop.time()
         if failure is not None and not self._draining:  # on an error frame, a client discards its unsent acks=0 writes
             self._report(failure)
         if self._eof or not (self._draining or (self._has_written and self._paced is None)):
@@ -340,13 +340,13 @@ class BaseServerConnection(FrameConnection):
         if self._paced is None:
             with suppress(OSError):
                 transport.write_eof()
-        self._read_or_not()
+        self._update_reading()
 
     def _end_linger(self) -> None:
         """Close, or wait a few seconds longer while writes with acks=0 are still arriving."""
         now, seconds = self._loop.time(), limits.LINGER_TIMEOUT_MS / 1000
         arriving = self._draining and (not self._reading or now - self.last_received < seconds)
-        if arriving and now - (self._deadlines.ends_at or now) < 4 * seconds:
+        if arriving and now - (self._deadlines.closing_since or now) < 4 * seconds:
             self._lingering = self._loop.call_later(seconds / 10, self._end_linger)
         else:
             self.close()
@@ -357,7 +357,7 @@ class BaseServerConnection(FrameConnection):
         super().pause_writing()
         self._deadlines.paused_at = self._loop.time()
         self._count_unsent()
-        self._read_or_not()
+        self._update_reading()
 
     def resume_writing(self) -> None:
         self._deadlines.paused_at = None
@@ -381,13 +381,13 @@ class BaseServerConnection(FrameConnection):
             _log.warning("connection from %s closed: the client is not reading responses", self.peer.remote)
             self.abort()
             return
-        patience = self._registry.patience(now, self._assembler.reserved > RECEIVE_BUFFER)
+        stall_timeout = self._registry.stall_timeout(now, self._assembler.reserved > RECEIVE_BUFFER)
         if self._failure is not None:
-            if self._draining and (revoked := self._registry.session_error(self.peer, now - deadlines.made)):
+            if self._draining and (revoked := self._registry.session_error(self.peer, now - deadlines.connected_at)):
                 self._fail(revoked)
             return
-        error = deadlines.broken(now, self.last_received, self._reading, patience, self._has_unacknowledged)
-        if error := error or self._registry.session_error(self.peer, now - deadlines.made):
+        error = deadlines.timeout_error(now, self.last_received, self._reading, stall_timeout, self._has_unacknowledged)
+        if error := error or self._registry.session_error(self.peer, now - deadlines.connected_at):
             self._fail(error)
         elif not self._throttle.is_backlogged(now) and self._registry.must_reauthenticate(self.peer):
             self._session_expired()  # not during a backlog, which may contain the reauthentication request
@@ -423,7 +423,7 @@ class BaseServerConnection(FrameConnection):
             if keep_unacknowledged and self._is_unacknowledged(frame):
                 self._waiting.append(frame)
             else:
-                self._registry.budget.give(frame.cost)
+                self._registry.budget.release(frame.cost)
 
 
 class ServerConnection(BaseServerConnection):
@@ -468,11 +468,11 @@ class ServerConnection(BaseServerConnection):
             if kind == Kind.REQUEST:
                 self._start(frame)
             elif kind == Kind.HEARTBEAT:
-                self._registry.budget.give(frame.cost)
+                self._registry.budget.release(frame.cost)
                 if not (self._has_unacknowledged and self._client_has_closed()):
                     self._outbox.add(pack_frame(Kind.HEARTBEAT, 0, 0, frame.header.correlation_id, b""), True)
             else:
-                self._registry.budget.give(frame.cost)
+                self._registry.budget.release(frame.cost)
                 self._fail(MalformedFrame(f"expected a request or heartbeat, not a frame of kind {kind}"))
                 break
             if waiting and self._loop.time() > slice_ends_at:
@@ -480,7 +480,7 @@ class ServerConnection(BaseServerConnection):
                 break
         self._serving = False
         self._outbox.send()
-        self._read_or_not()
+        self._update_reading()
 
     def _start(self, frame: Frame) -> None:
         header, arrived = frame.header, self._arrived
@@ -496,7 +496,7 @@ class ServerConnection(BaseServerConnection):
             if self._registry.is_closing and not unacknowledged:
                 raise BrokerShuttingDown
             if self._registry.meter is not None:
-                self._throttle.enter(header)
+                self._throttle.charge_request(header)
             stages = self._registry.stages_of(api, arrived)
             request = Request(api, header.api_version, header.correlation_id, message, frame.payload, self.peer, stages)
             result = self._registry.handler(request)
@@ -512,7 +512,7 @@ class ServerConnection(BaseServerConnection):
         if result is None or type(result) is Reply:
             self._finish(api, frame, arrived, stages, result)
         elif isinstance(result, EagerFuture):
-            result.tell(lambda: self._finish(api, frame, arrived, stages, outcome(result)))
+            result.set_listener(lambda: self._finish(api, frame, arrived, stages, outcome(result)))
         else:
             future = asyncio.ensure_future(result)  # type: ignore[arg-type]
             future.add_done_callback(lambda done: self._finish(api, frame, arrived, stages, outcome(done)))
@@ -544,7 +544,7 @@ class ServerConnection(BaseServerConnection):
         if self._lingering is not None or (self._failure is not None and header.api_key != PRODUCE.key):
             return
         metadata, key = encode_message(message), header.api_key if kind == Kind.RESPONSE else None
-        if self._registry.meter is not None and (wait_ms := self._throttle.leave(key, metadata, payload)):
+        if self._registry.meter is not None and (wait_ms := self._throttle.charge_response(key, metadata, payload)):
             metadata = encode_message(message, wait_ms)
         if payload:
             self._outbox.send()

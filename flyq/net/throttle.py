@@ -20,11 +20,11 @@ from flyq.protocol.frame import FRAME_SIZE, FrameHeader, Kind
 from flyq.protocol.request import Peer
 from flyq.security.quotas import RATES, REQUESTS
 
-HELD_SECONDS = 10.0
+MAX_HOLD_SECONDS = 10.0
 """The longest that a request is held before it is refused. Well below the 30 s after which clients abandon it."""
 BACKLOG_SECONDS = 2.0
 """A request this soon after a held or refused one was probably sent before the client learned of the throttling."""
-BRIEF_SECONDS = 1.0
+MAX_REQUEST_THROTTLE_SECONDS = 1.0
 """Kafka's longest throttle time for a request quota."""
 _POLL_SECONDS = 1.0
 """How soon a muted connection notices a raised quota or a shortage of memory."""
@@ -49,7 +49,7 @@ class ClientQuota(Protocol):
 class Meter(Protocol):
     """The quotas of all clients, implemented by `flyq.security.quotas.Quotas`."""
 
-    def payer(self, peer: Peer) -> ClientQuota:
+    def client_quota(self, peer: Peer) -> ClientQuota:
         """Return the quota to charge for a connection or an HTTP request."""
         ...
 
@@ -65,7 +65,7 @@ class ThrottlePolicy(NamedTuple):
         produce: The API key of writes.
         rates: For each API key, the rate quotas that mute the connection when exceeded. Other APIs are never held.
         refuses: If True, a muted connection is still read, because it also carries exempt requests such as heartbeats.
-            A held request that expects a response is refused after `HELD_SECONDS`, before the client times out and
+            A held request that expects a response is refused after `MAX_HOLD_SECONDS`, before the client times out and
             resends it. If False, a muted connection is not read and no request is refused.
     """
 
@@ -76,11 +76,11 @@ class ThrottlePolicy(NamedTuple):
 
 def bounded_throttle_time(seconds: float, rates: Sequence[str]) -> float:
     """Cap the throttle time if only the request rate applies, so that heartbeats queued behind are read in time."""
-    return min(seconds, BRIEF_SECONDS) if rates == (REQUESTS,) else seconds
+    return min(seconds, MAX_REQUEST_THROTTLE_SECONDS) if rates == (REQUESTS,) else seconds
 
 
 class ConnectionThrottle:
-    """One connection's quota state. Call `holds`, `enter` and `leave` only if quotas are set.
+    """One connection's quota state. Call `holds`, `charge_request` and `charge_response` only if quotas are set.
 
     Attributes:
         reads_paused: The socket must not be read now.
@@ -142,7 +142,7 @@ class ConnectionThrottle:
         return self._timer is not None or now - self._held_at < BACKLOG_SECONDS
 
     def holds(self, frame: Frame, is_unacknowledged: Callable[[Frame], bool]) -> bool:
-        """Return whether the next frame must wait. For a request that need not, call `enter` next."""
+        """Return whether the next frame must wait. For a request that need not, call `charge_request` next."""
         key, policy, now = frame.header.api_key, self._policy, self._loop.time()
         rates, self._refuse = policy.rates.get(key), False
         if frame.header.kind != Kind.REQUEST or not rates:
@@ -150,7 +150,7 @@ class ConnectionThrottle:
         if key not in self._seen_apis:  # apply the client's existing debt, or reconnecting would escape the quota
             self._seen_apis.add(key)
             debt = bounded_throttle_time(self._quota.wait(now, 0, rates), rates)
-            self._mute(now, debt if policy.refuses else min(debt, HELD_SECONDS))
+            self._mute(now, debt if policy.refuses else min(debt, MAX_HOLD_SECONDS))
         delay = self._delay(now)
         behind_refusal = key == policy.produce and now < self._refuses_writes_until
         if delay <= 0 and not behind_refusal:
@@ -162,7 +162,7 @@ class ConnectionThrottle:
         budget = self._budget
         # A throttled client must not occupy the memory that others need.
         contended = budget.is_contended or (frame.cost > RECEIVE_BUFFER and budget.used > budget.limit // 4)
-        remaining = self._held_since + HELD_SECONDS - now if refusable else math.inf
+        remaining = self._held_since + MAX_HOLD_SECONDS - now if refusable else math.inf
         if refusable and (contended or behind_refusal or remaining <= 0):
             self._refuse = True
             return False
@@ -175,7 +175,7 @@ class ConnectionThrottle:
         self._wake_in(min(delay, remaining))
         return True
 
-    def enter(self, header: FrameHeader) -> None:
+    def charge_request(self, header: FrameHeader) -> None:
         """Charge a request as it starts. Raises `BrokerBusy` if `holds` decided to refuse it."""
         now = self._loop.time()
         is_write = header.api_key == self._policy.produce
@@ -186,14 +186,14 @@ class ConnectionThrottle:
                 self._refuses_writes_until = now + BACKLOG_SECONDS
                 self.reads_paused = False
             elif now >= self._refuses_writes_until:
-                self._pause_reads(now, HELD_SECONDS)
+                self._pause_reads(now, MAX_HOLD_SECONDS)
             raise BrokerBusy(f"quota exceeded; retry in {self._throttle_time(now):.1f} s")
         if is_write:
             self.refused_writes = 0
         self._quota.received(header.size, now)
         self._mute_for_debt(header.api_key, now)
 
-    def leave(self, key: int | None, metadata: bytes, payload: Sequence[Buffer]) -> int:
+    def charge_response(self, key: int | None, metadata: bytes, payload: Sequence[Buffer]) -> int:
         """Charge a response, and return the throttle time in milliseconds. `key` is None for an error."""
         now = self._loop.time()
         self._quota.sent(FRAME_SIZE + len(metadata) + sum(map(len, payload)), now)

@@ -56,16 +56,16 @@ class HandshakeRateLimiter:
 
 
 class TlsAcceptor:
-    """Created by `start_tls_acceptor`. `done`, `failed` and `cut` count handshakes by outcome."""
+    """Created by `start_tls_acceptor`. `done`, `failed` and `evicted` count handshakes by outcome."""
 
     def __init__(self, listening: Sequence[socket.socket], get_options: OptionsFactory) -> None:
         self.done = 0
         self.failed = 0
-        self.cut = 0
+        self.evicted = 0
         self._loop = asyncio.get_running_loop()
         self._get_options = get_options
         self.port = int(listening[0].getsockname()[1])
-        self._shaking: dict[asyncio.Task[None], None] = {}
+        self._handshakes: dict[asyncio.Task[None], None] = {}
         self._max_handshakes = descriptor_budget().handshakes
         self._queue_lock = asyncio.Lock()
         """Admits handshakes one at a time, in order."""
@@ -76,7 +76,7 @@ class TlsAcceptor:
 
     def close(self) -> None:
         """Stop accepting, and abort the handshakes in progress. Idempotent."""
-        for task in (*self._accepting, *self._shaking):
+        for task in (*self._accepting, *self._handshakes):
             task.cancel()
 
     async def _accept(self, listening: socket.socket) -> None:
@@ -96,14 +96,14 @@ class TlsAcceptor:
                 await asyncio.sleep(rate_limiter.take(self._loop.time(), 1 / HANDSHAKES_PER_SECOND))
 
     def _start_handshake(self, accepted: socket.socket) -> None:
-        if len(self._shaking) >= self._max_handshakes:
-            oldest = next(iter(self._shaking))
-            del self._shaking[oldest]
+        if len(self._handshakes) >= self._max_handshakes:
+            oldest = next(iter(self._handshakes))
+            del self._handshakes[oldest]
             oldest.cancel()
-            self.cut += 1
+            self.evicted += 1
         task = self._loop.create_task(self._handshake(accepted), name="flyq-handshake")
-        self._shaking[task] = None
-        task.add_done_callback(lambda done: self._shaking.pop(done, None))
+        self._handshakes[task] = None
+        task.add_done_callback(lambda done: self._handshakes.pop(done, None))
 
     async def _handshake(self, accepted: socket.socket) -> None:
         try:

@@ -1,4 +1,4 @@
-"""The loop of `FrameAssembler._cut`, for complete and valid frames. See `frame.py` for the layout."""
+"""The loop of `FrameAssembler._split_frames`, for complete and valid frames. See `frame.py` for the layout."""
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytearray cimport PyByteArray_FromStringAndSize

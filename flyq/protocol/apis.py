@@ -107,7 +107,7 @@ EXPORT_RECORDS = _register(61, "export_records", bk.ExportRecordsRequest, bk.Exp
 RESTORE_TOPIC = _register(62, "restore_topic", bk.RestoreTopicRequest, bk.RestoreTopicResponse)
 RESTORE_RECORDS = _register(63, "restore_records", bk.RestoreRecordsRequest, bk.RestoreRecordsResponse)
 
-NEEDED = 30
+FIRST_OPTIONAL_KEY = 30
 """Every broker supports the APIs with keys below this. Older brokers may lack the others."""
 
 

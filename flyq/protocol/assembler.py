@@ -40,7 +40,7 @@ class Frame(msgspec.Struct, frozen=True, gc=False):
 
 
 class FrameAssembler:
-    """Assembles one connection's incoming frames. Other formats override `_cut` and `_frame`."""
+    """Assembles one connection's incoming frames. Other formats override `_split_frames` and `_frame`."""
 
     def __init__(
         self,
@@ -55,16 +55,16 @@ class FrameAssembler:
         self.wanted = 0
         self._shared = memoryview(shared)
         self._budget = budget
-        self._rest = b""  # an incomplete header or small frame, or the start of one that waits for memory
+        self._partial = b""  # an incomplete header or small frame, or the start of one that waits for memory
         self._view: memoryview | None = None  # the buffer of a large frame that is being received
         self._filled = 0  # bytes of `_view` received so far
         self._header: FrameHeader | None = None
-        self._charged = 0  # bytes taken from the budget: for the whole frame once reserved, else only for `_rest`
+        self._charged = 0  # bytes taken from the budget: for the whole frame once reserved, else only for `_partial`
 
     @property
     def is_idle(self) -> bool:
         """Whether no frame is partly received."""
-        return not self._rest and self._view is None
+        return not self._partial and self._view is None
 
     @property
     def is_direct(self) -> bool:
@@ -74,7 +74,7 @@ class FrameAssembler:
     @property
     def reserved(self) -> int:
         """The bytes reserved in the budget for the whole of a partly received frame, or 0."""
-        return self._charged if self._view is not None or self._charged > len(self._rest) else 0
+        return self._charged if self._view is not None or self._charged > len(self._partial) else 0
 
     @property
     def held(self) -> int:
@@ -85,9 +85,9 @@ class FrameAssembler:
         """Return the buffer for the next read, which is never empty. Must not be called while `wanted` is set."""
         if self._view is not None:
             return self._view[self._filled :]
-        partial = len(self._rest)
+        partial = len(self._partial)
         if partial:
-            self._shared[:partial] = self._rest
+            self._shared[:partial] = self._partial
         if self._budget.is_contended:
             return self._shared[partial : self._charged if self._charged > partial else partial + _CONTENDED_READ_BYTES]
         return self._shared[partial:]
@@ -100,17 +100,17 @@ class FrameAssembler:
         if self._view is not None:
             self._filled += count
             return [self._finish(self._view)] if self._filled == len(self._view) else []
-        end = len(self._rest) + count
+        end = len(self._partial) + count
         frames: list[Frame] = []
-        position, header = self._cut(frames, end)
+        position, header = self._split_frames(frames, end)
         if not position and header is not None and self._charged == header.size:
-            self._rest = bytes(self._shared[:end])  # more of a small frame whose memory is already reserved
+            self._partial = bytes(self._shared[:end])  # more of a small frame whose memory is already reserved
             return frames
-        before, self._charged, self._rest = self._charged, 0, b""
+        before, self._charged, self._partial = self._charged, 0, b""
         if position:
             self._budget.take(position)
         if before:
-            self._budget.give(before)
+            self._budget.release(before)
         if position < end:
             self._keep_partial(header, self._shared[position:end])
         return frames
@@ -118,20 +118,20 @@ class FrameAssembler:
     def granted(self) -> None:
         """Continue the waiting frame, now that `wanted` bytes have been taken from the budget for it."""
         size, self.wanted = self.wanted, 0
-        partial, held = self._rest, self._charged
-        self._rest = b""
+        partial, held = self._partial, self._charged
+        self._partial = b""
         self._begin(size, partial)
-        self._budget.give(held)
+        self._budget.release(held)
 
     def close(self) -> None:
         charged, self._charged = self._charged, 0
         self._view = None
-        self._rest = b""
+        self._partial = b""
         self.wanted = 0
         if charged:
-            self._budget.give(charged)
+            self._budget.release(charged)
 
-    def _cut(self, frames: list[Frame], end: int) -> tuple[int, FrameHeader | None]:
+    def _split_frames(self, frames: list[Frame], end: int) -> tuple[int, FrameHeader | None]:
         """Append the complete frames in the first `end` bytes of the shared buffer to `frames`.
 
         Returns the position of the remainder, and its header if that is complete.
@@ -160,7 +160,7 @@ class FrameAssembler:
         else:
             charged = size = header.size
             if size - len(start) < _DIRECT_READ_BYTES and size <= len(self._shared):
-                has_room = self._budget.try_take_little(size)
+                has_room = self._budget.try_take_remainder(size)
             elif self._budget.try_take(size):
                 self._header = header
                 self._begin(size, start)
@@ -172,7 +172,7 @@ class FrameAssembler:
                 self.wanted = size
                 charged = len(start)
                 self._budget.take(charged)
-        self._rest = bytes(start)
+        self._partial = bytes(start)
         self._charged = charged
 
     def _begin(self, size: int, start: Buffer) -> None:

@@ -33,7 +33,7 @@ class ByteBudget:
 
     `try_take` and the queues keep the total within `limit`, with two exceptions that guarantee progress. A large frame
     of any size is granted if no other large frame holds memory and small frames are within their fifth. Small frames
-    can always use that fifth. `try_take_little` may exceed the limit by an eighth.
+    can always use that fifth. `try_take_remainder` may exceed the limit by an eighth.
     """
 
     def __init__(self, limit: int = CONNECTION_BYTE_BUDGET) -> None:
@@ -70,7 +70,7 @@ class ByteBudget:
         return bool(self._large_queue or self._small_queue) or self.used - self._parked > self._limit
 
     @property
-    def is_over(self) -> bool:
+    def is_overcommitted(self) -> bool:
         """Whether usage exceeds the limit by more than an eighth. Nothing new should then be read."""
         return self.used - self._parked > self._hard_limit
 
@@ -91,14 +91,14 @@ class ByteBudget:
         self.take(size)
         return True
 
-    def try_take_little(self, size: int) -> bool:
+    def try_take_remainder(self, size: int) -> bool:
         """Like `try_take`, for an almost complete frame. It may skip the queues and exceed the limit by an eighth."""
         if self.used - self._parked + size > self._hard_limit:
             return self.try_take(size)
         self.take(size)
         return True
 
-    def give(self, size: int) -> None:
+    def release(self, size: int) -> None:
         """Return bytes, and grant waiting frames that now fit. Return each amount exactly as it was taken."""
         self.used -= size
         if size > self._large_threshold:
@@ -106,7 +106,7 @@ class ByteBudget:
         assert self.used >= 0
         if self._large_queue or self._small_queue:
             self._grant_waiters()
-        if self._available_callbacks and not self.is_over:
+        if self._available_callbacks and not self.is_overcommitted:
             callbacks, self._available_callbacks = self._available_callbacks, []
             for callback in callbacks:
                 callback()
@@ -129,8 +129,8 @@ class ByteBudget:
 
         return cancel
 
-    def when_lower(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once, when `is_over` becomes false."""
+    def call_when_available(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once, when `is_overcommitted` becomes false."""
         self._available_callbacks.append(callback)
 
     def _fits(self, size: int) -> bool:

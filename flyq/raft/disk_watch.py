@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable
 
 from flyq.host.clock import Clock
-from flyq.host.filesystem import NO_ROOM, FileSystem
+from flyq.host.filesystem import DISK_FULL_ERRNOS, FileSystem
 from flyq.model.errors import StorageFailed, StorageFull
 from flyq.model.limits import RAFT_DISK_MARGIN
 from flyq.model.units import format_size
@@ -87,7 +87,7 @@ class DiskWatch:
         except StorageFull:
             return 0.0
         except OSError as error:
-            if error.errno not in NO_ROOM:
+            if error.errno not in DISK_FULL_ERRNOS:
                 raise
             return 0.0
 
@@ -105,7 +105,7 @@ class DiskWatch:
             self._fs.unlink(path)
         return worst
 
-    def judge(self, seconds: float) -> None:
+    def record_sync(self, seconds: float) -> None:
         """Report the duration of a durable write, and warn if it is long enough to disrupt elections."""
         self.on_sync(seconds)
         if self._election_ms is None:

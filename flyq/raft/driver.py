@@ -78,7 +78,7 @@ class Driver:
         """Bytes of entries that the writer has not made durable yet."""
         self.appended_bytes = 0
         """Bytes of entries given to the writer since this node's last snapshot, including those of earlier runs."""
-        self.waits_for_room = False
+        self.waiting_for_space = False
         """Whether the writer is blocked by a full disk."""
         self._writer, self._transport = writer, transport
         self._applier, self._tickets = applier, tickets
@@ -89,10 +89,10 @@ class Driver:
         self._unwritten: list[tuple[int, int]] = []
         self._watchers: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
         self._scheduled = self._stopped = False
-        self._tick = TICK_SECONDS if engine.machine.others else SOLE_VOTER_TICK_SECONDS
+        self._tick = TICK_SECONDS if engine.machine.other_voters else SOLE_VOTER_TICK_SECONDS
         self._due = clock.monotonic() + self._tick
         self._timer: asyncio.TimerHandle | None = self._loop.call_later(self._tick, self._on_timer)
-        if not engine.machine.others:
+        if not engine.machine.other_voters:
             self.wake()
 
     # -- turns ----------------------------------------------------------------------------------------------
@@ -126,7 +126,7 @@ class Driver:
                 future.set_result(None)
         self._watchers.clear()
 
-    def give_up(self, error: FlyqError) -> None:
+    def fail_pending(self, error: FlyqError) -> None:
         """Fail the pending snapshot writes with `error`."""
         for future in self._snapshot_writes.values():
             if not future.done():
@@ -170,7 +170,7 @@ class Driver:
         self.stalls += 1
         self.worst_stall = max(self.worst_stall, late)
         _log.log(
-            logging.WARNING if self.engine.machine.others else logging.DEBUG,  # harmless to a sole voter
+            logging.WARNING if self.engine.machine.other_voters else logging.DEBUG,  # harmless to a sole voter
             "the event loop stalled for %d ms and Raft could not respond; the loop was blocked, or the host was "
             "suspended or overloaded",
             late * 1000,
@@ -230,7 +230,7 @@ class Driver:
         if leadership.role in (Role.FOLLOWER, Role.LEADER) and leadership.leader is not None:
             self.leader_changes += 1
             _log.log(
-                logging.INFO if self.engine.machine.others else logging.DEBUG,
+                logging.INFO if self.engine.machine.other_voters else logging.DEBUG,
                 "node %d is the Raft leader in term %d",
                 leadership.leader,
                 leadership.term,
@@ -239,7 +239,7 @@ class Driver:
 
     def step_done(self, done: StepDone, *, hint: bool = False) -> None:
         """Report a completed write. A commit hint (`hint`) unblocks nothing, so it does not trigger a turn."""
-        self.waits_for_room = False
+        self.waiting_for_space = False
         if hint:
             self._check_loop_stall()
             self._guarded(lambda: self.engine.handle(done))
@@ -261,7 +261,7 @@ class Driver:
 
         Queued snapshots are still written if space is freed, but their callers get `StorageFull` now.
         """
-        self.waits_for_room = True
+        self.waiting_for_space = True
         for future in self._snapshot_writes.values():
             _fail_with_storage_full(future, "the disk is full; the snapshot is queued behind earlier writes")
 
@@ -270,7 +270,7 @@ class Driver:
 
         Returns None if a snapshot at that index or a later one exists. On a full disk the future raises `StorageFull`.
         """
-        if self.waits_for_room:
+        if self.waiting_for_space:
             refused: asyncio.Future[None] = self._loop.create_future()
             _fail_with_storage_full(
                 refused, "the disk is full and other writes are waiting for space; no snapshot was started"
@@ -285,7 +285,7 @@ class Driver:
     @property
     def saving(self) -> bool:
         """Whether a snapshot is being written, or a new one would have to wait for disk space."""
-        return bool(self._snapshot_writes) or self.waits_for_room
+        return bool(self._snapshot_writes) or self.waiting_for_space
 
     @property
     def applied(self) -> int:
@@ -305,8 +305,8 @@ class Driver:
 
     def peer_connected(self, peer: int, hello: Hello) -> None:
         """See `Receiver.peer_connected`."""
-        self._process_ids[peer] = hello.life
-        self.handle(PeerUp(peer, hello.incarnation, hello.life, hello.rejoin))
+        self._process_ids[peer] = hello.process_id
+        self.handle(PeerUp(peer, hello.incarnation, hello.process_id, hello.rejoin))
 
     def peer_message(self, peer: int, body: bytes) -> None:
         """See `Receiver.peer_message`."""

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from flyq.host.filesystem import NO_ROOM, File, FileSystem, write_durably
+from flyq.host.filesystem import DISK_FULL_ERRNOS, File, FileSystem, write_durably
 from flyq.model.limits import KIB, MIB
 
 _HINT = struct.Struct(">4sQ")
@@ -90,5 +90,5 @@ def _ignore_disk_full() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        if error.errno not in NO_ROOM:
+        if error.errno not in DISK_FULL_ERRNOS:
             raise

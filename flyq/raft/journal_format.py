@@ -46,7 +46,7 @@ GROUP_SIZE = _GROUP.size + _CRC.size
 RECORD_HEAD = _RECORD.size + _CRC.size
 """The size of a record without its command."""
 
-RESTORE = (
+RESTORE_ADVICE = (
     "keep a copy of the data directory, then start a new broker and run `flyq admin backup restore`; "
     "anything written after the backup is lost"
 )
@@ -111,13 +111,15 @@ def encode_group(salt: bytes, position: int, durable: int, entries: Iterable[Ent
 def decode_header(data: bytes, path: str) -> JournalHeader:
     """Decode a journal's header. Raises `CorruptState`, which names `path`."""
     if len(data) < _HEADER.size:
-        raise CorruptState(f"{path} is damaged: it is shorter than the {_HEADER.size}-byte journal header; {RESTORE}")
+        raise CorruptState(
+            f"{path} is damaged: it is shorter than the {_HEADER.size}-byte journal header; {RESTORE_ADVICE}"
+        )
     magic, version, size, base_index, base_term, salt = _HEADER.unpack_from(data)
     if magic != MAGIC:
-        raise CorruptState(f"{path} is not a FlyQ journal, or its first bytes are damaged; {RESTORE}")
+        raise CorruptState(f"{path} is not a FlyQ journal, or its first bytes are damaged; {RESTORE_ADVICE}")
     end = _HEADER.size + size
     if size > MAX_CLUSTER_ID or len(data) < end + _CRC.size or crc32c(data[:end]) != _CRC.unpack_from(data, end)[0]:
-        raise CorruptState(f"{path} is damaged: header checksum mismatch; {RESTORE}")
+        raise CorruptState(f"{path} is damaged: header checksum mismatch; {RESTORE_ADVICE}")
     if version != VERSION:
         raise CorruptState(
             f"{path} has format version {version}, but this FlyQ reads {VERSION}; start the version that wrote it"
@@ -125,7 +127,9 @@ def decode_header(data: bytes, path: str) -> JournalHeader:
     try:
         cluster = data[_HEADER.size : end].decode()
     except UnicodeDecodeError:
-        raise CorruptState(f"{path} is damaged: the cluster ID in its header is not valid text; {RESTORE}") from None
+        raise CorruptState(
+            f"{path} is damaged: the cluster ID in its header is not valid text; {RESTORE_ADVICE}"
+        ) from None
     return JournalHeader(cluster, base_index, base_term, salt)
 
 
@@ -145,7 +149,7 @@ def scan(data: bytes, path: str) -> Scan:
         if durable is not None:
             if durable != index:
                 raise CorruptState(
-                    f"{path} has a gap at byte {position}: expected index {durable}, found {index}; {RESTORE}"
+                    f"{path} has a gap at byte {position}: expected index {durable}, found {index}; {RESTORE_ADVICE}"
                 )
             in_group = True
             position += GROUP_SIZE
@@ -156,7 +160,7 @@ def scan(data: bytes, path: str) -> Scan:
         if entry.index != index + 1 or entry.term < term:
             raise CorruptState(
                 f"{path} has a gap at byte {position}: index {entry.index} of term {entry.term} follows index "
-                f"{index} of term {term}; {RESTORE}"
+                f"{index} of term {term}; {RESTORE_ADVICE}"
             )
         entries.append(entry)
         positions.append(position)
@@ -178,7 +182,7 @@ def _check_is_torn_write(data: bytes, position: int, index: int, salt: bytes, pa
         if durable is not None:
             raise CorruptState(
                 f"{path} is damaged at byte {position}, after index {index}; it was not truncated because entries "
-                f"up to index {durable} were durable; {RESTORE}"
+                f"up to index {durable} were durable; {RESTORE_ADVICE}"
             )
         next_group = data.find(_GROUP_TAG, next_group + 1)
 

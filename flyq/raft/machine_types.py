@@ -15,7 +15,7 @@ from flyq.model.errors import ConfigError, FlyqError
 from flyq.model.limits import (
     MAX_COMMAND_BYTES,
     MAX_PENDING_PROPOSAL_BYTES,
-    MAX_UNDURABLE_BYTES,
+    MAX_RAFT_UNFLUSHED_BYTES,
     RAFT_BATCH_BYTES,
     RAFT_BATCH_ENTRIES,
     RAFT_CHUNK_BYTES,
@@ -58,7 +58,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Shorter than `election_min_ms`, to allow for clock drift (RF10)."""
     writer_stall_ms: int = 2000
     """The writer counts as stalled if it completes no step for this long (RF1c)."""
-    rejoin_ask_ms: int = 200
+    rejoin_query_ms: int = 200
     """How often a rejoining node repeats its `TermQuery` (RF18)."""
     first_election_wait_ms: int = 5000
     """How long a new cluster's first election waits for absent voters. Covers connecting and one timeout (RF22)."""
@@ -71,7 +71,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     window_bytes: int = RAFT_WINDOW_BYTES
     chunk_bytes: int = RAFT_CHUNK_BYTES
     tail_bytes: int = RAFT_TAIL_BYTES
-    max_undurable_bytes: int = MAX_UNDURABLE_BYTES
+    max_undurable_bytes: int = MAX_RAFT_UNFLUSHED_BYTES
 
     def validate(self) -> RaftConfig:
         """Return this config, or raise `ConfigError` if its settings are inconsistent."""
@@ -131,10 +131,10 @@ class Tick(msgspec.Struct, frozen=True):
 
 
 class Received(msgspec.Struct, frozen=True):
-    """A message from an authenticated `peer`. `life` comes from the connection's `Hello`."""
+    """A message from an authenticated `peer`. `process_id` comes from the connection's `Hello`."""
 
     peer: int
-    life: bytes
+    process_id: bytes
     message: Message
 
 
@@ -173,7 +173,7 @@ class PeerUp(msgspec.Struct, frozen=True):
 
     peer: int
     incarnation: int
-    life: bytes
+    process_id: bytes
     rejoin: bool
 
 

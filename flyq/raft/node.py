@@ -14,7 +14,7 @@ from flyq.host.clock import Clock, SystemClock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import BrokerShuttingDown, FlyqError, InvalidRequest, NotReady, OutcomeUnknown
 from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_COMMAND_BYTES
-from flyq.net.peer.transport import LIFE_SIZE, Hello, Transport
+from flyq.net.peer.transport import PROCESS_ID_SIZE, Hello, Transport
 from flyq.raft.applier import Applier, state_machine_failure
 from flyq.raft.core.raft_log import ENTRY_COST
 from flyq.raft.disk_watch import DiskWatch
@@ -75,7 +75,7 @@ class ClusterNode:
         self.node_id = config.node_id
         self._fs, self._directory = fs, directory
         self._config = config.validate()
-        self._hello = Hello(cluster_id, config.node_id, incarnation, random_bytes(LIFE_SIZE))
+        self._hello = Hello(cluster_id, config.node_id, incarnation, random_bytes(PROCESS_ID_SIZE))
         self._transport = transport
         self._on_failure = on_failure
         self._clock = clock or SystemClock()
@@ -138,7 +138,7 @@ class ClusterNode:
             if self._failure is None:
                 await self._prepare_shutdown()
             await self._close_transport()
-            self._writer.give_up_room()
+            self._writer.stop_waiting_for_space()
             if self._failure is None:
                 await self._writer.call(self._store.close)
         except FlyqError as error:
@@ -170,7 +170,7 @@ class ClusterNode:
                 self.node_id,
                 extra={"fields": {"event": "raft_loss_accepted"}},
             )
-        self.disk.judge(await writer.call(self.disk.measure_sync))
+        self.disk.record_sync(await writer.call(self.disk.measure_sync))
         return loaded
 
     def _restore(self, loaded: LoadedState) -> None:
@@ -202,7 +202,7 @@ class ClusterNode:
         assert driver is not None
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._config.election_min_ms / 1000):
-                await self._tickets.emptied()
+                await self._tickets.drained()
         if self._has_leader_role() and len(self._config.voters) > 1:
             driver.handle(TransferRequest())
             with contextlib.suppress(TimeoutError):
@@ -212,7 +212,7 @@ class ClusterNode:
     def _step_done(self, done: StepDone, seconds: float | None) -> None:
         if self._driver is not None and self._failure is None:
             if seconds is not None:
-                self.disk.judge(seconds)
+                self.disk.record_sync(seconds)
             self._driver.step_done(done, hint=seconds is None)
 
     def _disk_full(self) -> None:
@@ -231,14 +231,14 @@ class ClusterNode:
         """See `Consensus.leader`."""
         if not self._is_running():
             return None
-        leader = self._live().engine.machine.leader
+        leader = self._require_driver().engine.machine.leader
         return leader if leader != self.node_id or self.is_leader() else None
 
     def is_leader(self) -> bool:
         """See `Consensus.is_leader`. Checks the lease at every call (RF10)."""
         if not self._is_running() or not self._open:
             return False
-        engine = self._live().engine
+        engine = self._require_driver().engine
         return engine.machine.has_lease(engine.now())
 
     def applied_index(self) -> int:
@@ -251,30 +251,32 @@ class ClusterNode:
 
     def status(self) -> Status:
         """Return the Raft machine's status. Raises `NotReady` before `start`."""
-        driver = self._live()
+        driver = self._require_driver()
         return driver.engine.machine.status(driver.engine.now())
 
     @property
     def driver(self) -> Driver:
         """The running node's driver, which holds its counters. Raises `NotReady` before `start`."""
-        return self._live()
+        return self._require_driver()
 
-    async def led(self) -> int | None:
+    async def wait_for_leader(self) -> int | None:
         """Wait until a leader is known and return its id, or None if the node stops first."""
-        await self._live().until(lambda: self.leader() is not None)
+        await self._require_driver().until(lambda: self.leader() is not None)
         return self.leader()
 
     def successors(self) -> list[int]:
         """The connected voters that could become the next leader, most up to date first (RF8)."""
-        machine = self._live().engine.machine
+        machine = self._require_driver().engine.machine
         eligible = [
-            node for node, progress in machine.progress.items() if not progress.rejoin and machine.peers[node].life
+            node
+            for node, progress in machine.progress.items()
+            if not progress.rejoin and machine.peers[node].process_id
         ]
         return sorted(eligible, key=lambda node: (-machine.progress[node].match, node))
 
     def begin_transfer(self, target: int) -> None:
         """Start to transfer leadership, without waiting for the result."""
-        self._live().handle(TransferRequest(target))
+        self._require_driver().handle(TransferRequest(target))
 
     def set_incarnation(self, incarnation: int) -> None:
         """Announce a higher incarnation (B1) on connections opened from now on."""
@@ -284,18 +286,18 @@ class ClusterNode:
 
     def note_incarnation(self, peer: int, incarnation: int) -> None:
         """Record a peer's incarnation from the metadata (RF19)."""
-        self._live().handle(IncarnationSeen(peer, incarnation))
+        self._require_driver().handle(IncarnationSeen(peer, incarnation))
 
     def _is_running(self) -> bool:
         return self._driver is not None and self._failure is None and (self._stopped is None or self._open)
 
-    def _live(self) -> Driver:
+    def _require_driver(self) -> Driver:
         if self._driver is None:
             raise NotReady("the broker is still loading its metadata; retry shortly")
         return self._driver
 
     def _has_leader_role(self) -> bool:
-        return self._failure is None and self._live().engine.machine.role is Role.LEADER
+        return self._failure is None and self._require_driver().engine.machine.role is Role.LEADER
 
     # -- proposals ------------------------------------------------------------------------------------------
 
@@ -314,7 +316,7 @@ class ClusterNode:
 
     def _admit(self, size: int) -> Driver:
         """Reserve space for an entry of `size` bytes and return the driver. Raises `NotLeader` or `StorageFull`."""
-        driver = self._live()
+        driver = self._require_driver()
         if not self._has_leader_role():
             raise not_leader(driver.engine.machine.leader)
         self.disk.reserve_space(size, driver.unwritten_bytes)
@@ -389,6 +391,6 @@ class ClusterNode:
 
     def _fail_pending(self, error: OutcomeUnknown) -> None:
         """Fail all pending proposals and snapshots, each exactly once (RF13)."""
-        self._tickets.give_up(error)
+        self._tickets.fail_pending(error)
         if self._driver is not None:
-            self._driver.give_up(self._failure or error)
+            self._driver.fail_pending(self._failure or error)

@@ -84,7 +84,7 @@ class StandaloneNode(ClusterNode):
     async def barrier(self) -> int:
         """See `Consensus.barrier`. Writes nothing: every committed command was proposed here."""
         self._check_open()
-        await self._tickets.emptied()
+        await self._tickets.drained()
         if self._failure is not None:
             raise OutcomeUnknown(self._failure.message)
         return self.applied_index()
@@ -93,12 +93,12 @@ class StandaloneNode(ClusterNode):
         """See `Consensus.take_snapshot`."""
         # An engine restarted after a full disk assumes that a snapshot exists at its restart index, and would not write
         # one there. The barrier moves the applied index past it.
-        while self._check_open().waits_for_room or self._applier.index == self._restart_index:
+        while self._check_open().waiting_for_space or self._applier.index == self._restart_index:
             await super().barrier()  # restarts the engine if there is space again
         await super().take_snapshot()
 
     async def _load(self, writer: ClusterWriter) -> LoadedState:
-        writer.give_up_room()
+        writer.stop_waiting_for_space()
         self._store = store = StandaloneStore(self._fs, self._directory, self._hello.cluster_id, self.node_id)
         return await writer.call(lambda: store.load(create=self._create))
 
@@ -113,18 +113,18 @@ class StandaloneNode(ClusterNode):
         await driver.until(lambda: machine.commit == machine.log.last_index)
 
     async def _prepare_shutdown(self) -> None:
-        await self._tickets.emptied()
+        await self._tickets.drained()
 
     def _on_applied(self, index: int) -> None:
         super()._on_applied(index)
-        self._live().engine.machine.log.compact(index)  # no follower will request applied entries
+        self._require_driver().engine.machine.log.compact(index)  # no follower will request applied entries
 
     def _disk_full(self) -> None:
         """Reject the unwritten commands, so that they do not block a command that frees space.
 
         A Raft leader cannot remove entries from its log, so the engine is stopped. `_admit` starts a new one.
         """
-        driver = self._live()
+        driver = self._require_driver()
         driver.turn()  # report the commands that were committed before the disk filled
         driver.disk_full()
         driver.stop()
@@ -133,8 +133,8 @@ class StandaloneNode(ClusterNode):
         )
 
     def _admit(self, size: int) -> Driver:
-        driver = self._live()
-        if not driver.waits_for_room:
+        driver = self._require_driver()
+        if not driver.waiting_for_space:
             return driver
         assert self._writer is not None
         self.disk.reserve_space(size, 0)

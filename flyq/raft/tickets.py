@@ -89,7 +89,7 @@ class TicketTable:
                 OutcomeUnknown("the command took effect, but a snapshot replaced its result; read the state again"),
             )
 
-    def give_up(self, error: FlyqError) -> None:
+    def fail_pending(self, error: FlyqError) -> None:
         """Fail every open ticket, committed or not."""
         self._committed.clear()
         self.fail_uncommitted(error)
@@ -99,7 +99,7 @@ class TicketTable:
         for ticket in sorted(self._open.keys() - self._committed.values()):
             self._fail_ticket(ticket, type(error)(error.message, dict(error.details)))
 
-    async def emptied(self) -> None:
+    async def drained(self) -> None:
         """Wait until every ticket issued before the call is closed."""
         if self._open:
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()

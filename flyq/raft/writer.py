@@ -18,14 +18,14 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from flyq.host.clock import Clock
 from flyq.model.errors import FlyqError, StorageFailed, StorageFull
-from flyq.model.limits import MAX_GROUP_BYTES
+from flyq.model.limits import MAX_JOURNAL_GROUP_BYTES
 from flyq.raft.interfaces import FailureCallback
 from flyq.raft.machine_types import AppendGroup, NoteCommit, SaveSnapshot, Step, StepDone
 
 _log = logging.getLogger("flyq.raft")
 T = TypeVar("T")
 
-ROOM_RETRY_SECONDS = 0.2
+DISK_FULL_RETRY_SECONDS = 0.2
 DISK_FULL_WARNING_SECONDS = 10.0
 
 
@@ -82,7 +82,7 @@ class ClusterWriter:
         self._queue.put(_Call(action, future))
         return await future
 
-    def give_up_room(self) -> None:
+    def stop_waiting_for_space(self) -> None:
         """Stop waiting for disk space, so that a shutdown cannot hang.
 
         From now on, a step that finds the disk full is dropped, along with all later steps until `resume`.
@@ -100,7 +100,7 @@ class ClusterWriter:
 
     async def close(self) -> None:
         """Finish the queued jobs and end the thread. Steps that are waiting for disk space are dropped."""
-        self.give_up_room()
+        self.stop_waiting_for_space()
         future: asyncio.Future[None] = self._loop.create_future()
         self._queue.put(_Close(future))
         await future
@@ -132,7 +132,7 @@ class ClusterWriter:
         done = StepDone(first.seq, first.generation)
         hint: NoteCommit | None = None
         next_job: _Job | None = None
-        while size < MAX_GROUP_BYTES:
+        while size < MAX_JOURNAL_GROUP_BYTES:
             try:
                 next_job = self._queue.get_nowait()
             except queue.Empty:
@@ -169,7 +169,7 @@ class ClusterWriter:
             self._call_on_loop(self._on_done, done, elapsed)
 
     def _execute_when_space_allows(self, step: Step) -> bool:
-        """Execute a step, retrying while the disk is full. Return False if it was dropped after `give_up_room`.
+        """Execute a step, retrying while the disk is full. Return False if dropped after `stop_waiting_for_space`.
 
         A local snapshot is not retried: it raises `StorageFull`, and the node continues without it.
         """
@@ -187,7 +187,7 @@ class ClusterWriter:
                 if now >= warn_at and not self._stop_waiting.is_set():
                     _log.warning("Raft is waiting for disk space: %s", error.message)
                     warn_at = now + DISK_FULL_WARNING_SECONDS
-                if self._stop_waiting.wait(ROOM_RETRY_SECONDS):
+                if self._stop_waiting.wait(DISK_FULL_RETRY_SECONDS):
                     self._failure = error  # later steps must not be written either
                     return False
             else:

@@ -26,7 +26,7 @@ from flyq.records.header import (
     parse_header,
     seal,
 )
-from flyq.records.message import Headers, Message, own_headers
+from flyq.records.message import Headers, Message, copy_headers
 
 RECORD_OVERHEAD = 72
 """Bytes counted per record for the CBOR heads of its key and value (at most 10) and for its list entries in memory.
@@ -153,7 +153,7 @@ def encode_batch(
     deltas = None if low == high else timestamp_deltas(timestamps, None)
     if keys is not None and keys.count(None) == count:
         keys = None
-    if codec == NONE and are_large(values):
+    if codec == NONE and has_large_values(values):
         batch = bytearray().join([bytes(HEADER_SIZE), *body_parts(deltas, keys, values, headers, offset_deltas)])
     else:
         batch = bytearray(HEADER_SIZE) + compress(codec, encode_body(deltas, keys, values, headers, offset_deltas))
@@ -187,7 +187,7 @@ def timestamp_deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> a
     return array("q", b"".join([deltas[index : index + 1] * length for index, length in enumerate(runs)]))
 
 
-def are_large(values: Sequence[bytes | None]) -> TypeGuard[Sequence[bytes]]:
+def has_large_values(values: Sequence[bytes | None]) -> TypeGuard[Sequence[bytes]]:
     """Return whether to use `body_parts`, judging by the size of the first value.
 
     Encoding 64 values of 16 KiB took 179 us with cbor2 and 60 us with `body_parts`; at 1 KiB the two were equal.
@@ -201,7 +201,7 @@ def build_batch(messages: Iterable[Message], *, now_ms: int, codec: int = NONE) 
     builder = BatchBuilder()
     for message in messages:
         timestamp = now_ms if message.timestamp is None else check_timestamp(message.timestamp)
-        headers = own_headers(message.headers) if isinstance(message.headers, Mapping) else message.headers
+        headers = copy_headers(message.headers) if isinstance(message.headers, Mapping) else message.headers
         builder.append(message.key, message.value, headers, timestamp)
     return builder.build(codec)
 

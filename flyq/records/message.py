@@ -16,7 +16,7 @@ HeadersLike: TypeAlias = Headers | Mapping[str, bytes | None]
 """Headers as a producer accepts them."""
 
 
-def own_headers(headers: HeadersLike) -> Headers:
+def copy_headers(headers: HeadersLike) -> Headers:
     """Return an immutable copy of the headers, as pairs."""
     return tuple([(name, value) for name, value in (headers.items() if isinstance(headers, Mapping) else headers)])
 

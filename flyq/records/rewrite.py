@@ -18,7 +18,7 @@ from flyq.records.reader import plain_body
 _ZSTD = compression.codec_number("zstd")
 
 
-def thin_batch(batch: Buffer, header: BatchHeader, columns: Columns, kept: Sequence[int]) -> bytearray:
+def filter_batch(batch: Buffer, header: BatchHeader, columns: Columns, kept: Sequence[int]) -> bytearray:
     """Rewrite a batch with only the records at the positions `kept`, which must be increasing and not empty.
 
     Raises `RecordTooLarge` if the result exceeds `MAX_BATCH_BYTES`, which can happen only if the producer compressed

@@ -48,12 +48,12 @@ _PAIR = 0x82
 
 
 class Prefix(bytes):
-    """The first `PREFIX_BYTES` of a longer key or value. It compares as those bytes; see `whole`."""
+    """The first `PREFIX_BYTES` of a longer key or value. It compares as those bytes; see `full_bytes`."""
 
     view: memoryview
 
 
-def whole(field: bytes) -> bytes | memoryview:
+def full_bytes(field: bytes) -> bytes | memoryview:
     """Return the complete key or value of a possible `Prefix`. The result is valid only inside `open_slices`."""
     return field.view if isinstance(field, Prefix) else field
 

@@ -23,7 +23,7 @@ _log = logging.getLogger("flyq.replica")
 
 
 class ReplicaContext:
-    """Worker threads, flusher, clock, disk reserve (`room`) and fatal error handling."""
+    """Worker threads, flusher, clock, disk reserve (`disk_reserve`) and fatal error handling."""
 
     def __init__(
         self,
@@ -32,16 +32,16 @@ class ReplicaContext:
         clock: Clock,
         on_fatal: Callable[[FlyqError], None],
         *,
-        room: DiskReserve | None = None,
+        disk_reserve: DiskReserve | None = None,
         workers: int = 4,
     ) -> None:
         self.logs = logs
         self.flusher = flusher
         self.clock = clock
         self.deleted_segments = 0
-        self.damaged_copies = 0
+        self.damaged_replicas = 0
         """Metric: replicas found damaged, at startup or later."""
-        self.room = room
+        self.disk_reserve = disk_reserve
         self.maintenance_requested = asyncio.Event()
         """Set to start the next housekeeping round immediately."""
         self._on_fatal = on_fatal
@@ -61,43 +61,43 @@ class ReplicaContext:
     @property
     def disk_full(self) -> str:
         """Why appends are rejected for lack of space; empty if they are accepted."""
-        return self.room.message() if self.room is not None and self.room.full else ""
+        return self.disk_reserve.message() if self.disk_reserve is not None and self.disk_reserve.full else ""
 
     @property
     def disk_low(self) -> bool:
         """Whether space is so short that deleted records must be removed without delay (S7)."""
-        return self.room is not None and (self.room.full or self.room.low)
+        return self.disk_reserve is not None and (self.disk_reserve.full or self.disk_reserve.low)
 
     async def recheck_disk(self) -> str:
         """Like `disk_full`, but measure the free space again if the disk was last seen full."""
-        if self.room is not None and self.room.full:
+        if self.disk_reserve is not None and self.disk_reserve.full:
             with contextlib.suppress(OSError):
-                await self.run(self.room.look)
+                await self.run(self.disk_reserve.refresh)
         return self.disk_full
 
     def admit(self, size: int) -> bool:
         """Whether `size` bytes of records may be appended (S7)."""
-        return self.room is None or self.room.admit(size)
+        return self.disk_reserve is None or self.disk_reserve.admit(size)
 
-    def met_full_disk(self) -> None:
+    def mark_disk_full(self) -> None:
         """Record that an append found the disk full, which blocks all appends until space is free (L2)."""
-        if self.room is not None:
-            self.room.full = True
+        if self.disk_reserve is not None:
+            self.disk_reserve.full = True
 
     async def run_freeing(self, job: Callable[[], T], run: Callable[[Callable[[], T]], Awaitable[T]]) -> T:
         """Use `run` to execute a job that frees space. On a full disk, release the disk reserve and retry once (S7)."""
         try:
             return await run(job)
         except StorageFull:
-            if self.room is None:
+            if self.disk_reserve is None:
                 raise
-            self.room.borrowers += 1
+            self.disk_reserve.active_users += 1
             try:
-                if not await self.run(self.room.make_room):
+                if not await self.run(self.disk_reserve.make_room):
                     raise
                 return await run(job)
             finally:
-                self.room.borrowers -= 1
+                self.disk_reserve.active_users -= 1
 
     def call_soon(self, function: Callable[..., Any], *args: Any) -> None:
         """Schedule `function` on the event loop from any thread. Do nothing if the loop is closed."""

@@ -54,12 +54,12 @@ class PartitionDirectory:
         partition = self.online.get(partition_id)
         return partition.follower_lag() if partition is not None else {}
 
-    def copies(self, partition_id: PartitionId) -> dict[int, str]:
-        """See `Partition.copies`."""
+    def new_replica_problems(self, partition_id: PartitionId) -> dict[int, str]:
+        """See `Partition.new_replica_problems`."""
         partition = self.online.get(partition_id)
-        return partition.copies() if partition is not None else {}
+        return partition.new_replica_problems() if partition is not None else {}
 
-    def led_starts(self) -> dict[tuple[str, int], int]:
+    def leader_log_starts(self) -> dict[tuple[str, int], int]:
         """Return the log start offsets of the partitions that this broker leads, by topic and partition number."""
         return {(p.topic, p.id.partition): p.log_start_offset for p in self.online.values() if p.leads}
 
@@ -121,7 +121,7 @@ class PartitionDirectory:
             return False
         return state.leader != self._broker_id or partition.leads
 
-    async def wait_until_gone(self, partition_ids: Iterable[PartitionId], timeout: float) -> None:
+    async def wait_until_removed(self, partition_ids: Iterable[PartitionId], timeout: float) -> None:
         """Wait until none of these partitions is served. Raises `RequestTimedOut`."""
         wanted = set(partition_ids)
         await self._wait_for(lambda: wanted.isdisjoint(self.online), timeout, "the topic is still being deleted")

@@ -45,7 +45,7 @@ class FrameSender(Protocol):
         ...
 
 
-class Pending:
+class PendingWrite:
     """Holds a write's outcome if it arrives immediately, and otherwise a future for it.
 
     The outcome refers back to this object, and the garbage collector does not track outcomes. The outcome and the
@@ -132,36 +132,36 @@ class ReplicationDriver:
     def apply(self, image: MetadataImage, delta: Delta) -> None:
         """Apply a metadata change."""
         now = self.now()
-        self.isr_changes.moved(delta.moved)
+        self.isr_changes.moved(delta.changed)
         self.engine.apply(image, delta, now)
-        for placed in delta.vanished:
+        for placed in delta.deleted:
             self.engine.remove(placed.partition.id)
-        self.act()
+        self.execute_outputs()
 
     def add(self, log: Log, state: PartitionState, min_insync: int, config: TopicConfig) -> Replica:
         """Start a replica on an open log."""
         now = self.now()
         replica = self.engine.add(log, state, min_insync, now)
         self.engine.configure(state.id, config, now)
-        self.act()
+        self.execute_outputs()
         return replica
 
     def configure(self, partition: PartitionId, config: TopicConfig) -> None:
         """Apply a changed topic configuration."""
         self.engine.configure(partition, config, self.now())
-        self.act()
+        self.execute_outputs()
 
     def received(self, frame: PeerFrame) -> None:
         """Handle a frame from a peer."""
         if not self._stopped:
             self.engine.received(frame, self.now())
-            self.act()
+            self.execute_outputs()
 
     def peer_lost(self, peer: int) -> None:
         """Handle a lost peer connection."""
         if not self._stopped:
             self.engine.peer_lost(peer, self.now())
-            self.act()
+            self.execute_outputs()
 
     def _step_done(self, partition: PartitionId, step: Step, result: Any) -> None:
         if self._stopped:
@@ -169,19 +169,19 @@ class ReplicationDriver:
         if self.flushes and isinstance(step, Sync) and isinstance(result, int):
             self.flushes.flushed(partition, result)
         self.engine.step_done(partition, step, result, self.now())
-        self.act()
+        self.execute_outputs()
         self._on_change()
 
     # -- outputs ------------------------------------------------------------------------------------------
 
-    def act(self) -> None:
+    def execute_outputs(self) -> None:
         """Execute the engine's pending outputs. Do nothing after a fatal error (S3)."""
         out = self._out
         if self._context.failed:
             return
-        if out.answers:
-            answers, out.answers = out.answers, []
-            for outcome in answers:
+        if out.outcomes:
+            outcomes, out.outcomes = out.outcomes, []
+            for outcome in outcomes:
                 if outcome.request is not None:
                     outcome.request.complete(outcome)
         if out.steps:
@@ -208,7 +208,7 @@ class ReplicationDriver:
             self._send(peer, frame)
         for command in outputs.commands:
             self._propose(command)
-        for outcome in outputs.answers:
+        for outcome in outputs.outcomes:
             if outcome.request is not None:
                 outcome.request.complete(outcome)
         for partition, step in outputs.steps:
@@ -243,7 +243,7 @@ class ReplicationDriver:
     # -- time ---------------------------------------------------------------------------------------------
 
     def _schedule_tick(self) -> None:
-        busy = not self.engine.at_rest
+        busy = not self.engine.is_idle
         self._timer = self._loop.call_later(BUSY_TICK_SECONDS if busy else IDLE_TICK_SECONDS, self._tick)
 
     def _tick(self) -> None:
@@ -252,7 +252,7 @@ class ReplicationDriver:
 
     def _run_timers(self) -> None:
         self.engine.tick(self.now())
-        self.act()
+        self.execute_outputs()
         if not self._scheduled:
             self._flush_outputs()  # heartbeats may be due even without other output
 
@@ -267,8 +267,8 @@ class ReplicationDriver:
         for replica in self.engine.replicas.values():
             if replica.role is not None:
                 replica.role.end()
-        answers, self._out.answers = self._out.answers, []
-        for outcome in answers:
+        outcomes, self._out.outcomes = self._out.outcomes, []
+        for outcome in outcomes:
             if outcome.request is not None:
                 outcome.request.complete(
                     WriteOutcome(outcome.request, error=error) if outcome.error is not None else outcome

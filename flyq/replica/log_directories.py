@@ -10,7 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 
-from flyq.metadata.image.delta import Delta, joined
+from flyq.metadata.image.delta import Delta, merge_deltas
 from flyq.model.errors import (
     CorruptLog,
     CorruptState,
@@ -96,7 +96,7 @@ class LogDirectories:
 
     async def unmark_flushed(self, opened: Mapping[PartitionId, Log]) -> None:
         """Flush the logs whose flush.policy is now `group`, and remove them from the `unflushed` marker file (B3)."""
-        listed = self._context.logs.life.unflushed.partitions
+        listed = self._context.logs.incarnation_tracker.unflushed.partitions
         stale = [p for p, log in opened.items() if p in listed and not is_marked_unflushed(log.config.flush_policy)]
         for partition in stale:
             await self._context.run(opened[partition].sync)
@@ -186,7 +186,7 @@ class LogDirectories:
         except FlyqError as error:
             _log.warning("partition %s cannot be set aside yet: %s", partition, self._handle_error(error).message)
             return False
-        self._context.damaged_copies += 1
+        self._context.damaged_replicas += 1
         _log.warning(
             "the damaged replica of partition %s was moved to %s and will be replicated again", partition, moved_to
         )
@@ -221,7 +221,7 @@ class DirectoryChangeQueue:
             deltas = [await self._queue.get()]
             while not self._queue.empty():
                 deltas.append(self._queue.get_nowait())
-            for delta in joined(deltas, CREATE_BATCH_SIZE):
+            for delta in merge_deltas(deltas, CREATE_BATCH_SIZE):
                 await self._try_apply(delta)
                 self._on_done()
             for _ in deltas:

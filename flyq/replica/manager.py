@@ -36,7 +36,7 @@ from flyq.replica.directory import PartitionDirectory
 from flyq.replica.disk_failure import flush_all, mark_all_untrusted, mark_untrusted_replicas
 from flyq.replica.driver import FrameSender, ReplicationDriver
 from flyq.replica.log_directories import NO_INTACT_RECORDS_ERRORS, DirectoryChangeQueue, LogDirectories, split_in_half
-from flyq.replica.maintenance.compactor import DEFAULTS, CompactionSettings, Compactor
+from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSettings, Compactor
 from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, maintain_logs, run_housekeeping
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
 from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSettings
@@ -48,7 +48,7 @@ from flyq.storage.files.failures import is_disk_failure
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.flusher import Flusher
 from flyq.storage.log.log import Log
-from flyq.storage.manager import LogManager, OpenReport, Wanted
+from flyq.storage.manager import AssignedPartitions, LogManager, OpenReport
 
 _log = logging.getLogger("flyq.replica")
 
@@ -56,7 +56,7 @@ _log = logging.getLogger("flyq.replica")
 class PartitionManager:
     """Owns the partitions of one broker.
 
-    Call `open`, `settle`, `apply` for every delta, and finally `stop`. `peers` sends frames to other brokers, and
+    Call `open`, `start`, `apply` for every delta, and finally `stop`. `peers` sends frames to other brokers, and
     `propose` submits metadata commands without waiting. A single broker needs neither.
     """
 
@@ -72,11 +72,11 @@ class PartitionManager:
         topic_defaults: Mapping[str, str] = MappingProxyType({}),
         flush_threads: int = 2,
         on_sync: Callable[[float], None] | None = None,
-        room: DiskReserve | None = None,
+        disk_reserve: DiskReserve | None = None,
         housekeeping_seconds: float = HOUSEKEEPING_SECONDS,
         peers: FrameSender | None = None,
         propose: Callable[[Command], None] | None = None,
-        compaction: CompactionSettings = DEFAULTS,
+        compaction: CompactionSettings = COMPACTION_DEFAULTS,
         indexing: IndexerSettings = INDEXER_DEFAULTS,
         scrubbing: ScrubSettings = SCRUB_DEFAULTS,
         limits: Limits | None = None,
@@ -85,11 +85,11 @@ class PartitionManager:
         # Bound directly, because every produce and fetch request looks up a partition.
         self.get, self.local = self.directory.get, self.directory.local
         self.wait_until_serving = self.directory.wait_until_serving
-        self.wait_until_gone = self.directory.wait_until_gone
+        self.wait_until_removed = self.directory.wait_until_removed
         self._broker_id = broker_id
         self._loop = asyncio.get_running_loop()
         flusher = self._make_flusher(fs, logs, flush_threads, clock, on_sync)
-        self.context = ReplicaContext(logs, flusher, clock, on_fatal, room=room)
+        self.context = ReplicaContext(logs, flusher, clock, on_fatal, disk_reserve=disk_reserve)
         self.compactor = Compactor(self.context, compaction)
         self.indexer = Indexer(self.context, fs, indexing)
         self.scrubber = Scrubber(self.context, fs, scrubbing)
@@ -97,7 +97,7 @@ class PartitionManager:
         self.internal_logs: dict[PartitionId, Log] = {}
         """The `__consumer_offsets` logs found at startup (O5). `OffsetsLogs` writes them, not this class."""
         self.driver: ReplicationDriver | None = None
-        """None until `settle` is called."""
+        """None until `start` is called."""
         self._logs = logs
         self._cluster_id = cluster_id
         self._log_dirs = LogDirectories(self.context)
@@ -164,7 +164,7 @@ class PartitionManager:
     async def open(self, image: MetadataImage) -> OpenReport:
         """Recover every log that this broker owns, even of topics that `image` does not know yet (B1, R7).
 
-        Directories are reconciled and served later, by `settle`.
+        Directories are reconciled and served later, by `start`.
         """
         self.directory.image = image
         found = self._found_on_disk = await self.context.run(self._logs.identities)
@@ -178,10 +178,10 @@ class PartitionManager:
                 await self.context.run(mark_all_untrusted, self._logs.owned, image, self._logs)
             raise
         log_open_report(self.report)
-        self.offline.update(why_offline(self.report, wanted, self._logs.life.damaged.partitions))
+        self.offline.update(why_offline(self.report, wanted, self._logs.incarnation_tracker.damaged.partitions))
         return self.report
 
-    async def settle(
+    async def start(
         self, image: MetadataImage, lease: Lease | None = None, deleted: Mapping[int, TopicState] = MappingProxyType({})
     ) -> None:
         """Reconcile the directories with the metadata, then start every replica and housekeeping (B1).
@@ -192,7 +192,9 @@ class PartitionManager:
             deleted: Topics whose deletion was applied since the process started, by id.
         """
         self.directory.image = image
-        shared = ReplicationState(self._broker_id, self._logs.life.incarnation, image, limits=self._limits)
+        shared = ReplicationState(
+            self._broker_id, self._logs.incarnation_tracker.incarnation, image, limits=self._limits
+        )
         shared.admit = self.context.admit
         shared.lease = lease or EndlessLease(shared.incarnation)
         self.driver = ReplicationDriver(
@@ -216,7 +218,9 @@ class PartitionManager:
             self._loop.create_task(self.scrubber.run(lambda: self.partitions), name="flyq-scrub"),
         ]
 
-    async def _reconcile(self, image: MetadataImage, wanted: Wanted, deleted: Mapping[int, TopicState]) -> None:
+    async def _reconcile(
+        self, image: MetadataImage, wanted: AssignedPartitions, deleted: Mapping[int, TopicState]
+    ) -> None:
         plan = reconcile(self._found_on_disk, self.report.logs, image, deleted, self._broker_id)
         self.directory.offline = {p: error for p, error in self.offline.items() if p in wanted}
         for identity in self._found_on_disk:
@@ -271,7 +275,7 @@ class PartitionManager:
             return
         replica = self.driver.add(log, state, self.directory.image.min_insync(state), self._config(topic))
         damage = damage_of(log)
-        self.context.damaged_copies += bool(damage)
+        self.context.damaged_replicas += bool(damage)
         partition = Partition(topic.name, replica, self.driver, self.context, damage)
         self.directory.online[partition_id] = partition
         self.offline.pop(partition_id, None)
@@ -347,11 +351,11 @@ class PartitionManager:
         """Apply a metadata change to the replicas immediately, and queue the directory changes."""
         self.directory.image = image
         local_delta = delta.on_broker(self._broker_id)
-        for placed in local_delta.vanished:
+        for placed in local_delta.deleted:
             self._close(placed.partition.id, f"topic {placed.topic.name} was deleted")
         if self.driver is not None:
-            # A7: before `settle` the metadata may be stale, and the partition may have moved back since.
-            for moved in local_delta.moved:
+            # A7: before `start` the metadata may be stale, and the partition may have moved back since.
+            for moved in local_delta.changed:
                 if self._broker_id not in moved.after.replicas:
                     self._moved_away.add(moved.after.id)
                     self._close(moved.after.id, f"{moved.topic.name}-{moved.after.partition} moved to other brokers")
@@ -359,16 +363,16 @@ class PartitionManager:
             for topic in local_delta.reconfigured:
                 for state in topic.partitions:
                     self.driver.configure(state.id, self._config(topic))
-        for moved in local_delta.moved:
+        for moved in local_delta.changed:
             partition = self.directory.online.get(moved.after.id)
             if partition is not None and moved.after.leader_epoch != moved.before.leader_epoch:
                 partition.on_leader_epoch_changed()
-        if local_delta.appeared or local_delta.vanished or local_delta.moved:
+        if local_delta.created or local_delta.deleted or local_delta.changed:
             self._changes.put(local_delta)
         # The stored index detects at startup that the metadata was rolled back. Changes to other brokers' partitions
         # count too: a broker that registers on rolled-back metadata advances the metadata index, which could otherwise
         # hide the rollback from this broker.
-        if delta.appeared or delta.moved or delta.reconfigured:
+        if delta.created or delta.changed or delta.reconfigured:
             self._unrecorded_index = image.index
         self.directory.notify()
 
@@ -384,7 +388,7 @@ class PartitionManager:
     def _on_watermark_advanced(self, partition_id: PartitionId) -> None:
         partition = self.directory.online.get(partition_id)
         if partition is not None:
-            partition.advanced()
+            partition.on_watermark_advanced()
 
     def peer_frame(self, frame: PeerFrame) -> None:
         """Handle a frame from another broker. Frames are dropped until this broker has registered (B1)."""
@@ -408,20 +412,20 @@ class PartitionManager:
             raise RequestTimedOut("the change was accepted, but is not fully applied yet") from None
 
     async def _apply_delta(self, delta: Delta) -> None:
-        vanished = [placed.partition.id for placed in delta.vanished]
+        deleted = [placed.partition.id for placed in delta.deleted]
         moved_away = sorted(self._moved_away)
-        vanished += [p for p in moved_away if not self._log_dirs.removal_pending(p)]
-        for partition_id in vanished:
+        deleted += [p for p in moved_away if not self._log_dirs.removal_pending(p)]
+        for partition_id in deleted:
             if self.driver is not None:
                 await self.driver.runner.idle(partition_id)
                 self.driver.runner.forget_flush(partition_id)
-        if vanished:
-            await self._log_dirs.remove(vanished)
+        if deleted:
+            await self._log_dirs.remove(deleted)
         self._moved_away.difference_update(moved_away)
-        added = [placed.partition.id for placed in delta.appeared]
-        added += [moved.after.id for moved in delta.moved if self._broker_id not in moved.before.replicas]
+        added = [placed.partition.id for placed in delta.created]
+        added += [moved.after.id for moved in delta.changed if self._broker_id not in moved.before.replicas]
         await self._create(p for p in dict.fromkeys(added) if p not in self.directory.online and p not in self.offline)
-        for moved in delta.moved:
+        for moved in delta.changed:
             if moved.after.id in self.offline:
                 await self._replace_damaged(moved.after.id)
 
@@ -475,7 +479,7 @@ class PartitionManager:
         for replica in replicated:
             if isinstance(replica.role, Leader):
                 replica.role.resign(driver.now())
-        driver.act()
+        driver.execute_outputs()
         try:
             async with asyncio.timeout(timeout):
                 await self.directory.until(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from flyq.metadata.image.delta import Moved
+from flyq.metadata.image.delta import PartitionChange
 from flyq.model.ids import PartitionId
 
 
@@ -16,7 +16,7 @@ class IsrChanges:
         self.shrinks = 0
         self.expands = 0
 
-    def moved(self, changes: Iterable[Moved]) -> None:
+    def moved(self, changes: Iterable[PartitionChange]) -> None:
         """Count the ISR changes in a metadata delta."""
         for _, before, after in changes:
             if after.leader == self._me and after.isr != before.isr:

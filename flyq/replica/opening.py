@@ -8,13 +8,13 @@ from collections.abc import Iterable, Mapping
 from flyq.model.errors import FlyqError, PartitionOffline
 from flyq.model.ids import PartitionId
 from flyq.storage.log.log import Log
-from flyq.storage.manager import OpenReport, Wanted
+from flyq.storage.manager import AssignedPartitions, OpenReport
 
 _log = logging.getLogger("flyq.replica")
 
 
 def why_offline(
-    report: OpenReport, wanted: Wanted, marked_damaged: Iterable[PartitionId]
+    report: OpenReport, wanted: AssignedPartitions, marked_damaged: Iterable[PartitionId]
 ) -> dict[PartitionId, FlyqError]:
     """Return the partitions whose local replica is unusable, each with its error.
 
@@ -44,7 +44,7 @@ def log_open_report(report: OpenReport) -> None:
     """Log everything unusual that recovery found."""
     for partition, error in report.damaged.items():
         _log.error("partition %s is damaged: %s", partition, error.message)
-    for rejected in report.foreign:
+    for rejected in report.set_aside:
         _log.error("%s was not loaded: %s; moved to %s", rejected.directory, rejected.reason, rejected.moved_to)
     _log_truncations(report.logs)
     for note in report.notes:
@@ -53,22 +53,22 @@ def log_open_report(report: OpenReport) -> None:
 
 def _log_truncations(logs: Mapping[PartitionId, Log]) -> None:
     for log in logs.values():
-        if log.report.cut_bytes:
+        if log.report.truncated_bytes:
             _log.warning(
                 "%s: truncated %d bytes after offset %d: %s%s",
                 log.directory,
-                log.report.cut_bytes,
+                log.report.truncated_bytes,
                 log.log_end_offset,
-                log.report.cut_reason,
-                f"; the intact batches are kept in {log.report.cut_kept}" if log.report.cut_kept else "",
+                log.report.truncation_reason,
+                f"; the intact batches are kept in {log.report.saved_tail_path}" if log.report.saved_tail_path else "",
             )
 
 
 def damage_of(log: Log) -> str:
     """Describe the intact batches that recovery truncated from a log that is still served; empty if none."""
-    if not log.report.cut_kept:
+    if not log.report.saved_tail_path:
         return ""
     return (
-        f"intact batches after a corrupt one ({log.report.cut_reason}) were truncated at startup; they are kept in "
-        f"{log.report.cut_kept}"
+        f"intact batches after a corrupt one ({log.report.truncation_reason}) were truncated at startup; "
+        f"they are kept in {log.report.saved_tail_path}"
     )

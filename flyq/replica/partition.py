@@ -26,9 +26,9 @@ from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.replica import Replica
-from flyq.replica.driver import BUSY_TICK_SECONDS, Pending, ReplicationDriver
+from flyq.replica.driver import BUSY_TICK_SECONDS, PendingWrite, ReplicationDriver
 from flyq.replica.waiters import ReadWaiters
-from flyq.storage.compaction.cleaner import Prepared
+from flyq.storage.compaction.cleaner import PreparedSwap
 from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, ReadResult
 from flyq.storage.log.log import Log
 from flyq.storage.segment.details import SegmentDetails
@@ -160,21 +160,21 @@ class Partition:
             lags[broker] = (matched, lag, 0.0 if lag == 0 else max(0.0, now - progress.caught_up_at))
         return lags
 
-    def copies(self) -> dict[int, str]:
+    def new_replica_problems(self) -> dict[int, str]:
         """On the leader, map each new replica outside the ISR to the reason why it is stuck, or to an empty string."""
         role, state = self.replica.role, self.replica.state
         if state.reassignment is None or not isinstance(role, Leader):
             return {}
         return {
-            broker: progress.copy.problem(self._context.clock.monotonic())
+            broker: progress.new_replica.problem(self._context.clock.monotonic())
             for broker, progress in role.pusher.followers.items()
-            if progress.copy is not None and broker not in state.isr
+            if progress.new_replica is not None and broker not in state.isr
         }
 
     @property
     def is_replicating_to_new_replica(self) -> bool:
         """Whether a replica that a reassignment is adding is making progress in replicating this log (A8)."""
-        return not all(self.copies().values())
+        return not all(self.new_replica_problems().values())
 
     @property
     def keeps_tombstones(self) -> bool:
@@ -206,13 +206,13 @@ class Partition:
                 raise StorageFull(f"the disk has no room for {len(data)} bytes; send smaller batches or free space")
             self._resign_for_full_disk()
             raise StorageFull(self._context.disk_full)
-        driver, pending = self._driver, Pending()
+        driver, pending = self._driver, PendingWrite()
         driver.engine.produce(self.id, pending, data, batches, acks, driver.now())
-        driver.act()
+        driver.execute_outputs()
         try:
             return pending.result()
         except StorageFull:
-            self._context.met_full_disk()
+            self._context.mark_disk_full()
             raise
 
     def _resign_for_full_disk(self) -> None:
@@ -220,7 +220,7 @@ class Partition:
         driver = self._driver
         if self.leads and len(self.replica.state.isr) > 1 and driver.shared.me not in driver.shared.image.impaired:
             self.replica.leader.resign(driver.now())
-            driver.act()
+            driver.execute_outputs()
 
     # -- reads --------------------------------------------------------------------------------------------
 
@@ -280,7 +280,7 @@ class Partition:
             return _no_op
         return self._readers.add(offset, wake)
 
-    def advanced(self) -> None:
+    def on_watermark_advanced(self) -> None:
         """Wake the readers whose offsets are now below the high watermark."""
         self._readers.advanced(self.replica.store.log.high_watermark)
 
@@ -309,9 +309,9 @@ class Partition:
         the high watermark.
         """
         self._check_open()
-        pending = Pending()
+        pending = PendingWrite()
         self._driver.engine.leader(self.id).delete_records(pending, before_offset, self._driver.now())
-        self._driver.act()
+        self._driver.execute_outputs()
         result = pending.result()
         outcome = result if isinstance(result, WriteOutcome) else await result
         return outcome.base_offset
@@ -330,11 +330,11 @@ class Partition:
             log.expire_producers()
             if log.roll_due(now.wall_ms, disk_low=context.disk_low):
                 self.replica.roll()
-                self._driver.act()
+                self._driver.execute_outputs()
                 await self._driver.runner.idle(self.id)
                 more = await self._apply_retention(now.wall_ms)
         if log.has_deleted and not log.closed:
-            await context.run(log.purge_deleted, now.wall_ms, at_once=context.disk_low)
+            await context.run(log.purge_deleted, now.wall_ms, immediately=context.disk_low)
         until = context.clock.monotonic() + REINDEX_SECONDS
         while log.stale_segments() and not log.closed:
             await context.run(log.reindex_step)
@@ -354,7 +354,7 @@ class Partition:
         leader = self._driver.engine.leader(self.id)
         if leader.serving:
             leader.move_start(start, self._driver.now())
-            self._driver.act()
+            self._driver.execute_outputs()
             await self._driver.runner.idle(self.id)
         return chosen.more
 
@@ -367,7 +367,7 @@ class Partition:
         start = await self._context.run(log.locate_retained, limits)
         return start if self._closed is None and self.replica.role is role else 0
 
-    async def swap(self, prepared: Prepared) -> bool:
+    async def swap(self, prepared: PreparedSwap) -> bool:
         """Swap in a compacted segment as soon as the log is idle (S8).
 
         Return False if the log no longer matches the compacted input, the disk is full, or the partition is closed or
@@ -377,7 +377,7 @@ class Partition:
         while self._closed is None and self.replica.damage is None:
             await runner.idle(self.id)
             if self.replica.swap(prepared):
-                self._driver.act()
+                self._driver.execute_outputs()
                 await runner.idle(self.id)
                 break
             await asyncio.sleep(BUSY_TICK_SECONDS)  # another step is waiting for disk space
@@ -430,7 +430,7 @@ class Partition:
         self._damage = error.message
         if self._closed is None and not self.replica.state.is_sole_replica(self._driver.shared.me):
             self.replica.damaged(error, self._driver.now())
-            self._driver.act()
+            self._driver.execute_outputs()
             self._readers.wake_all()
 
 

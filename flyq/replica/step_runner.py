@@ -110,12 +110,12 @@ class StepRunner:
         """
         markers, wall_ms = self._context.logs, self._context.clock.wall_ms()
         result = perform(log, markers, step, wall_ms)
-        room = self._context.room
+        disk_reserve = self._context.disk_reserve
         if (
             isinstance(result, StorageFull)
             and isinstance(step, _SPACE_FREEING_STEPS)
-            and room is not None
-            and room.make_room()
+            and disk_reserve is not None
+            and disk_reserve.make_room()
         ):
             result = perform(log, markers, step, wall_ms)
         return result
@@ -129,7 +129,7 @@ class StepRunner:
         if isinstance(step, MoveStart | Roll) and isinstance(result, int):
             self._context.segments_deleted(result)
         if isinstance(step, MarkDamaged):
-            self._context.damaged_copies += 1
+            self._context.damaged_replicas += 1
             _log.error("the replica of partition %s is damaged and no longer serves requests", partition)
         if isinstance(step, SetAside):
             self.forget_flush(partition)

@@ -14,7 +14,7 @@ from flyq.secondary.index_file import IndexFile
 from flyq.secondary.memory_part import MemoryPart
 from flyq.storage.log.log import Log
 
-AnyPiece: TypeAlias = "IndexFile | MemoryPart"
+AnyPart: TypeAlias = "IndexFile | MemoryPart"
 
 
 class FieldIndex:
@@ -22,7 +22,7 @@ class FieldIndex:
 
     def __init__(self, field: IndexField, files: Sequence[IndexFile], now: float) -> None:
         self.field = field
-        self.parts: tuple[AnyPiece, ...] = tuple(files)
+        self.parts: tuple[AnyPart, ...] = tuple(files)
         self.reasons: list[tuple[int, int, str]] = []
         """(base offset, next offset, reason) of up to 16 recently discarded parts. An entry is removed when a new index
         file covers its base offset."""
@@ -34,9 +34,9 @@ class FieldIndex:
         self._target = now, 0
         """A time and the high watermark at that time. When the index reaches it, `caught_up_at` moves to that time."""
 
-    def current(self, log: Log) -> tuple[AnyPiece, ...]:
+    def current(self, log: Log) -> tuple[AnyPart, ...]:
         """Return the parts that still match the log."""
-        return tuple(part for part in self.parts if holds(log, part))
+        return tuple(part for part in self.parts if matches_log(log, part))
 
     def gaps(self, log: Log, end: int) -> Iterator[tuple[int, int]]:
         """Yield the unindexed ranges between the log start offset and `end`, in order."""
@@ -68,7 +68,7 @@ class FieldIndex:
                 return part
         return MemoryPart(offset)
 
-    def put(self, new_part: AnyPiece, replaced: Sequence[AnyPiece] = ()) -> bool:
+    def put(self, new_part: AnyPart, replaced: Sequence[AnyPart] = ()) -> bool:
         """Add a part and remove the `replaced` ones. If one was already removed, change nothing and return False."""
         if not all(part in self.parts for part in replaced):
             return False
@@ -76,7 +76,7 @@ class FieldIndex:
         self.parts = tuple(sorted((*kept, new_part), key=lambda part: part.base))
         return True
 
-    def drop(self, part: AnyPiece) -> None:
+    def drop(self, part: AnyPart) -> None:
         """Remove a part that is damaged or covers deleted records."""
         self.parts = tuple(other for other in self.parts if other is not part)
 
@@ -90,13 +90,13 @@ class FieldIndex:
         """Return why [low, high) is not indexed."""
         return next((reason for a, b, reason in self.reasons if a < high and low < b), "not indexed yet")
 
-    def discard(self, part: AnyPiece, reason: str) -> None:
+    def discard(self, part: AnyPart, reason: str) -> None:
         """Remove a part and record the reason."""
         self.drop(part)
         self.reasons = [*self.reasons[-15:], (part.base, part.next_offset, reason)]
 
 
-def holds(log: Log, part: AnyPiece) -> bool:
+def matches_log(log: Log, part: AnyPart) -> bool:
     """Return whether a part still matches the log.
 
     Comparing the leader epoch of its last offset is enough: an offset and epoch identify all records up to that offset.

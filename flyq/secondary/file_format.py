@@ -172,7 +172,7 @@ class Block:
         position = self._offsets_start + 4 * sum(self._counts[:entry])
         return [self._base + offset for offset in struct.unpack_from(f">{self._counts[entry]}I", self._data, position)]
 
-    def lot(self) -> Postings:
+    def postings(self) -> Postings:
         """Decode all entries."""
         data = bytes(self._data[self._terms_start : self._offsets_start])
         bounds = accumulate(self._lengths, initial=0)

@@ -29,7 +29,7 @@ TEMPORARY_SUFFIX = ".tmp"
 _WRITE_BUFFER_BYTES = 256 * KIB
 
 
-class Span(NamedTuple):
+class PartSummary(NamedTuple):
     """The range and statistics of the file to write; see `Footer`."""
 
     field: str
@@ -44,8 +44,8 @@ class Span(NamedTuple):
 def write_index(
     fs: FileSystem,
     path: str,
-    span: Span,
-    lots: Iterable[Postings],
+    span: PartSummary,
+    chunks: Iterable[Postings],
     pace: Callable[[int], None],
     *,
     wall_ms: int,
@@ -53,14 +53,14 @@ def write_index(
 ) -> None:
     """Write an index file atomically and durably. Raises `OSError`; a partly written file is removed.
 
-    `lots` are chunks of postings in term order. `pace` is called with the bytes written, and may raise.
+    `chunks` are chunks of postings in term order. `pace` is called with the bytes written, and may raise.
     """
     temporary = path + TEMPORARY_SUFFIX
     fs.unlink(temporary)
     file = fs.open_append(temporary, exclusive=True)
     try:
         writer = _Writer(file, span, pace)
-        for chunk in lots:
+        for chunk in chunks:
             writer.add(chunk)
         writer.finish(wall_ms, elapsed_ms())
         file.sync()
@@ -75,7 +75,7 @@ def write_index(
 
 
 class _Writer:
-    def __init__(self, file: File, span: Span, pace: Callable[[int], None]) -> None:
+    def __init__(self, file: File, span: PartSummary, pace: Callable[[int], None]) -> None:
         self._file = file
         self._span = span
         self._pace = pace

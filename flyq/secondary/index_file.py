@@ -10,7 +10,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host.filesystem import FileSystem, MappedFile
 from flyq.secondary.file_format import FOOTER_SIZE, MARK, ROW, Block, Footer, Postings, decode_footer, encode_marks
-from flyq.secondary.part import IndexDamaged, between
+from flyq.secondary.part import IndexDamaged, offsets_in_range
 from flyq.storage.files.file_cache import FileCache, Token
 
 MAX_LOOKUP_BLOCKS = 128
@@ -100,26 +100,26 @@ class IndexFile:
                 if number - block == MAX_LOOKUP_BLOCKS:
                     return None
                 found += (
-                    _prefix_matches(mapped.block(number).lot(), term)
+                    _prefix_matches(mapped.block(number).postings(), term)
                     if prefix
                     else _exact_matches(mapped, number, term)
                 )
         except (ValueError, IndexError) as error:  # IndexError: a table entry points outside the file
             raise IndexDamaged(f"{self.path}: {error}") from None
-        return between(sorted(set(found)), low, high)
+        return offsets_in_range(sorted(set(found)), low, high)
 
-    def lots(self) -> Iterator[Postings]:
+    def chunks(self) -> Iterator[Postings]:
         """Yield the postings of each block in order. Raises `IndexDamaged`."""
         mapped = self._mapped()
         try:
             for block in range(mapped.footer.blocks):
-                yield mapped.block(block).lot()
+                yield mapped.block(block).postings()
         except ValueError as error:
             raise IndexDamaged(f"{self.path}: {error}") from None
 
     def verify(self) -> None:
         """Read every block. Raises `IndexDamaged`."""
-        for _ in self.lots():
+        for _ in self.chunks():
             pass
 
     def remove(self) -> None:

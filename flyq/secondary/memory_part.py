@@ -13,7 +13,7 @@ from typing import TypeAlias
 
 from flyq.model.limits import MIB
 from flyq.secondary.file_format import Postings
-from flyq.secondary.part import MAX_TERM, between
+from flyq.secondary.part import MAX_TERM, offsets_in_range
 
 Offsets: TypeAlias = "int | array[int]"
 
@@ -73,7 +73,7 @@ class MemoryPart:
         offsets_by_term.update(new_terms)
         self.size += size + _TERM_OVERHEAD * len(new_terms) + sum(map(len, new_terms))
 
-    def covered(self, next_offset: int, epoch: int, records: int, failures: int) -> None:
+    def advance(self, next_offset: int, epoch: int, records: int, failures: int) -> None:
         """Record that all batches below `next_offset` were added. `epoch` is the leader epoch of the last."""
         self.next_offset, self.epoch = next_offset, epoch
         self.records += records
@@ -83,20 +83,20 @@ class MemoryPart:
         """See `IndexPart`."""
         if not prefix:
             term_offsets = self._offsets_by_term.get(term)
-            return () if term_offsets is None else between(_as_sequence(term_offsets), low, high)
+            return () if term_offsets is None else offsets_in_range(_as_sequence(term_offsets), low, high)
         found: set[int] = set()
         for candidate, term_offsets in self._offsets_by_term.items():
             if candidate.startswith(term):
                 found.update(_as_sequence(term_offsets))
                 if len(found) > MAX_PREFIX_OFFSETS:
                     return None
-        return between(sorted(found), low, high)
+        return offsets_in_range(sorted(found), low, high)
 
     def snapshot(self) -> Postings:
         """Return all terms and their offsets, unsorted."""
         return Postings(list(self._offsets_by_term), list(self._offsets_by_term.values()))
 
-    def lots(self, pace: Callable[[int], None]) -> Iterator[Postings]:
+    def chunks(self, pace: Callable[[int], None]) -> Iterator[Postings]:
         """Yield the postings in term order, in chunks.
 
         One large sort would hold the GIL for too long, so the terms are sorted in runs of a few thousand, with `pace`

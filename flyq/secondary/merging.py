@@ -12,7 +12,7 @@ from operator import itemgetter
 
 from flyq.model.limits import MIB
 from flyq.secondary.file_format import Offsets, Postings
-from flyq.secondary.file_writer import Span
+from flyq.secondary.file_writer import PartSummary
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.part import MAX_SPAN
 
@@ -20,8 +20,8 @@ SMALL_BYTES = 4 * MIB
 SMALL_FILES = 3
 """At least this many adjacent files are merged if their total size is below `SMALL_BYTES`."""
 MANY_FILES = 9
-"""At least this many adjacent files are merged if their total size is below `LARGEST_BYTES`."""
-LARGEST_BYTES = 128 * MIB
+"""At least this many adjacent files are merged if their total size is below `MAX_MERGED_BYTES`."""
+MAX_MERGED_BYTES = 128 * MIB
 
 
 def runs_of_files(parts: Iterable[object]) -> list[list[IndexFile]]:
@@ -36,10 +36,10 @@ def runs_of_files(parts: Iterable[object]) -> list[list[IndexFile]]:
     return [run for run in runs if len(run) > 1 and run[-1].next_offset - run[0].base <= MAX_SPAN]
 
 
-def merged_span(field: str, files: Sequence[IndexFile]) -> Span:
+def merged_span(field: str, files: Sequence[IndexFile]) -> PartSummary:
     """Return the range and statistics of the merged file."""
     footers = [file.footer for file in files]
-    return Span(
+    return PartSummary(
         field,
         footers[0].base,
         footers[-1].next_offset,
@@ -52,7 +52,7 @@ def merged_span(field: str, files: Sequence[IndexFile]) -> Span:
 
 def merged_postings(files: Sequence[IndexFile]) -> Iterator[Postings]:
     """Yield the merged postings in term order, holding one block per file in memory. Raises `IndexDamaged`."""
-    sources = [file.lots() for file in files]
+    sources = [file.chunks() for file in files]
     current_chunks = [next(source, None) for source in sources]
     while remaining := [chunk for chunk in current_chunks if chunk is not None]:
         bound = min(chunk.terms[-1] for chunk in remaining)
@@ -82,7 +82,7 @@ def _combine_equal_terms(pairs: Sequence[tuple[bytes, Offsets]]) -> Postings:
 
 def files_to_merge(sizes: Sequence[int]) -> tuple[int, int] | None:
     """Given the sizes of contiguous files, return the range [first, end) to merge, or None if no merge is needed."""
-    for min_files, max_bytes in ((SMALL_FILES, SMALL_BYTES), (MANY_FILES, LARGEST_BYTES)):
+    for min_files, max_bytes in ((SMALL_FILES, SMALL_BYTES), (MANY_FILES, MAX_MERGED_BYTES)):
         found = _longest_run(sizes, min_files, max_bytes)
         if found is not None:
             return found

@@ -43,7 +43,7 @@ class IndexPart(Protocol):
         ...
 
 
-def between(offsets: Sequence[int], low: int, high: int) -> Sequence[int]:
+def offsets_in_range(offsets: Sequence[int], low: int, high: int) -> Sequence[int]:
     """Return the sorted `offsets` that are in [low, high). If `low` is absent, also include the last one below it."""
     first = bisect_left(offsets, low)
     if first and (first == len(offsets) or offsets[first] != low):

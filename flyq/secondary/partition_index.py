@@ -18,10 +18,10 @@ from flyq.model.index_fields import IndexField
 from flyq.model.limits import MIB
 from flyq.records.header import iter_headers
 from flyq.secondary.description import FieldDescription, describe
-from flyq.secondary.field_index import AnyPiece, FieldIndex, holds
+from flyq.secondary.field_index import AnyPart, FieldIndex, matches_log
 from flyq.secondary.fields import Extractor
 from flyq.secondary.file_format import Postings
-from flyq.secondary.file_writer import Span, write_index
+from flyq.secondary.file_writer import PartSummary, write_index
 from flyq.secondary.index_directory import DIRECTORY, open_directory, path_of
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.memory_part import MAX_PART_BYTES, MemoryPart
@@ -32,7 +32,7 @@ from flyq.storage.log.log import Log
 
 READ_BYTES = 256 * 1024
 """The approximate number of bytes that one indexing step reads."""
-WORTH_A_FILE = MIB
+MIN_FILE_PART_BYTES = MIB
 """An in-memory part of at least this size is written to a file at the end of a sealed segment. A smaller one continues
 into the next segment, if that is also sealed and below the high watermark."""
 
@@ -58,7 +58,7 @@ class PartitionIndex:
         self._extractors: dict[tuple[IndexField, ...], Extractor] = {}
         self._pending_rebuilds: set[str] = set()
         """Fields whose rebuild was requested before the directory was opened."""
-        self._discarded: list[AnyPiece] = []
+        self._discarded: list[AnyPart] = []
         """Discarded parts. The indexing thread deletes their files before it builds others with the same names."""
 
     # -- any thread ---------------------------------------------------------------------------------------
@@ -68,13 +68,13 @@ class PartitionIndex:
         """The indexed fields."""
         return tuple(self._fields)
 
-    def parts(self, field: str) -> tuple[AnyPiece, ...]:
+    def parts(self, field: str) -> tuple[AnyPart, ...]:
         """Return the usable parts of a field's index, which are empty if the field is not indexed."""
         field_index = self._fields.get(field)
         return () if field_index is None else field_index.current(self.log)
 
     def find(
-        self, part: AnyPiece, term: bytes, *, prefix: bool, low: int, high: int
+        self, part: AnyPart, term: bytes, *, prefix: bool, low: int, high: int
     ) -> tuple[int, Sequence[int] | None]:
         """Return a part's next offset and its candidate offsets (see `IndexPart`). Raises `IndexDamaged`, `OSError`."""
         if isinstance(part, IndexFile):
@@ -83,7 +83,7 @@ class PartitionIndex:
             end = part.next_offset
             return end, part.find(term, prefix=prefix, low=low, high=min(high, end))
 
-    def damaged(self, field: str, part: AnyPiece, reason: str) -> None:
+    def damaged(self, field: str, part: AnyPart, reason: str) -> None:
         """Discard a damaged part, so that its range is indexed again."""
         with self._lock:
             field_index = self._fields.get(field)
@@ -128,10 +128,10 @@ class PartitionIndex:
         for field_index in self._fields.values():
             field_index.record_progress(end, end, now)
 
-    def lots(self, part: AnyPiece) -> Iterable[Postings]:
+    def chunks(self, part: AnyPart) -> Iterable[Postings]:
         """Return the current postings of a part. Raises `IndexDamaged`."""
         if isinstance(part, IndexFile):
-            return part.lots()
+            return part.chunks()
         with self._lock:
             return [part.snapshot()]
 
@@ -216,7 +216,7 @@ class PartitionIndex:
                 for field_index, part, extracted in zip(field_indexes, parts, found, strict=True):
                     part.add(extracted.terms, max(header.base_offset, part.base))
                     covered_to = min(header.next_offset, limit)
-                    part.covered(covered_to, header.leader_epoch, header.record_count, extracted.failures)
+                    part.advance(covered_to, header.leader_epoch, header.record_count, extracted.failures)
                     if part not in field_index.parts:
                         field_index.put(part)
             pace(header.size)
@@ -236,7 +236,7 @@ class PartitionIndex:
         for part in discarded:
             _remove(part)
         for field_index in self._fields.values():
-            stale = [part for part in field_index.parts if not holds(self.log, part)]
+            stale = [part for part in field_index.parts if not matches_log(self.log, part)]
             for part in stale:
                 with self._lock:
                     if part.next_offset <= self.log.log_start_offset:
@@ -258,20 +258,20 @@ class PartitionIndex:
             return True
         if sealed is None or offset < sealed:
             return offset - part.base >= MAX_SPAN
-        return part.size >= WORTH_A_FILE or self._sealed_end(offset, end) is None
+        return part.size >= MIN_FILE_PART_BYTES or self._sealed_end(offset, end) is None
 
     def _write_memory_part(self, field_index: FieldIndex, part: MemoryPart, pace: Pace) -> None:
         """Write an in-memory part to a file."""
         text = field_index.field.text
-        span = Span(text, part.base, part.next_offset, part.epoch, part.records, part.terms, part.failures)
-        self._write(field_index, [part], span, part.lots(pace), part.build_seconds, pace)
+        span = PartSummary(text, part.base, part.next_offset, part.epoch, part.records, part.terms, part.failures)
+        self._write(field_index, [part], span, part.chunks(pace), part.build_seconds, pace)
 
     def _write(
         self,
         field_index: FieldIndex,
-        sources: Sequence[AnyPiece],
-        span: Span,
-        lots: Iterable[Postings],
+        sources: Sequence[AnyPart],
+        span: PartSummary,
+        chunks: Iterable[Postings],
         build_seconds: float,
         pace: Pace,
     ) -> None:
@@ -284,7 +284,7 @@ class PartitionIndex:
         def elapsed_ms() -> int:
             return int((clock.monotonic() - started) * 1000)
 
-        write_index(self._fs, path, span, lots, pace, wall_ms=clock.wall_ms(), elapsed_ms=elapsed_ms)
+        write_index(self._fs, path, span, chunks, pace, wall_ms=clock.wall_ms(), elapsed_ms=elapsed_ms)
         try:
             file = IndexFile(self._fs, self._cache, path, span.field)
         except IndexDamaged as error:
@@ -345,7 +345,7 @@ class PartitionIndex:
         return [(f, part) for f in self._fields.values() for part in f.parts if isinstance(part, MemoryPart)]
 
 
-def _remove(part: AnyPiece) -> None:
+def _remove(part: AnyPart) -> None:
     if isinstance(part, IndexFile):
         with contextlib.suppress(OSError):  # the next startup finds the file again
             part.remove()

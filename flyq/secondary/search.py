@@ -19,13 +19,13 @@ from flyq.model.limits import MIB
 from flyq.records.header import BatchHeader, iter_headers, parse_header
 from flyq.records.reader import record_offsets
 from flyq.records.slices import open_slices
-from flyq.secondary.field_index import AnyPiece
+from flyq.secondary.field_index import AnyPart
 from flyq.secondary.fields import UNINDEXED, Extractor
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.part import MAX_TERM, IndexDamaged
 from flyq.secondary.partition_index import PartitionIndex
 
-EDGE = -1
+DEFAULT_START = -1
 """A value for `Query.start`: begin at the log start offset, or at the high watermark if `newest_first`."""
 _CHUNK_BYTES = MIB // 4
 
@@ -41,13 +41,13 @@ class Query(msgspec.Struct, frozen=True):
     value: bytes
     prefix: bool = False
     newest_first: bool = False
-    start: int = EDGE
+    start: int = DEFAULT_START
     limit: int = 100
     max_bytes: int = MIB
     max_scan_bytes: int = 32 * MIB
 
 
-class Found(msgspec.Struct):
+class SearchResult(msgspec.Struct):
     """The offsets of the matching records and the distinct batches that contain them, in the requested order.
 
     `next` is the `start` from which to resume, or -1 if the search is complete.
@@ -72,7 +72,7 @@ class _RestartSearch(Exception):
 
 def search(
     index: PartitionIndex, query: Query, pace: Callable[[int], None], deadline_passed: Callable[[], bool]
-) -> Found:
+) -> SearchResult:
     """Run a lookup, in a worker thread. `pace` throttles it, and receives the size of each examined batch.
 
     Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`.
@@ -97,7 +97,7 @@ class _Search:
         self._extractor = Extractor([query.field])
         watermark, start = log.high_watermark, log.log_start_offset
         self._low, self._high = start, watermark
-        if query.start != EDGE:
+        if query.start != DEFAULT_START:
             if query.newest_first:
                 self._high = min(watermark, query.start)
             else:
@@ -106,7 +106,7 @@ class _Search:
         self._parts = index.parts(query.field.text)
         self._size = 0
         indexed_to = index.indexed_to(query.field.text)
-        self.found = Found([], [], EDGE, watermark, start, min(indexed_to, watermark), 0)
+        self.found = SearchResult([], [], DEFAULT_START, watermark, start, min(indexed_to, watermark), 0)
 
     def run(self) -> None:
         """Fill `found`. Invariant: [low, high) is the range that remains to be searched."""
@@ -222,7 +222,7 @@ class _Search:
 
     # -- both ---------------------------------------------------------------------------------------------
 
-    def _find_candidates(self, part: AnyPiece, low: int, high: int) -> tuple[int, list[int]] | None:
+    def _find_candidates(self, part: AnyPart, low: int, high: int) -> tuple[int, list[int]] | None:
         """Return a part's next offset and its candidate offsets, or None if the log must be scanned instead."""
         try:
             covered, candidates = self._index.find(part, self._term, prefix=self._prefix, low=low, high=high)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.index_fields import IndexField
 from flyq.records.header import iter_headers
-from flyq.secondary.field_index import AnyPiece
+from flyq.secondary.field_index import AnyPart
 from flyq.secondary.fields import UNINDEXED, Extractor
 from flyq.secondary.part import MAX_TERM, IndexDamaged
 from flyq.secondary.partition_index import READ_BYTES, PartitionIndex
@@ -53,7 +53,7 @@ def check_field(
 
 
 def _check_chunk(
-    index: PartitionIndex, extractor: Extractor, part: AnyPiece, offset: int, pace: Callable[[int], None]
+    index: PartitionIndex, extractor: Extractor, part: AnyPart, offset: int, pace: Callable[[int], None]
 ) -> int:
     """Verify one chunk of a part from `offset`, and return the offset to continue from. Raises `IndexDamaged`."""
     next_to_check, end = offset, part.next_offset
@@ -78,7 +78,7 @@ def _check_chunk(
             pace(header.size)
     if not bases:
         return end
-    for chunk in index.lots(part):
+    for chunk in index.chunks(part):
         for term, offsets in zip(*chunk, strict=True):
             for candidate in (offsets,) if isinstance(offsets, int) else offsets:
                 if bases[0] <= candidate < next_to_check:

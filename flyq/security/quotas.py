@@ -87,7 +87,7 @@ class ClientQuota:
                 before = bucket.wait(now)
                 bucket.take(amount, now)
                 if (added := bucket.wait(now) - before) > 0:
-                    self._quotas.told(name, added)
+                    self._quotas.observer(name, added)
 
     def _current_accounts(self, now: float) -> tuple[Account, ...]:
         """Return the accounts that apply, looking them up again if the principal, client id or quotas changed."""
@@ -99,10 +99,10 @@ class ClientQuota:
 
 
 class Quotas:
-    """A broker's quota accounts. `told` is called with a limit's name and the seconds of throttling it added."""
+    """A broker's quota accounts. `observer` is called with a limit's name and the seconds of throttling it added."""
 
-    def __init__(self, told: Callable[[str, float], None] = lambda limit, seconds: None) -> None:
-        self.told = told
+    def __init__(self, observer: Callable[[str, float], None] = lambda limit, seconds: None) -> None:
+        self.observer = observer
         self.version = 0
         self._quotas: Mapping[str, Quota] = MappingProxyType({})
         self._networks: list[tuple[Any, Quota]] = []
@@ -128,7 +128,7 @@ class Quotas:
         """Whether any quota is configured."""
         return bool(self._quotas)
 
-    def payer(self, peer: Peer) -> ClientQuota:
+    def client_quota(self, peer: Peer) -> ClientQuota:
         """Create the object through which all of a peer's traffic is charged."""
         return ClientQuota(self, peer)
 
@@ -142,19 +142,19 @@ class Quotas:
     # -- count limits -------------------------------------------------------------------------------------
 
     def check(self, peer: Peer, limit: str, amount: int, now: float) -> None:
-        """Raise `QuotaExceeded` if `amount` more would exceed `limit`, a key of `HOURLY`. Call `took` afterwards."""
+        """Raise `QuotaExceeded` if `amount` more would exceed `limit`, a key of `HOURLY`. Call `charge` afterwards."""
         for account in self.accounts(peer, now):
             bucket = account.counted.get(limit)
             if bucket is not None and not bucket.has(amount, now):
                 raise _exceeded(account, limit, HOURLY[limit])
 
-    def took(self, peer: Peer, limit: str, amount: int, now: float) -> None:
+    def charge(self, peer: Peer, limit: str, amount: int, now: float) -> None:
         for account in self.accounts(peer, now):
             bucket = account.counted.get(limit)
             if bucket is not None:
                 bucket.take(amount, now)
 
-    def joins(self, peer: Peer, group: bytes, now: float) -> None:
+    def track_group(self, peer: Peer, group: bytes, now: float) -> None:
         """Record that the peer is joining the group or is still a member. Raises `QuotaExceeded`."""
         for account in self.accounts(peer, now):
             limit = account.limits.get("groups")

@@ -84,7 +84,7 @@ class FlushPolicy:
         self._flushed_offset = end_offset
         self._urgent = False
 
-    def hurry(self) -> None:
+    def request_immediate_flush(self) -> None:
         """Make the next flush due now, because an append is waiting for it."""
         self._urgent = True
 
@@ -107,7 +107,7 @@ class FlushPolicy:
     def must_wait(self, size: int) -> bool:
         """Return whether an append of `size` bytes must wait.
 
-        If so, the caller calls `hurry` and flushes.
+        If so, the caller calls `request_immediate_flush` and flushes.
         An append of any size may proceed when nothing is unflushed.
         """
         if self.policy == "os" or not self._marks:

@@ -16,7 +16,7 @@ from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import LogClosed, StorageFailed
 
-SYNC_ALL_FROM = 24
+WRITE_BACK_THRESHOLD = 24
 """Number of dirty logs from which writing back the whole file system first saves time: 36 ms instead of 88 ms for 500
 logs on ext4. It also writes other programs' data."""
 
@@ -148,7 +148,7 @@ class Flusher:
                 if self._written_back:
                     return [self._written_back.popleft()]
                 if self._order:
-                    count = len(self._order) if len(self._order) >= SYNC_ALL_FROM else 1
+                    count = len(self._order) if len(self._order) >= WRITE_BACK_THRESHOLD else 1
                     keys = [self._order.popleft() for _ in range(count)]
                     self._running.update(keys)
                     return [self._waiting.pop(key) for key in keys]

@@ -22,15 +22,20 @@ from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.datadir.checkpoint import RecoveryPoints
 from flyq.storage.datadir.directory import (
+    contains_records,
     discard_directories,
-    holds_records,
     lock_data_directory,
+    move_to_set_aside,
     purge_removed,
-    set_directory_aside,
-    translated,
+    translate_os_errors,
 )
 from flyq.storage.datadir.incarnation import IncarnationTracker
-from flyq.storage.datadir.inventory import SetAsideDirectory, open_manifest, own_identities, take_inventory
+from flyq.storage.datadir.inventory import (
+    SetAsideDirectory,
+    cluster_identities,
+    open_manifest,
+    scan_partition_directories,
+)
 from flyq.storage.datadir.manifest import Manifest
 from flyq.storage.datadir.metadata_index import write_metadata_index
 from flyq.storage.datadir.quarantine import list_quarantined, new_quarantine_directory
@@ -42,14 +47,14 @@ from flyq.storage.files.parallel import parallel_map
 from flyq.storage.log.accepted_loss import open_intact_prefix
 from flyq.storage.log.log import Log
 
-Wanted = Mapping[PartitionId, tuple[str, TopicConfig]]
+AssignedPartitions = Mapping[PartitionId, tuple[str, TopicConfig]]
 """Partitions that metadata places on this broker: topic name and configuration."""
 
 
 class _OpenState(NamedTuple):
     lock: DirectoryLock
     manifest: Manifest
-    life: IncarnationTracker
+    incarnation_tracker: IncarnationTracker
 
 
 class LogManager:
@@ -94,9 +99,9 @@ class LogManager:
         return self._data_dir
 
     @property
-    def life(self) -> IncarnationTracker:
+    def incarnation_tracker(self) -> IncarnationTracker:
         """Tracks the current incarnation and the marker files."""
-        return self._state().life
+        return self._state().incarnation_tracker
 
     @property
     def owned(self) -> tuple[PartitionId, ...]:
@@ -112,59 +117,63 @@ class LogManager:
         """
         with self._lock:
             if self._open is not None:
-                return self._open.life
+                return self._open.incarnation_tracker
             lock = lock_data_directory(self._fs, self._data_dir)
             try:
-                with translated("starting", self._data_dir):
+                with translate_os_errors("starting", self._data_dir):
                     manifest = open_manifest(
                         self._fs, self._data_dir, self._cluster_id, self._broker_id, self._notes.append
                     )
-                    life = IncarnationTracker(self._fs, self._data_dir, tuple(manifest))
+                    incarnation_tracker = IncarnationTracker(self._fs, self._data_dir, tuple(manifest))
                 with contextlib.suppress(OSError):  # `purge` retries and reports the error
                     purge_removed(self._fs, self._data_dir)
             except BaseException:
                 lock.release()
                 raise
-            self._notes.extend(life.notes)
-            self._open = _OpenState(lock, manifest, life)
-            return life
+            self._notes.extend(incarnation_tracker.notes)
+            self._open = _OpenState(lock, manifest, incarnation_tracker)
+            return incarnation_tracker
 
     def identities(self) -> list[PartitionIdentity]:
         """Return the identities of this cluster's partition directories. Read-only. Raises `StorageFailed`."""
-        with self._lock, translated("scanning the data directory", self._data_dir):
-            return own_identities(self._fs, self._data_dir, self._cluster_id)
+        with self._lock, translate_os_errors("scanning the data directory", self._data_dir):
+            return cluster_identities(self._fs, self._data_dir, self._cluster_id)
 
-    def open_logs(self, assigned: Wanted, threads: int = 4) -> OpenReport:
+    def open_logs(self, assigned: AssignedPartitions, threads: int = 4) -> OpenReport:
         """Open every assigned log that exists, and report the state of the others.
 
         Directories that cannot be identified as this cluster's are moved to `set-aside/`. No other directory is moved
         or deleted. Raises `StorageFailed` on a disk error.
         """
-        with self._lock, translated("opening the logs", self._data_dir):
-            manifest, life = self._state().manifest, self._state().life
-            if not life.was_clean:
+        with self._lock, translate_os_errors("opening the logs", self._data_dir):
+            manifest, incarnation_tracker = self._state().manifest, self._state().incarnation_tracker
+            if not incarnation_tracker.was_clean:
                 self._flush_after_crash(self._fs.sync_all, self._data_dir)
-            inventory = take_inventory(self._fs, self._data_dir, self._cluster_id)
+            inventory = scan_partition_directories(self._fs, self._data_dir, self._cluster_id)
             self._directories = inventory.directories
             self._identities = {identity.partition_id: identity for identity in inventory.identities}
-            report = OpenReport(foreign=inventory.foreign, notes=self._notes)
+            report = OpenReport(set_aside=inventory.set_aside, notes=self._notes)
             self._notes = []
             report.unwanted = [identity for identity in inventory.identities if identity.partition_id not in assigned]
             found = [partition for partition in assigned if partition in self._directories]
             report.missing = [partition for partition in manifest if partition not in self._directories]
             report.absent = [p for p in assigned if p not in self._directories and p not in manifest]
-            if not life.was_clean:  # syncfs may have missed a write error
+            if not incarnation_tracker.was_clean:  # syncfs may have missed a write error
                 sync_directory = partial(self._flush_after_crash, self._fs.sync_dir)
                 parallel_map(
                     sync_directory, [self._data_dir, *(self._directories[partition] for partition in found)], threads
                 )
             # B1: add a manifest entry after the directory is durable and before the first append.
-            manifest.enter({p: assigned[p][0] for p in found if p not in manifest})
-            for marker in (life.unflushed, life.lossy, life.damaged):  # a crash in `remove` may leave stale entries
+            manifest.add({p: assigned[p][0] for p in found if p not in manifest})
+            for marker in (
+                incarnation_tracker.unflushed,
+                incarnation_tracker.lossy,
+                incarnation_tracker.damaged,
+            ):  # a crash in `remove` may leave stale entries
                 marker.discard(marker.partitions.difference(manifest))
             if note := self._points.load(manifest):
                 report.notes.append(note)
-            self._open_all(found, assigned, threads, report, names_durable=not life.was_clean)
+            self._open_all(found, assigned, threads, report, names_durable=not incarnation_tracker.was_clean)
             # Checkpoint now: a stale high watermark must not be restored after new records reuse lost offsets.
             self._points.write(self._open_logs_by_id())
             return report
@@ -183,7 +192,7 @@ class LogManager:
     def _open_all(
         self,
         found: Sequence[PartitionId],
-        assigned: Wanted,
+        assigned: AssignedPartitions,
         threads: int,
         report: OpenReport,
         names_durable: bool,
@@ -229,7 +238,7 @@ class LogManager:
 
     def create_many(self, logs: Iterable[tuple[PartitionIdentity, TopicConfig]], threads: int = 4) -> list[Log]:
         """Create logs as `create` does, but concurrently and with one manifest write. After an error, none is open."""
-        with self._lock, translated("creating a log", self._data_dir):
+        with self._lock, translate_os_errors("creating a log", self._data_dir):
             manifest, requested = self._state().manifest, list(logs)
             names = choose_names((identity for identity, _ in requested), self._fs.list_dir(self._data_dir))
             owners = {path: partition for partition, path in self._directories.items()}
@@ -247,7 +256,7 @@ class LogManager:
 
             try:
                 parallel_map(create_one, range(len(requested)), threads)
-                manifest.enter({identity.partition_id: identity.topic for identity, _ in requested})
+                manifest.add({identity.partition_id: identity.topic for identity, _ in requested})
             except (EngineError, OSError):
                 for log in created:
                     log.close(clean=False)
@@ -271,8 +280,8 @@ class LogManager:
         if (partition := owners.get(directory)) is not None:
             self._close(partition)
         if self._fs.exists(directory):
-            if holds_records(self._fs, directory):
-                moved_to = set_directory_aside(self._fs, self._data_dir, name)
+            if contains_records(self._fs, directory):
+                moved_to = move_to_set_aside(self._fs, self._data_dir, name)
                 self._notes.append(f"{directory} conflicted with a new log and was moved to {moved_to}")
             else:
                 discard_directories(self._fs, self._data_dir, [(name, identity.topic_id)])
@@ -285,20 +294,24 @@ class LogManager:
         Each is removed from the manifest, then renamed, then deleted, so that a crash cannot leave a partly deleted
         log that could be opened (B1).
         """
-        with self._lock, translated("removing a log", self._data_dir):
+        with self._lock, translate_os_errors("removing a log", self._data_dir):
             state = self._state()
-            state.manifest.strike(partitions)
+            state.manifest.remove(partitions)
             directories = {p: directory for p in partitions if (directory := self._close(p)) is not None}
             names = [(directory.rpartition("/")[2], partition.topic_id) for partition, directory in directories.items()]
             discard_directories(self._fs, self._data_dir, names)
             for partition in directories:
                 del self._directories[partition]
-            for marker in (state.life.unflushed, state.life.lossy, state.life.damaged):
+            for marker in (
+                state.incarnation_tracker.unflushed,
+                state.incarnation_tracker.lossy,
+                state.incarnation_tracker.damaged,
+            ):
                 marker.discard(partitions)
 
     def purge(self) -> None:
         """Finish interrupted deletions. Raises `ReadOnlyFolder`, `StorageFull`, `StorageFailed`."""
-        with self._lock, translated("removing a log", self._data_dir):
+        with self._lock, translate_os_errors("removing a log", self._data_dir):
             purge_removed(self._fs, self._data_dir)
 
     def quarantine(self, *partitions: PartitionId) -> None:
@@ -307,7 +320,7 @@ class LogManager:
         Even if the move fails, `remove` and `create` no longer touch these directories. The manifest is unchanged.
         Raises `ReadOnlyFolder`, `StorageFull`, `StorageFailed`.
         """
-        with self._lock, translated("quarantining a log", self._data_dir):
+        with self._lock, translate_os_errors("quarantining a log", self._data_dir):
             for partition in partitions:
                 if self._close(partition) is not None:
                     self._to_quarantine[partition] = self._directories.pop(partition)
@@ -335,13 +348,13 @@ class LogManager:
             write_identity(self._fs, self._directories[identity.partition_id], updated)
             self._identities[identity.partition_id] = updated
 
-        with self._lock, translated("updating partition.meta", self._data_dir):
+        with self._lock, translate_os_errors("updating partition.meta", self._data_dir):
             missing = [i for i in self._identities.values() if not i.created_ms and created_ms.get(i.topic_id)]
             parallel_map(record, missing, threads)
 
     def record_metadata_index(self, index: int) -> None:
         """Store the metadata log index up to which the partitions on disk reflect the metadata."""
-        with self._lock, translated("writing the metadata index", self._data_dir):
+        with self._lock, translate_os_errors("writing the metadata index", self._data_dir):
             write_metadata_index(self._fs, self._data_dir, index)
 
     def set_aside(self, partition: PartitionId) -> str | None:
@@ -349,12 +362,12 @@ class LogManager:
 
         Returns the new path, or None if the partition had no directory.
         """
-        with self._lock, translated("moving a log aside", self._data_dir):
-            self._state().manifest.strike([partition])
+        with self._lock, translate_os_errors("moving a log aside", self._data_dir):
+            self._state().manifest.remove([partition])
             directory = self._close(partition)
-            moved_to = directory and set_directory_aside(self._fs, self._data_dir, directory.rpartition("/")[2])
+            moved_to = directory and move_to_set_aside(self._fs, self._data_dir, directory.rpartition("/")[2])
             self._directories.pop(partition, None)
-            self._state().life.damaged.discard([partition])
+            self._state().incarnation_tracker.damaged.discard([partition])
             return moved_to
 
     def accept_loss(self, partition: PartitionId, topic: str, config: TopicConfig) -> Log:
@@ -370,11 +383,11 @@ class LogManager:
                 self._points.keep(partition, log)
                 log.close(clean=False)
         open_log = partial(self._open_log, partition, topic, config, RecoveryPoint(), names_durable=False)
-        with translated("opening a damaged log", self._data_dir):  # slow, so it runs without the lock
+        with translate_os_errors("opening a damaged log", self._data_dir):  # slow, so it runs without the lock
             log = open_intact_prefix(self._fs, directory, open_log)
         try:
-            with self._lock, translated("recovering a damaged log", self._data_dir):
-                self._state().life.damaged.discard([partition])
+            with self._lock, translate_os_errors("recovering a damaged log", self._data_dir):
+                self._state().incarnation_tracker.damaged.discard([partition])
                 self._points.write({**self._open_logs_by_id(), partition: log})
                 self._points.forget(partition)
                 self._logs[partition] = log
@@ -394,45 +407,45 @@ class LogManager:
 
     def mark_unflushed(self, partitions: Iterable[PartitionId]) -> None:
         """Durably mark partitions as unflushed, before their first append with flush.policy `interval` or `os` (B3)."""
-        with self._lock, translated("writing the unflushed marker", self._data_dir):
-            self._state().life.unflushed.add(partitions)
+        with self._lock, translate_os_errors("writing the unflushed marker", self._data_dir):
+            self._state().incarnation_tracker.unflushed.add(partitions)
 
     def unmark_unflushed(self, partitions: Iterable[PartitionId]) -> None:
         """Unmark partitions as unflushed. They must be fully flushed and have flush.policy=group (B3)."""
-        with self._lock, translated("writing the unflushed marker", self._data_dir):
-            self._state().life.unflushed.discard(partitions)
+        with self._lock, translate_os_errors("writing the unflushed marker", self._data_dir):
+            self._state().incarnation_tracker.unflushed.discard(partitions)
 
     def clear_lossy(self) -> None:
         """Clear the `lossy` marker, once the registration that reported it has been applied (B3)."""
-        with self._lock, translated("writing the lossy marker", self._data_dir):
-            self._state().life.lossy.replace(frozenset())
+        with self._lock, translate_os_errors("writing the lossy marker", self._data_dir):
+            self._state().incarnation_tracker.lossy.replace(frozenset())
 
     def raise_incarnation(self, above: int) -> None:
         """Durably raise the incarnation to a number greater than `above` (B1)."""
-        with self._lock, translated("writing the incarnation", self._data_dir):
-            self._state().life.raise_incarnation(above)
+        with self._lock, translate_os_errors("writing the incarnation", self._data_dir):
+            self._state().incarnation_tracker.raise_incarnation(above)
 
     def mark_registered(self) -> None:
         """Record that the registration of this incarnation has been applied (B1)."""
-        with self._lock, translated("writing the incarnation", self._data_dir):
-            self._state().life.registered()
+        with self._lock, translate_os_errors("writing the incarnation", self._data_dir):
+            self._state().incarnation_tracker.registered()
 
     def mark_lossy(self, partitions: Iterable[PartitionId]) -> None:
         """Mark partitions as lossy after a disk failure, before the process exits (S3)."""
-        with self._lock, translated("writing the lossy marker", self._data_dir):
-            self._state().life.lossy.add(partitions)
+        with self._lock, translate_os_errors("writing the lossy marker", self._data_dir):
+            self._state().incarnation_tracker.lossy.add(partitions)
 
     def mark_damaged(self, partitions: Iterable[PartitionId]) -> None:
         """Mark partitions in which a read found corruption (S5).
 
         The broker's registrations report each of them until its replica is moved to `set-aside/` or removed.
         """
-        with self._lock, translated("writing the damaged marker", self._data_dir):
-            self._state().life.damaged.add(partitions)
+        with self._lock, translate_os_errors("writing the damaged marker", self._data_dir):
+            self._state().incarnation_tracker.damaged.add(partitions)
 
     def checkpoint(self) -> None:
         """Write recovery points and high watermarks of all logs. Call it every minute or so."""
-        with self._lock, translated("writing the checkpoint", self._data_dir):
+        with self._lock, translate_os_errors("writing the checkpoint", self._data_dir):
             self._state()
             self._points.write(self._open_logs_by_id())
 
@@ -453,11 +466,11 @@ class LogManager:
                 return
             state, logs = self._open, dict(self._logs)
             try:
-                with translated("closing the logs", self._data_dir):
+                with translate_os_errors("closing the logs", self._data_dir):
                     parallel_map(lambda log: log.close(clean), list(logs.values()), threads)
                     if clean:
                         self._points.write(logs)
-                        state.life.end_cleanly()
+                        state.incarnation_tracker.record_clean_shutdown()
             finally:
                 self._logs.clear()
                 self._directories.clear()
@@ -489,5 +502,5 @@ class OpenReport(msgspec.Struct):
     missing: list[PartitionId] = msgspec.field(default_factory=list)
     absent: list[PartitionId] = msgspec.field(default_factory=list)
     unwanted: list[PartitionIdentity] = msgspec.field(default_factory=list)
-    foreign: list[SetAsideDirectory] = msgspec.field(default_factory=list)
+    set_aside: list[SetAsideDirectory] = msgspec.field(default_factory=list)
     notes: list[str] = msgspec.field(default_factory=list)

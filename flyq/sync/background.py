@@ -43,7 +43,7 @@ class Closable(Protocol):
 class Background:
     """The background event loop and its thread; get it from `current`.
 
-    Any thread may call `run`, `do` and `tell`.
+    Any thread may call `run`, `run_function` and `call_soon`.
     """
 
     def __init__(self) -> None:
@@ -74,26 +74,26 @@ class Background:
 
     def run(self, call: Callable[P, Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run `call(...)` in the loop and wait for its result. Raises `TimeoutError` if `flyq.sync.timeout` expires."""
-        return self.run_taking(partial(call, *args, **kwargs), None)
+        return self.run_cancellable(partial(call, *args, **kwargs), None)
 
-    def run_taking(
+    def run_cancellable(
         self, factory: Callable[[], Coroutine[Any, Any, T]], on_late_result: Callable[[T], None] | None
     ) -> T:
         """Like `run`. A result that arrives after the caller stopped waiting goes to `on_late_result`, in the loop."""
         self.check()
         pending = Call(factory, on_late_result)
-        self.tell(pending.begin)
-        return pending.wait(self.tell)
+        self.call_soon(pending.begin)
+        return pending.wait(self.call_soon)
 
-    def do(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def run_function(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a plain function in the loop."""
 
         async def call() -> T:
             return function(*args, **kwargs)
 
-        return self.run_taking(call, None)
+        return self.run_cancellable(call, None)
 
-    def tell(self, function: Callable[[], object]) -> None:
+    def call_soon(self, function: Callable[[], object]) -> None:
         """Schedule a function in the loop, without waiting. Raises `ClientClosed` if the loop is closed."""
         try:
             self.loop.call_soon_threadsafe(function)
@@ -133,7 +133,7 @@ class Background:
             except TimeoutError:
                 pass
         self.stopped = True
-        self.tell(self.loop.stop)
+        self.call_soon(self.loop.stop)
         self._thread.join(_EXIT_GRACE_SECONDS / 2)
 
 

@@ -12,12 +12,12 @@ from flyq.sync.deadline import seconds_left
 
 T = TypeVar("T")
 
-_GRACE = 1.0
+_GRACE_SECONDS = 1.0
 """Seconds that a timed-out call waits for the loop to confirm whether it completed after all."""
 
 
 class Call(Generic[T]):
-    """One blocking call. `begin` and `give_up` run in the loop, and `wait` in the calling thread.
+    """One blocking call. `begin` and `abandon` run in the loop, and `wait` in the calling thread.
 
     If a result arrives after the caller stopped waiting, `on_late_result` receives it in the loop.
     """
@@ -42,7 +42,7 @@ class Call(Generic[T]):
             self._task = asyncio.get_running_loop().create_task(self._factory())
             self._task.add_done_callback(self._on_done)
 
-    def give_up(self) -> None:
+    def abandon(self) -> None:
         """Cancel the call, or pass its result to `on_late_result`, because the caller has stopped waiting."""
         if self._abandoned:
             return
@@ -78,7 +78,7 @@ class Call(Generic[T]):
             if not self._done.acquire(timeout=limit):
                 self._cancel_after_timeout(schedule)
         except BaseException:  # also after a timeout: a blocked loop may still report a result
-            schedule(self.give_up)
+            schedule(self.abandon)
             raise
         if self._error is not None:
             try:
@@ -90,10 +90,10 @@ class Call(Generic[T]):
     def _cancel_after_timeout(self, schedule: Callable[[Callable[[], None]], None]) -> None:
         """Cancel a timed-out call and raise `TimeoutError`, unless the call has just succeeded."""
         schedule(self._abandon_unless_done)
-        self._done.acquire(timeout=_GRACE)
+        self._done.acquire(timeout=_GRACE_SECONDS)
         if not self._result or self._abandoned:
             raise TimeoutError("the call exceeded its flyq.sync.timeout")
 
     def _abandon_unless_done(self) -> None:
         if not self._result and self._error is None:
-            self.give_up()
+            self.abandon()

@@ -50,7 +50,7 @@ class Client:
         self._inner = factory()
         self._background: Background | None = None
         self._child_client: Client | None = None
-        self._end: ClientCloser | None = None
+        self._closer: ClientCloser | None = None
         self._start_lock = threading.Lock()
         self._closed = False
         _clients.add(self)
@@ -105,9 +105,9 @@ class Client:
                 )  # a client starts only once, so a retry needs a new one
                 background.run(inner.start)
                 self._inner = inner
-                self._end = ClientCloser(self, inner, background)
-                background.open.add(self._end)
-                weakref.finalize(self, _close_after_collection, background, self._end).atexit = False
+                self._closer = ClientCloser(self, inner, background)
+                background.open.add(self._closer)
+                weakref.finalize(self, _close_after_collection, background, self._closer).atexit = False
                 self._background = background
             return self._background
 
@@ -123,8 +123,8 @@ class Client:
             self._closed = True
             if self._child_client is not None:
                 self._child_client.close()
-        elif self._end is not None:
-            background.run(self._end.finish)
+        elif self._closer is not None:
+            background.run(self._closer.finish)
             self._closed = True
 
     @property
@@ -170,10 +170,10 @@ class Client:
 
     def _open_producer(self, factory: Callable[[api.Client], AsyncProducer]) -> tuple[AsyncProducer, Inbox]:
         background = self._ensure_connected()
-        inner = background.do(factory, self._inner)
+        inner = background.run_function(factory, self._inner)
         inbox = Inbox(background, inner, self.settings.close_timeout_ms)
-        assert self._end is not None
-        self._end.add(inbox)
+        assert self._closer is not None
+        self._closer.add(inbox)
         return inner, inbox
 
     def _for_child(self) -> Client:
@@ -213,7 +213,7 @@ class Client:
     ) -> Consumer[K, V]:
         background = self._ensure_connected()
         factory: Callable[..., AsyncConsumer[K, V]] = self._inner.consumer
-        inner = background.do(
+        inner = background.run_function(
             factory,
             topic_names(topics),
             pattern=pattern,
@@ -282,7 +282,7 @@ class Client:
                 yield from chunk
         finally:
             if not background.forked:
-                background.tell(lambda: background.loop.create_task(close_iterator()))
+                background.call_soon(lambda: background.loop.create_task(close_iterator()))
 
 
 class ClientCloser:
@@ -317,7 +317,7 @@ class ClientCloser:
 
 def _close_after_collection(background: Background, closer: ClientCloser) -> None:
     if not background.forked and closer in background.open:
-        background.tell(lambda: background.loop.create_task(closer.finish()))
+        background.call_soon(lambda: background.loop.create_task(closer.finish()))
 
 
 _clients: weakref.WeakSet[Client] = weakref.WeakSet()

@@ -139,7 +139,7 @@ class Consumer(Generic[K, V]):
             self._rewind(partition_records[0] for partition_records in fetched.values())
 
         with self._poll_lock():
-            return self._background.run_taking(get, on_late_result)
+            return self._background.run_cancellable(get, on_late_result)
 
     @same_doc(AsyncConsumer.batches)
     def batches(
@@ -156,7 +156,7 @@ class Consumer(Generic[K, V]):
         try:
             while True:
                 with self._poll_lock():
-                    batch = self._background.run_taking(step, on_late_result)
+                    batch = self._background.run_cancellable(step, on_late_result)
                 if batch is None:
                     return
                 yield ConsumerBatch(batch, self._background)
@@ -286,7 +286,7 @@ class Consumer(Generic[K, V]):
     def _stop_running(self) -> None:
         runner = self._inner._runner if isinstance(self._inner, GroupConsumer) else None
         if runner is not None:
-            self._background.tell(runner._stopping.set)
+            self._background.call_soon(runner._stopping.set)
 
     # -- internals ----------------------------------------------------------------------------------------
 
@@ -318,7 +318,7 @@ class Consumer(Generic[K, V]):
                 self._cursor = _NO_RECORDS
                 self._background.check()
                 self._ensure_started()
-                record, self._cursor = self._background.run_taking(
+                record, self._cursor = self._background.run_cancellable(
                     self._inner._next_records, lambda fetched: self._rewind([fetched[0]])
                 )
             return record
@@ -329,14 +329,14 @@ class Consumer(Generic[K, V]):
         """Rewind to the first record of each partition that an interrupted call fetched, so that none is skipped."""
         if not self._inner.is_closed:
             for record in first_records:
-                self._inner._give_back(TopicPartition(record.topic, record.partition), record.offset)
+                self._inner._rewind_undelivered(TopicPartition(record.topic, record.partition), record.offset)
 
     def _close_iterator(self, inner: AsyncIterator[Any]) -> None:
         """Close an asynchronous iterator in the loop, after the calling thread has left its `for` loop."""
         close = getattr(inner, "aclose", None)
         if close is not None and not self._background.forked:
             loop = self._background.loop
-            self._background.tell(lambda: loop.create_task(_await_close(close)))
+            self._background.call_soon(lambda: loop.create_task(_await_close(close)))
 
 
 async def _await_close(close: Callable[[], Coroutine[Any, Any, None]]) -> None:

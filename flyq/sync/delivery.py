@@ -130,7 +130,7 @@ class Delivery:
             except Exception:
                 log.exception("a delivery's callback failed")
 
-        self._inbox.background.tell(lambda: self._when_done(invoke))
+        self._inbox.background.call_soon(lambda: self._when_done(invoke))
 
     # -- waiting ------------------------------------------------------------------------------------------
 
@@ -142,7 +142,7 @@ class Delivery:
                 event = self._event = threading.Event()
         if not is_registered:
             self._urgent = True
-            self._inbox.background.tell(lambda: self._when_done(event.set))
+            self._inbox.background.call_soon(lambda: self._when_done(event.set))
         limit = seconds_left(timeout)
         if not event.wait(None if limit < 0 else limit):
             raise TimeoutError(
@@ -161,7 +161,7 @@ class Delivery:
         self._inbox.put(self)
         limit = seconds_left()
         try:
-            self._inbox.background.tell(lambda: self._inbox.call_when_transferred(self, buffered.set))
+            self._inbox.background.call_soon(lambda: self._inbox.call_when_transferred(self, buffered.set))
             if buffered.wait(None if limit < 0 else limit):
                 return
         except BaseException:
@@ -175,7 +175,7 @@ class Delivery:
     def _withdraw_now(self, timeout: float) -> bool:
         """Withdraw the record in this thread, because the loop may be blocked. Return whether the outcome is known."""
         if not self._inbox.transfer_lock.acquire(timeout=timeout):
-            self._inbox.background.tell(self._withdraw)
+            self._inbox.background.call_soon(self._withdraw)
             return False
         try:
             self._withdraw()
@@ -303,9 +303,9 @@ class Inbox:
 
     def expedite(self, delivery: batch.Delivery) -> None:
         """Send a record without waiting for its batch to fill."""
-        machine = self._producer._machine
+        machine = self._producer._accumulator
         machine.expedite(delivery._batch, self.background.loop.time())
-        self._producer._sender.arm(machine.wake_at)
+        self._producer._sender.schedule_send(machine.wake_at)
 
     def has_room(self, size: int) -> bool:
         """Whether a record of this size fits now. The result is approximate while other threads are sending."""
@@ -326,7 +326,7 @@ class Inbox:
             if self._awake:
                 return
             self._awake = True
-        self.background.tell(self._process_entries)
+        self.background.call_soon(self._process_entries)
 
     async def drain(self) -> None:
         """Wait until all records queued so far have been passed to the producer or have failed."""

@@ -220,7 +220,7 @@ class Producer(Generic[K, V]):
         self._inbox.put(delivery)
         limit = seconds_left()
         if not done.acquire(timeout=limit):
-            self._background.tell(delivery._withdraw)
+            self._background.call_soon(delivery._withdraw)
             raise TimeoutError(f"the record for {topic} was not acknowledged within {limit:g} s; it may be in the log")
         return delivery.result()
 

@@ -65,4 +65,4 @@ class SerializingProducer(Producer[Any, Any]):
         return super().send_and_wait(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
 
     def send_many(self, topic: str, records: Sequence[Any], *, partition: int | None = None) -> SendResults:
-        return super().send_many(topic, self._serializer.many(records), partition=partition)
+        return super().send_many(topic, self._serializer.serialize_many(records), partition=partition)

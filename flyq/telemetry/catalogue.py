@@ -26,7 +26,7 @@ class Metric(NamedTuple):
         return next((unit for unit in ("seconds", "bytes", "ratio") if base.endswith("_" + unit)), "")
 
     @property
-    def is_level(self) -> bool:
+    def aggregates_by_max(self) -> bool:
         """Whether the values of several partitions are aggregated by their maximum instead of their sum."""
         return self.unit in ("seconds", "ratio") or self.name.endswith("_density")
 
@@ -216,7 +216,7 @@ METRICS: dict[str, Metric] = {metric.name: metric for metrics in SECTIONS.values
 """All metrics by name."""
 
 
-def described(name: str) -> tuple[str, str, tuple[str, ...]]:
+def registration_args(name: str) -> tuple[str, str, tuple[str, ...]]:
     """Return the name, help text and labels with which a metric is registered in `Metrics`."""
     metric = METRICS[name]
     return name, metric.meaning, metric.labels

@@ -9,7 +9,7 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
-PIECE = 200
+CHUNK_SAMPLES = 200
 """Samples per chunk, which take a fraction of a millisecond to render."""
 
 _UNSAFE = re.compile(r'[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff"\\]')
@@ -29,7 +29,7 @@ class Snapshot(NamedTuple):
     samples: Collection[tuple[tuple[str, ...], Any]]
 
 
-def pieces(snapshots: Iterable[Snapshot]) -> Iterator[str]:
+def render_chunks(snapshots: Iterable[Snapshot]) -> Iterator[str]:
     """Yield the text in chunks of whole lines. Snapshots with the same name form one family, whatever their source."""
     families: dict[str, list[Snapshot]] = {}
     for snapshot in snapshots:
@@ -45,13 +45,13 @@ def pieces(snapshots: Iterable[Snapshot]) -> Iterator[str]:
                 yield from (_render_histogram(part, *sample) for sample in part.samples)
                 continue
             rest = iter(part.samples)
-            while text := _render_samples(part, islice(rest, PIECE), label_cache):
+            while text := _render_samples(part, islice(rest, CHUNK_SAMPLES), label_cache):
                 yield text
 
 
 def render(snapshots: Iterable[Snapshot]) -> tuple[bytes, str]:
     """Return the whole text and its content type."""
-    return "".join(pieces(snapshots)).encode(), CONTENT_TYPE
+    return "".join(render_chunks(snapshots)).encode(), CONTENT_TYPE
 
 
 def _render_samples(

@@ -13,9 +13,9 @@ from typing import TypeAlias
 
 from flyq.host.clock import stopwatch
 from flyq.telemetry.catalogue import COUNTER, GAUGE, HISTOGRAM, METRICS
-from flyq.telemetry.exposition import Snapshot, pieces, render
+from flyq.telemetry.exposition import Snapshot, render, render_chunks
 
-__all__ = ["Metrics", "Snapshot", "gauge_snapshot", "one", "reading", "render"]
+__all__ = ["Metrics", "Snapshot", "gauge_snapshot", "metric_snapshot", "render", "single_snapshot"]
 
 LATENCY_BOUNDS = (
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
@@ -175,7 +175,7 @@ class Metrics:
                     await asyncio.sleep(0)
                     until = stopwatch() + SLICE_SECONDS
         parts = []
-        for chunk in pieces(found):
+        for chunk in render_chunks(found):
             parts.append(chunk)
             if stopwatch() > until:
                 await asyncio.sleep(0)
@@ -207,12 +207,12 @@ def gauge_snapshot(
     return Snapshot(name, text, GAUGE, tuple(labels), list(samples))
 
 
-def reading(name: str, samples: Iterable[tuple[tuple[str, ...], float]]) -> Snapshot:
+def metric_snapshot(name: str, samples: Iterable[tuple[tuple[str, ...], float]]) -> Snapshot:
     """Build a snapshot of a catalogue metric from existing values, for a source."""
     metric = METRICS[name]
     return Snapshot(name, metric.meaning, metric.kind, metric.labels, list(samples))
 
 
-def one(name: str, number: float) -> Snapshot:
-    """Like `reading`, for a metric without labels."""
-    return reading(name, [((), number)])
+def single_snapshot(name: str, number: float) -> Snapshot:
+    """Like `metric_snapshot`, for a metric without labels."""
+    return metric_snapshot(name, [((), number)])

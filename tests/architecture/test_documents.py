@@ -15,7 +15,7 @@ from flyq.storage.producers.snapshot import SNAPSHOT_SUFFIX
 from flyq.storage.segment.index_strategy import INDEX_STRATEGIES
 from flyq.storage.segment.retention import RETENTION_STRATEGIES
 from flyq.storage.segment.segment import DELETED_SUFFIX, SEGMENT_SUFFIXES
-from flyq.storage.segment.torn_tail import CUT_SUFFIX
+from flyq.storage.segment.torn_tail import SAVED_TAIL_SUFFIX
 from tools.write_docs import FILES, PARTS, commands, replaced
 
 ROOT = Path(__file__).parents[2]
@@ -73,7 +73,7 @@ def test_every_group_setting_is_in_the_groups_guide() -> None:
 
 def test_every_kind_of_segment_file_is_documented() -> None:
     text = (ROOT / "docs" / "reference" / "file-formats.md").read_text()
-    for suffix in (*SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX, DELETED_SUFFIX, SWAP_SUFFIX, CUT_SUFFIX):
+    for suffix in (*SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX, DELETED_SUFFIX, SWAP_SUFFIX, SAVED_TAIL_SUFFIX):
         assert re.search(rf"`(<offset>)?{re.escape(suffix)}(<N>)?`", text), suffix
 
 

@@ -19,7 +19,7 @@ from flyq.client.admin.topics import CHANGE_KEYS, NEW_TOPIC_KEYS, OFFSETS
 from flyq.client.arguments import checked
 from flyq.client.listener import Listener
 from flyq.client.options import Compression, QuotaLimits, TopicConfigs
-from flyq.client.settings import RESETS
+from flyq.client.settings import OFFSET_RESET_POLICIES
 from flyq.metadata.image.group_configs import GROUP_CONFIG_KEYS
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import InvalidConfig, UsageError
@@ -84,7 +84,7 @@ def test_blocks_keep_their_line_numbers_and_get_typed_fixtures() -> None:
 
 @pytest.mark.parametrize(
     ("alias", "values"),
-    [(flyq.Compression, CODEC_NAMES), (flyq.AutoOffsetReset, RESETS), (flyq.OffsetPosition, OFFSETS)],
+    [(flyq.Compression, CODEC_NAMES), (flyq.AutoOffsetReset, OFFSET_RESET_POLICIES), (flyq.OffsetPosition, OFFSETS)],
 )
 def test_literals_list_the_accepted_values(alias: Any, values: Any) -> None:
     assert set(get_args(alias)) == set(values)

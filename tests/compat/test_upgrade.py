@@ -129,7 +129,7 @@ async def test_rolling_upgrade_under_load(release: Version, tmp_path: Path) -> N
         assert await dump(release, cluster) == before
         await release.run("application", "resume", tmp_path)
         await assert_healthy(cluster)
-        assert await doctor_on_versions(cluster) == ("ok", f"{CURRENT.name} everywhere")
+        assert await doctor_on_versions(cluster) == ("ok", f"{CURRENT.name} on all brokers")
 
 
 async def test_three_versions_in_one_cluster(extract: Callable[[str], Version], tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ import pytest
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.log.log import Log
-from flyq.storage.segment.index_strategy import INDEX_STRATEGIES, MAX_TAG, index_choice
+from flyq.storage.segment.index_strategy import INDEX_STRATEGIES, MAX_TAG, resolve_index_strategy
 from flyq.storage.segment.segment import Segment
 from tests.unit.storage.log_helpers import NOW, batch, check_dense, fill, new_log, put, reopen
 
@@ -55,13 +55,13 @@ def entries(log: Log) -> list[tuple[bytes, bytes]]:
 
 
 def rebuilt(segment: Segment, config: TopicConfig) -> tuple[bytes, bytes]:
-    return segment.built_index(index_choice(config, 0)).raw()
+    return segment.build_index(resolve_index_strategy(config, 0)).raw()
 
 
 def test_the_tag_names_the_chosen_strategy(name: str) -> None:
-    tag, _ = index_choice(settings(name), 0)
+    tag, _ = resolve_index_strategy(settings(name), 0)
     assert tag and tag.isascii() and len(tag) <= MAX_TAG
-    others = {index_choice(settings(other), 0)[0] for other in INDEX_STRATEGIES.names() if other != name}
+    others = {resolve_index_strategy(settings(other), 0)[0] for other in INDEX_STRATEGIES.names() if other != name}
     assert tag not in others
 
 

@@ -74,7 +74,7 @@ async def take(consumer: Any, count: int) -> list[flyq.ConsumerRecord]:
 
 async def until(consumer: Any, condition: Callable[[PartitionState], object], tp: TopicPartition = T0) -> None:
     """Wait until it is true of a partition's state; it is looked at whenever something has come."""
-    fetcher = consumer._open_fetcher()
+    fetcher = consumer._require_fetcher()
     async with asyncio.timeout(10):
         while not condition(fetcher.state.partitions[tp]):
             await fetcher.wait(None)
@@ -192,7 +192,7 @@ async def test_prefetch_is_bounded(broker: FakeBroker, client: Client) -> None:
         await consumer.getone()
         for _ in range(5):
             await asyncio.sleep(0.005)
-        assert consumer._open_fetcher().state.buffered <= 4096
+        assert consumer._require_fetcher().state.buffered <= 4096
         assert len(broker.seen(apis.FETCH)) <= 5
         assert [r.offset for r in await take(consumer, 4999)] == list(range(1, 5000))
 
@@ -403,7 +403,7 @@ async def test_paused_partitions_do_not_starve_the_others(broker: FakeBroker, cl
     async with client.consumer(
         "two", auto_offset_reset="earliest", prefetch_bytes=2048, max_partition_fetch_bytes=4096
     ) as consumer:
-        fetch = consumer._open_fetcher().state
+        fetch = consumer._require_fetcher().state
         await until(consumer, lambda state: fetch.buffered >= 2048, a)
         consumer.pause(a)
         fill(two, 500)
@@ -1023,5 +1023,5 @@ async def test_idle_polling_does_not_grow_memory(broker: FakeBroker, client: Cli
         gc.collect()
         assert len(asyncio.all_tasks()) <= tasks + 1
         assert len(gc.get_objects()) < objects + 60
-        fetcher = consumer._open_fetcher()
+        fetcher = consumer._require_fetcher()
         assert len(fetcher._fetches) <= 1 and not fetcher._waiters

@@ -349,7 +349,7 @@ async def test_offsets_of_a_deleted_topic_are_not_committed_for_its_successor(
     fill(broker.topics["t"].logs[0], 5)
     async with member(client) as consumer:
         gathering = asyncio.ensure_future(anext(consumer.batches(max_records=6, timeout_ms=60_000)))
-        await until(broker, lambda: consumer._found.count == 5)
+        await until(broker, lambda: consumer._collected.count == 5)
         groups.do(DeleteTopic(broker.topics.pop("t").topic_id))
         broker.add_topic("t", 2).topic_id = groups.metadata.create("t", 2).topic_id
         groups.news()
@@ -546,9 +546,9 @@ async def test_a_partition_revoked_just_before_its_records_are_returned(
     fill(broker.topics["t"].logs[0], 2)
     async with member(client) as consumer:
         assert (await consumer.getone()).offset == 0
-        session = consumer._in_group  # type: ignore[attr-defined]
-        answers, ask = iter([True, False]), session.may_hand_out
-        monkeypatch.setattr(session, "may_hand_out", lambda owned: next(answers, ask(owned)))
+        session = consumer._group_session  # type: ignore[attr-defined]
+        answers, ask = iter([True, False]), session.may_deliver
+        monkeypatch.setattr(session, "may_deliver", lambda owned: next(answers, ask(owned)))
         assert (await consumer.getone()).offset == 1
 
 
@@ -686,7 +686,7 @@ async def test_a_conflict_of_an_automatic_commit_is_raised_by_the_next_call(
         assert (await one.getone()).offset == 0
         async with client.consumer(partitions=PLACES[:1], **settings) as two:
             await two.commit({PLACES[0]: 2})
-        commit = one._in_group.commit_due  # type: ignore[attr-defined]  # what is done every auto_commit_interval_ms
+        commit = one._group_session.commit_due  # type: ignore[attr-defined]  # what is done every auto_commit_interval_ms
         await commit()
         with pytest.raises(e.OffsetConflict):
             await one.getone()

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import flyq
-from flyq.client.admin.groups import request_parts
+from flyq.client.admin.groups import split_resets
 from flyq.client.api import Client
 from flyq.client.consumer.lag import OffsetLag, measure_lag
 from flyq.model import errors as e
@@ -87,7 +87,7 @@ async def test_large_batches_come_in_turn(pair: tuple[FakeBroker, FakeBroker]) -
     wanted = {TopicPartition("large", n): 0 for n in range(6)}
     async with flyq.connect(pair[0].address) as client:
         found = await stand(client, wanted)
-    assert {tp.partition: one.waiting_ms for tp, one in found.items()} == {n: 100 + n for n in range(6)}
+    assert {tp.partition: one.next_timestamp_ms for tp, one in found.items()} == {n: 100 + n for n in range(6)}
     assert len(pair[0].seen(apis.FETCH)) > 1
 
 
@@ -140,11 +140,11 @@ def test_resets_fit_their_requests() -> None:
     small = [o.ResetPartition(1, n, 5) for n in range(4_000)]
     large = [o.ResetPartition(1, n, 5, metadata=b"m" * 1024) for n in range(1_000)]
     for resets in (small, large, small[:1], []):
-        parts = request_parts(resets)
+        parts = split_resets(resets)
         assert [reset for part in parts for reset in part] == resets
         assert all(len(part) <= MAX_COMMIT_ENTRIES for part in parts)
         assert all(sum(64 + len(reset.metadata) for reset in part) <= 192 * 1024 for part in parts)
-    assert len(request_parts(small)) == 2
+    assert len(split_resets(small)) == 2
 
 
 async def test_inspecting_brokers_while_one_is_down(pair: tuple[FakeBroker, FakeBroker]) -> None:

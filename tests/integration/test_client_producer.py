@@ -412,7 +412,7 @@ async def test_a_temporarily_missing_topic_keeps_its_sequence_numbers(
     broker: FakeBroker, client: Client, monkeypatch: pytest.MonkeyPatch, many: int
 ) -> None:
     """Rights that are taken and given back: they began at 0 again, and acknowledged records were not in the log."""
-    monkeypatch.setattr(topics, "_MANY", many)
+    monkeypatch.setattr(topics, "_EVICTION_THRESHOLD", many)
     broker.add_topic("other")
     visible = broker._info
 
@@ -438,7 +438,7 @@ async def test_a_temporarily_missing_topic_keeps_its_sequence_numbers(
 async def test_deleted_topics_are_forgotten(
     broker: FakeBroker, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(topics, "_MANY", 5)
+    monkeypatch.setattr(topics, "_EVICTION_THRESHOLD", 5)
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"v")
         for n in range(30):

@@ -45,7 +45,7 @@ def no_refresh(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def fast_refresh(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(topics, "_REFRESH_SECONDS", 0.02)
-    monkeypatch.setattr(topics, "_WAIT_SECONDS", 30)
+    monkeypatch.setattr(topics, "_METADATA_WAIT_SECONDS", 30)
 
 
 @pytest.fixture

@@ -54,7 +54,7 @@ async def test_new_and_evicted_producers_can_write(broker: FlyqBroker) -> None:
 @pytest.mark.parametrize(("epoch", "spare"), [(32_766, Identity(7, 32_767)), (32_767, None)])
 def test_an_id_is_released_once_and_only_with_an_unused_epoch(epoch: int, spare: Identity | None) -> None:
     sequencer = Sequencer()
-    sequencer.learned(Identity(7, epoch))
+    sequencer.set_identity(Identity(7, epoch))
     assert [sequencer.release(), sequencer.release()] == [spare, None]
 
 

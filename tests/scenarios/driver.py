@@ -37,7 +37,7 @@ from flyq.metadata.commands.commands import (
     ElectPreferred,
     FenceBroker,
     IsrProposal,
-    LedPartition,
+    PartitionAtEpoch,
     Resign,
     UncleanRecover,
 )
@@ -281,8 +281,8 @@ class Story:
     def commit(self, command: Any) -> None:
         self.world.commit(0, command)
 
-    def led(self) -> list[LedPartition]:
-        return [LedPartition(*self.partition, self.state.leader_epoch)]
+    def led(self) -> list[PartitionAtEpoch]:
+        return [PartitionAtEpoch(*self.partition, self.state.leader_epoch)]
 
     def do_fence(self, words: list[str]) -> None:
         broker = int(words[0])

@@ -27,8 +27,8 @@ from flyq.records.builder import encode_batch
 from flyq.records.header import BatchHeader, iter_headers, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records
-from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, Prepared
-from flyq.storage.compaction.strategy import is_rising
+from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PreparedSwap
+from flyq.storage.compaction.strategy import marks_are_ordered
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import RecoveryPoint
@@ -86,7 +86,7 @@ class CompactionSim:
         self.appended_at: dict[int, float] = {}
         """By base offset."""
         self.number = 0
-        self.at: tuple[CompactionPass, Iterator[Prepared]] | None = None
+        self.at: tuple[CompactionPass, Iterator[PreparedSwap]] | None = None
         self.config = self.some_config()
         self.least_retention = self.config.delete_retention_ms
         """The shortest that it ever was."""
@@ -277,7 +277,7 @@ class CompactionSim:
         """F6: begun anew at some offset."""
         offset = self.model.end + self.rng.randint(0, 9)
         rows: Rows = self.log.producer_rows(self.model.end) if self.rng.random() < 0.5 else ()
-        told = self.log.producers.facts() if rows else {}
+        told = self.log.producers.replicated_state() if rows else {}
         fresh = CompactedModel((), offset, offset, offset, offset, told)
         self.candidates = [Candidate(fresh, offset)]
         self.log.reset_to(offset, previous_epoch=self.epoch, learned_in=self.epoch, producers=rows)
@@ -293,7 +293,7 @@ class CompactionSim:
             try:
                 if not self.compact_on():
                     return
-            except Abandoned:
+            except CompactionAborted:
                 self.at = None
 
     def compact_on(self) -> bool:
@@ -332,7 +332,7 @@ class CompactionSim:
         begun = self.log.begin_compaction(
             count, now, budget=budget, salt=self.rng.randbytes(16), pace=self.pace, keep_free=0
         )
-        begun.learn()
+        begun.build_key_map()
         self.at = (begun, begun.rewrite())
         self.trace.append(f"  a pass over {count} of {len(view.segments)} segments, up to {begun.below}")
         return True
@@ -352,7 +352,7 @@ class CompactionSim:
         if self.rng.random() < 0.5:
             self.clock.advance(self.rng.choice((0, 1)))
         self.log.compacted(done, self.clock.wall_ms())
-        assert is_rising(self.log._state.marks)
+        assert marks_are_ordered(self.log._state.marks)
         return True
 
     def pace(self, size: int) -> None:
@@ -374,7 +374,7 @@ class CompactionSim:
 
     def compact_on_a_full_disk(self) -> None:
         self.fs.limit_space(self.rng.choice((0, 100, 1000, 5000)))
-        with suppress(StorageFull, Abandoned):
+        with suppress(StorageFull, CompactionAborted):
             while self.compact_without_company():
                 pass
         self.at = None
@@ -384,7 +384,7 @@ class CompactionSim:
         kind = self.rng.choice(("append", "sync", "rename", "sync_dir", "create", "unlink"))
         with suppress(ValueError):
             self.fs.fail(kind, nth=self.rng.randint(1, 4))
-        with suppress(Abandoned):
+        with suppress(CompactionAborted):
             while self.compact_without_company():
                 pass
         self.at = None
@@ -406,7 +406,7 @@ class CompactionSim:
             begun = self.log.begin_compaction(
                 len(view.segments), now, budget=10**6, salt=bytes(16), pace=lambda size: None, keep_free=0
             )
-            begun.learn()
+            begun.build_key_map()
             self.at = (begun, begun.rewrite())
             return True
         prepared = next(self.at[1], None)
@@ -501,11 +501,13 @@ class CompactionSim:
                 copy.prepare_append(len(piece), 1)
             copy.append_stamped(bytes(piece), batches, 1)
         assert copy.log_end_offset == self.model.end
-        mine, theirs = self.log.producers.facts(), copy.producers.facts()
-        for pid, facts in mine.items():
+        mine, theirs = self.log.producers.replicated_state(), copy.producers.replicated_state()
+        for pid, replicated_state in mine.items():
             if not self.is_live(self.model, pid):
                 continue
-            assert theirs.get(pid) == facts, f"I13: a copy says {theirs.get(pid)} of producer {pid}, the log {facts}"
+            assert theirs.get(pid) == replicated_state, (
+                f"I13: a copy says {theirs.get(pid)} of producer {pid}, the log {replicated_state}"
+            )
         copy.delete()
 
     # -- checks -----------------------------------------------------------------------------------------------
@@ -538,14 +540,16 @@ class CompactionSim:
         )
 
     def producer_problem(self, model: CompactedModel, found: Seen) -> str:
-        facts, known = self.log.producers.facts(), model.producers()
-        for pid, state in facts.items():
+        replicated_state, known = self.log.producers.replicated_state(), model.producers()
+        for pid, state in replicated_state.items():
             if known.get(pid) != state:
                 return f"I13: producer {pid} is {state}, all batches say {known.get(pid)}"
         for pid in known:
-            if pid not in facts and self.is_live(model, pid):
+            if pid not in replicated_state and self.is_live(model, pid):
                 return f"I13: producer {pid} is forgotten"
-        return remembered(model, found, {pid: facts[pid] for pid in facts if self.is_live(model, pid)})
+        return remembered(
+            model, found, {pid: replicated_state[pid] for pid in replicated_state if self.is_live(model, pid)}
+        )
 
     def is_live(self, model: CompactedModel, pid: int) -> bool:
         """One whose time was over may be known again after a restart, from a snapshot; its batches may be gone (P4)."""

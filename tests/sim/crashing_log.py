@@ -124,7 +124,7 @@ class CrashingLog:
         is said (P4); what is older than the first segment may be lost in a run that is not strict."""
         first = self.log.segments[0].base_offset
         allowed = [*models] if self.strict else [*models, *(model.forgetful(first) for model in models)]
-        found = self.log.producers.facts()
+        found = self.log.producers.replicated_state()
         for model in allowed:
             known = model.producers()
             if all(known.get(pid) == state for pid, state in found.items()) and all(

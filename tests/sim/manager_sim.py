@@ -161,7 +161,7 @@ class ManagerSim:
             owned.flushed = owned.end
         self.manager = self.new_manager()
         self.start(frozenset())
-        assert self.manager.life.was_clean
+        assert self.manager.incarnation_tracker.was_clean
 
     def crash(self) -> None:
         self.die(power=self.rng.random() < 0.7)
@@ -190,11 +190,11 @@ class ManagerSim:
 
     def start(self, may_be_lossy: frozenset[PartitionId]) -> None:
         """Start and check; `may_be_lossy`: a power cut has come since the last start."""
-        life = self.manager.lock()
-        assert life.incarnation > self.incarnation
+        incarnation_tracker = self.manager.lock()
+        assert incarnation_tracker.incarnation > self.incarnation
         wanted = {partition: (owned.topic, owned.config) for partition, owned in self.owned.items()}
         report = self.manager.open_logs(wanted, threads=1)
-        assert not report.damaged and not report.foreign, report
+        assert not report.damaged and not report.set_aside, report
         assert not [partition for partition in report.missing if partition in self.owned], f"B1: {report.missing}"
         for identity in report.unwanted:
             assert identity.partition_id not in self.owned
@@ -203,7 +203,7 @@ class ManagerSim:
             self.manager.remove(partition)
         self.check_losses(may_be_lossy)
         self.fs.crash_at(None)
-        self.incarnation = life.incarnation
+        self.incarnation = incarnation_tracker.incarnation
         for partition in report.absent:
             assert not self.owned[partition].created, f"B1: {partition} was created and is gone"
             self.make(partition)
@@ -212,7 +212,7 @@ class ManagerSim:
         assert set(self.manager.owned) == set(self.owned) == set(self.manager.logs)
 
     def check_losses(self, may_be_lossy: frozenset[PartitionId]) -> None:
-        lossy = self.manager.life.lossy.partitions
+        lossy = self.manager.incarnation_tracker.lossy.partitions
         settled = {}
         for partition, log in self.manager.logs.items():
             owned, end = self.owned[partition], log.log_end_offset

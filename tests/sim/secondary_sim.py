@@ -16,7 +16,7 @@ from flyq.records.message import StoredRecord
 from flyq.records.reader import read_records
 from flyq.secondary.index_directory import DIRECTORY as LOOKUP
 from flyq.secondary.partition_index import PartitionIndex
-from flyq.secondary.search import EDGE, Query, search
+from flyq.secondary.search import DEFAULT_START, Query, search
 from flyq.secondary.verification import check_field
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import IndexGap
@@ -182,7 +182,7 @@ class SecondarySim(CompactionSim):
         )
 
     def pages(self, index: PartitionIndex, query: Query) -> Iterator[StoredRecord]:
-        rng, start = self.rng, EDGE
+        rng, start = self.rng, DEFAULT_START
         for _ in range(10_000):
             asked = msgspec.structs.replace(
                 query,
@@ -198,7 +198,7 @@ class SecondarySim(CompactionSim):
             assert len(answer.batches) <= 1 or sum(map(len, answer.batches)) <= asked.max_bytes
             held = {record.offset: record for batch in answer.batches for record in read_records(batch)}
             yield from [held[offset] for offset in answer.offsets]
-            if answer.next == EDGE:
+            if answer.next == DEFAULT_START:
                 return
             assert answer.next != start, "a page makes progress"
             start = answer.next

@@ -224,7 +224,7 @@ class StorageSim(CrashingLog):
         in it."""
         table = producer_state.ProducerTable()
         table.load(rows, 0)
-        told, first = table.facts(), self.log.segments[0].base_offset
+        told, first = table.replicated_state(), self.log.segments[0].base_offset
         model = self.with_producers([self.model])
         allowed = [model] if self.strict else [model, model.forgetful(first)]
         folds = [fold(m.told, [b for b in (*m.before, *m.batches) if b.base < offset]) for m in allowed]
@@ -264,7 +264,7 @@ class StorageSim(CrashingLog):
     def judge(self) -> None:
         """P3: a random batch of a known or unknown producer, against the spec."""
         self.log.expire_producers()
-        known = self.log.producers.facts()
+        known = self.log.producers.replicated_state()
         pid = self.rng.choice([*known, 10**7])
         epoch, window = known.get(pid, (0, ((0, 0, 0),)))
         about = self.rng.choice(window)

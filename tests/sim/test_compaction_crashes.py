@@ -95,12 +95,12 @@ def _readers_are_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _holes_across_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
-    dig = CompactionFilter._dig
+    dig = CompactionFilter._extend_hole
 
     def one(self: CompactionFilter, header: Any, found: bytes | None = None) -> Any:
         return dig(self, header._replace(leader_epoch=self._hole[2]) if self._hole else header, found)
 
-    monkeypatch.setattr(CompactionFilter, "_dig", one)
+    monkeypatch.setattr(CompactionFilter, "_extend_hole", one)
 
 
 def _oldest_instead_of_newest(monkeypatch: pytest.MonkeyPatch) -> None:

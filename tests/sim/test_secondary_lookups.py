@@ -35,7 +35,7 @@ def run_all(small: bool) -> tuple[int, int]:
     with pytest.MonkeyPatch.context() as patch:
         if small:
             patch.setattr(partition_index, "READ_BYTES", 1_500)
-            patch.setattr(partition_index, "WORTH_A_FILE", 300)
+            patch.setattr(partition_index, "MIN_FILE_PART_BYTES", 300)
         runs = [run(seed) for seed in range(FIRST, FIRST + SEEDS)]
     return sum(sim.hits for sim in runs), sum(sim.damages for sim in runs)
 
@@ -50,11 +50,11 @@ def test_lookups_equal_a_full_scan(small: bool) -> None:
 def test_parts_of_replaced_records_would_be_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the leader epoch of a part's last offset, records that took the place of lost ones are not found."""
 
-    def holds_any(log: object, piece: field_index.AnyPiece) -> bool:
+    def holds_any(log: object, piece: field_index.AnyPart) -> bool:
         return True
 
-    monkeypatch.setattr(field_index, "holds", holds_any)
-    monkeypatch.setattr(partition_index, "holds", holds_any)
+    monkeypatch.setattr(field_index, "matches_log", holds_any)
+    monkeypatch.setattr(partition_index, "matches_log", holds_any)
     monkeypatch.setattr(partition_index, "READ_BYTES", 1_500)
     for seed in (3, *range(60)):  # the first one noticed it once
         try:

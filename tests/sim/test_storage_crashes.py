@@ -75,14 +75,14 @@ def nothing(*_: object, **__: object) -> None:
     [
         ("tests.support.sim_disk.FileNode.sync", "log"),  # a disk that lies
         ("flyq.storage.segment.segment.Segment.sync", "log"),
-        ("flyq.storage.segment.segment.Segment._cut_back", "log"),
+        ("flyq.storage.segment.segment.Segment._undo_write", "log"),
         ("flyq.storage.segment.active_index.ActiveIndex.drop_from", "log"),
-        ("flyq.storage.producers.snapshot.fold", "log"),  # P2
+        ("flyq.storage.producers.snapshot.replay_batches", "log"),  # P2
         ("flyq.storage.log.recovery.drop_snapshots", "log"),  # P2
         ("flyq.storage.log.log.prepare_reset", "log"),  # F6
         ("flyq.storage.log.log.Log._write_producers", "log"),  # P2
         ("flyq.storage.manager.LogManager.mark_unflushed", "manager"),  # B3
-        ("flyq.storage.datadir.manifest.Manifest.strike", "manager"),  # B1
+        ("flyq.storage.datadir.manifest.Manifest.remove", "manager"),  # B1
         ("flyq.storage.datadir.markers.Marker.add", "manager"),  # B3
     ],
 )

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from flyq.broker.cluster.raft_view import SingleRaft
+from flyq.broker.cluster.raft_view import StandaloneRaftView
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.services.audit import Auditor
@@ -68,7 +68,7 @@ class HandMadeRaft:
             has_lease=mine, durable=42, last=42, voters=[VoterInfo(v, matched.get(v, -1)) for v in self.voters],
         )  # fmt: skip
 
-    def heir(self, target: int | None) -> int:
+    def successor(self, target: int | None) -> int:
         """Validate `target` as the next leader, or pick a connected voter if it is None."""
         if target is not None and target not in self.voters:
             raise UnknownBroker(f"broker {target} has no vote in Raft")
@@ -78,7 +78,7 @@ class HandMadeRaft:
 
     async def transfer(self, target: int | None, timeout: float) -> int:
         """Transfer leadership immediately."""
-        self.leads = self.heir(target)
+        self.leads = self.successor(target)
         return self.leads
 
 
@@ -129,7 +129,7 @@ class AdminBrokers:
     async def _start(self, broker: int) -> None:
         metrics = Metrics()
         common = (broker, lambda: self.metadata.image, BrokerMetrics(metrics), lambda: 0)
-        raft = self.raft[broker] if self._count > 1 else SingleRaft(self.metadata)  # type: ignore[arg-type]
+        raft = self.raft[broker] if self._count > 1 else StandaloneRaftView(self.metadata)  # type: ignore[arg-type]
         cluster = ClusterContext(*common, "c", self.metadata, raft=raft)  # type: ignore[arg-type]
         logs = LogContext(
             *common,
@@ -155,4 +155,4 @@ class AdminBrokers:
 def make_pipeline(cluster: ClusterContext, logs: LogContext) -> Pipeline:
     """The real request path, without quotas or an audit log."""
     auditor = Auditor(cluster.image, lambda event: None, lambda text, who: None)
-    return Pipeline(BrokerServices(cluster, logs, Quotas(), auditor), cluster, logs.answer_allowance)
+    return Pipeline(BrokerServices(cluster, logs, Quotas(), auditor), cluster, logs.response_size_limit)

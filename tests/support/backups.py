@@ -11,7 +11,7 @@ from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun
-from flyq.client.cluster.leaders import ask_leaders, first_error
+from flyq.client.cluster.leaders import raise_first_error, request_leaders
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse
 from flyq.protocol import apis
@@ -75,7 +75,7 @@ async def contents(client: Client, topic: str = "orders", partition: int = 0) ->
         return response.partitions
 
     while offset < end:
-        first_error(await ask_leaders(cluster, [tp], fetch))
+        raise_first_error(await request_leaders(cluster, [tp], fetch))
     return start, end, records
 
 

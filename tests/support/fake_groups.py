@@ -14,7 +14,7 @@ import msgspec
 
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.services.groups import committed
-from flyq.groups.commits import Done
+from flyq.groups.commits import CommitResult
 from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import Command, decode_command, encode_command
 from flyq.metadata.commands.group_commands import (
@@ -195,7 +195,7 @@ class FakeGroups(Watch):
             for p in message.partitions
         ]
         commit = Commit(message.group, message.member, message.epoch, message.seq, SystemClock().wall_ms(), offsets)
-        done: Done = await self._shells[broker_id].commit(commit, lambda done: done, 5.0)
+        done: CommitResult = await self._shells[broker_id].commit(commit, lambda done: done, 5.0)
         return o.OffsetCommitResponse(
             [
                 o.OffsetCommitResult(

@@ -7,7 +7,7 @@ import secrets
 from collections.abc import Callable
 from typing import Any
 
-from flyq.groups.active import EAGER_MS
+from flyq.groups.active import REBALANCE_HEARTBEAT_MS
 from flyq.groups.offset_records import decode_offset_record
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.group_image import OffsetEntry
@@ -111,7 +111,7 @@ async def settle(members: list[PlayedMember], partitions: int, timeout: float = 
                 assert not answer.error, answer
             owned = [key for m in members for key in m.owned]
             assert len(owned) == len(set(owned)), "a partition has two owners"
-            eager = any(answer.heartbeat_ms <= EAGER_MS for answer in found)
+            eager = any(answer.heartbeat_ms <= REBALANCE_HEARTBEAT_MS for answer in found)
             calm = 0 if eager or len(owned) != partitions else calm + 1
             if calm == 2:
                 return

@@ -113,7 +113,7 @@ class Bench:
         return self.machine.term
 
     def _vote(self, *, pre: bool) -> None:
-        for peer in self.machine.others:
+        for peer in self.machine.other_voters:
             if self.machine.role is not Role.LEADER:
                 reply = VoteReply(self.machine.term, self.machine._election.round, pre, True)
                 self.receive(peer, reply)

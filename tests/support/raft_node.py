@@ -226,7 +226,7 @@ class Program:
         status["known_leader"] = self.node.leader()
         status["applied"] = self.node.applied_index()
         status["refused"] = {kind.value: count for kind, count in self.transport.refused.items()}
-        status["strangers"] = self.transport.strangers
+        status["strangers"] = self.transport.unauthenticated
         return status
 
 

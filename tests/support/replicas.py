@@ -78,9 +78,9 @@ class Bench:
 
     def settle(self) -> None:
         """Run the replica's pending pumps, as at the end of an event loop iteration."""
-        while self.out.pumps:
-            self.out.pumps.clear()
-            self.replica.pump(self.now)
+        while self.out.partitions_to_push:
+            self.out.partitions_to_push.clear()
+            self.replica.push_pending(self.now)
 
     # -- steps and outputs ----------------------------------------------------------------------------------------
 
@@ -119,7 +119,7 @@ class Bench:
 
     def push(self, *batches: bytes, prev: tuple[int, int] = (-1, -1), epoch: int = 1, **more: Any) -> None:
         """Deliver a push from the leader (default: broker 1)."""
-        fields = {"first_own": 0, "high_watermark": 0, "log_start": 0, "horizon": 0, "generation": 0, "round": 0}
+        fields = {"epoch_start": 0, "high_watermark": 0, "log_start": 0, "horizon": 0, "generation": 0, "round": 0}
         sender = more.pop("sender", 1)
         fields |= more
         places = {"prev_offset": prev[0], "prev_epoch": prev[1]}
@@ -152,9 +152,9 @@ class Bench:
         self.replica.acknowledged(peer, incarnation, ack, self.now)
         self.settle()
 
-    def answers(self) -> dict[Any, Any]:
+    def outcomes(self) -> dict[Any, Any]:
         """Return the responses since the last call, mapping each request to (base, next offset) or an error name."""
-        found, self.out.answers = self.out.answers, []
+        found, self.out.outcomes = self.out.outcomes, []
         return {
             a.request: type(a.error).__name__ if a.error is not None else (a.base_offset, a.next_offset) for a in found
         }

@@ -15,7 +15,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Protocol, TypeVar
 
-from flyq.broker.cluster.ballast_proposer import BallastProposer
+from flyq.broker.cluster.disk_reserve_proposer import DiskReserveProposer
 from flyq.host.filesystem import Buffer
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.image.image import MetadataImage
@@ -44,7 +44,7 @@ T = TypeVar("T")
 VERSION = 1
 DEADLINE_SECONDS = 30.0
 """The default for callers that pass no deadline."""
-PATIENCE_SECONDS = 6.0
+LEADER_WAIT_SECONDS = 6.0
 """How long to wait for a leader before raising `NotAvailable`. It allows for an election and its first retries."""
 INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.02, 0.25
 
@@ -111,7 +111,7 @@ class Calls(Protocol):
 class RaftNode(Consensus, Protocol):
     """This broker's Raft node. Implemented by `flyq.raft.node.ClusterNode`."""
 
-    async def led(self) -> int | None:
+    async def wait_for_leader(self) -> int | None:
         """Wait until a leader is known and return its id, or None if the node stops first."""
         ...
 
@@ -131,7 +131,7 @@ class ClusterConsensus:
         make_room: Callable[[], bool] = lambda: False,
     ) -> None:
         self.node_id = node.node_id
-        self.propose_locally = BallastProposer(node, make_room)
+        self.propose_locally = DiskReserveProposer(node, make_room)
         """Proposes without forwarding, so it fails unless this node is the leader."""
         self._node = node
         self._peers = peers
@@ -231,7 +231,7 @@ class ClusterConsensus:
 
         async def forward(leader: int) -> bytes:
             try:
-                return (await self._peers.call(leader, method, _REQUEST_BODY, timeout=PATIENCE_SECONDS))[0]
+                return (await self._peers.call(leader, method, _REQUEST_BODY, timeout=LEADER_WAIT_SECONDS))[0]
             except UnsupportedVersion:
                 raise UnsupportedVersion(f"the controller, broker {leader}, must be upgraded first") from None
 
@@ -248,7 +248,7 @@ class ClusterConsensus:
     ) -> T:
         """Call `run_locally` if this node leads, or else `forward`. Retries look up the leader again."""
         loop = asyncio.get_running_loop()
-        leader_deadline = min(deadline, loop.time() + PATIENCE_SECONDS)
+        leader_deadline = min(deadline, loop.time() + LEADER_WAIT_SECONDS)
         backoff, reason = INITIAL_BACKOFF_SECONDS, "none has been elected"
         while True:
             leader = await self._wait_for_leader(leader_deadline)
@@ -270,7 +270,7 @@ class ClusterConsensus:
     async def _wait_for_leader(self, until: float) -> int | None:
         try:
             async with asyncio.timeout_at(until):
-                leader = await self._node.led()
+                leader = await self._node.wait_for_leader()
         except TimeoutError:
             return None
         if leader is None:
@@ -279,7 +279,7 @@ class ClusterConsensus:
 
     # -- calls from other brokers ---------------------------------------------------------------------------
 
-    async def answer_propose(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
+    async def handle_propose(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
         """Handle PROPOSE, which only the Raft leader accepts. Raises the errors of the node's `propose`."""
         _decode(body, 1)
         if len(payload) > MAX_COMMAND_BYTES:
@@ -296,7 +296,7 @@ class ClusterConsensus:
         reply = outcome.reply
         return cbor.encode([applied.index, reply.payload, reply.code, reply.message, reply.details]), ()
 
-    async def answer_barrier(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
+    async def handle_barrier(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
         """Handle BARRIER, which only the Raft leader accepts. Raises the errors of the node's `barrier`."""
         _decode(body, 1)
         return cbor.encode([await self._node.barrier()]), ()

@@ -17,7 +17,7 @@ from flyq.broker.cluster.metadata_check import MetadataCheck, RecentImages, chec
 from flyq.broker.cluster.metadata_watch import MetadataWatch
 from flyq.broker.cluster.peer_dispatcher import CallHandler, PeerDispatcher
 from flyq.broker.cluster.proposals import Proposals
-from flyq.broker.cluster.raft_view import NodeRaft
+from flyq.broker.cluster.raft_view import ClusterRaftView
 from flyq.broker.cluster.registrar import BrokerRegistrar
 from flyq.broker.cluster.voter_check import VoterCheck
 from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_command
@@ -27,7 +27,7 @@ from flyq.model.errors import CorruptState, FlyqError
 from flyq.net.peer.tls import Address
 from flyq.net.peer.transport import Refusal, Transport
 from flyq.raft.interfaces import Applied
-from flyq.raft.journal_format import RESTORE
+from flyq.raft.journal_format import RESTORE_ADVICE
 from flyq.raft.machine_types import RaftConfig
 from flyq.raft.node import ClusterNode
 from flyq.replica.core.lease import Lease
@@ -101,7 +101,7 @@ class ClusterControlPlane(ControlPlane):
             cluster_id=context.cluster_id,
             config=RaftConfig(node_id=context.broker_id, voters=parts.voters, observer=self._observer),
             on_failure=context.on_failure,
-            incarnation=context.logs.life.incarnation,
+            incarnation=context.logs.incarnation_tracker.incarnation,
             clock=context.clock,
         )
         self._node.disk.on_sync = self._journal_flushed
@@ -109,7 +109,7 @@ class ClusterControlPlane(ControlPlane):
         self._consensus = ClusterConsensus(self._node, parts.network, lambda: self.machine.image, context.make_room)
         self.consensus = self._consensus
         self._metadata_check = self._new_metadata_check()
-        raft = self.raft = NodeRaft(self._node, self.differing_brokers, self._consensus.query)
+        raft = self.raft = ClusterRaftView(self._node, self.differing_brokers, self._consensus.query)
         self.frames = parts.network
         self.calls = parts.network
         self.bounded = self._consensus.within
@@ -124,9 +124,9 @@ class ClusterControlPlane(ControlPlane):
         self._disk = DiskMonitor(self._node, context.clock, lambda: self.machine.image, self._proposals)
         self._partitions: Partitions | None = None
         self._dispatcher = PeerDispatcher(self._membership.peer_refused)
-        self._dispatcher.serve(Method.BEAT, self._membership.answer_beat)
-        self._dispatcher.serve(Method.PROPOSE, self._consensus.answer_propose)
-        self._dispatcher.serve(Method.BARRIER, self._consensus.answer_barrier)
+        self._dispatcher.serve(Method.HEARTBEAT, self._membership.handle_heartbeat)
+        self._dispatcher.serve(Method.PROPOSE, self._consensus.handle_propose)
+        self._dispatcher.serve(Method.BARRIER, self._consensus.handle_barrier)
         self._dispatcher.serve(Method.COMPARE_METADATA, self._metadata_check.respond)
         self._dispatcher.serve(Method.DESCRIBE_QUORUM, raft.handle_describe_quorum)
         self._lease: Lease | None = None
@@ -148,12 +148,12 @@ class ClusterControlPlane(ControlPlane):
         """See `ControlPlane`. The broker takes part in Raft from now on, but replicates only after `join` (B1)."""
         context, journal = self._context, f"{self._raft_dir}/journal"
         if not self._other_voters and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
-            raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE}")
+            raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE_ADVICE}")
         await asyncio.to_thread(check_not_marked, context.fs, context.data_dir)
         await asyncio.to_thread(self._voter_check.check_directory)
         await super().start()
         self._started = True
-        self.tell(self._metadata_changed)
+        self.add_listener(self._metadata_changed)
         self._update_peers(self.machine.image)
         if self._voter_check.confirmed:
             await asyncio.to_thread(self._voter_check.store)
@@ -175,25 +175,25 @@ class ClusterControlPlane(ControlPlane):
             context.clock,
             lambda command: self._propose(command, REGISTER_SECONDS),
             make_room=context.make_room,
-            on_raised=self._activate_incarnation,
+            on_incarnation_increased=self._activate_incarnation,
         )
-        self._activate_incarnation(context.logs.life)
+        self._activate_incarnation(context.logs.incarnation_tracker)
         await registrar.join({**endpoints, **self._parts.endpoints}, rack, report)
         self._joined = True
-        self._watch.registered(context.logs.life)
+        self._watch.registered(context.logs.incarnation_tracker)
         if self._partitions is not None:
-            self._disk.start(self._partitions, context.logs.life.incarnation)
+            self._disk.start(self._partitions, context.logs.incarnation_tracker.incarnation)
         await asyncio.to_thread(self._voter_check.store)
         await self._membership.wait_for_lease(
             FIRST_HEARTBEAT_SECONDS
         )  # so that the lease is held when the first requests arrive
         return self._lease
 
-    def _activate_incarnation(self, life: IncarnationTracker) -> None:
+    def _activate_incarnation(self, incarnation_tracker: IncarnationTracker) -> None:
         """Pass the current incarnation to Raft, and send heartbeats for it under a new lease (B1, RF19)."""
-        self._node.set_incarnation(life.incarnation)
-        self._lease = Lease(life.incarnation)
-        self._membership.live(self._lease)
+        self._node.set_incarnation(incarnation_tracker.incarnation)
+        self._lease = Lease(incarnation_tracker.incarnation)
+        self._membership.start_heartbeats(self._lease)
 
     def _on_peer_incarnation(self, broker: int, incarnation: int) -> None:
         """Report a peer's incarnation to Raft (RF19). Deferred, because the node may be in the middle of a step."""
@@ -302,8 +302,8 @@ class ClusterControlPlane(ControlPlane):
         """Fence this broker, so that its in-sync replicas do not delay acknowledgements for a session timeout."""
         if not self._joined:
             return
-        self._membership.fall_silent()
-        fence = FenceBroker(self._broker_id, self._context.logs.life.incarnation)
+        self._membership.stop_heartbeats()
+        fence = FenceBroker(self._broker_id, self._context.logs.incarnation_tracker.incarnation)
         try:
             await self._propose(encode_command(fence), timeout)
         except FlyqError as error:

@@ -12,7 +12,7 @@ from flyq.broker.cluster.disk_monitor import Replicas
 from flyq.broker.cluster.metadata_watch import MetadataListener, MetadataWatch
 from flyq.broker.cluster.peer_dispatcher import CallHandler, FrameReceiver
 from flyq.broker.cluster.proposals import Proposals
-from flyq.broker.cluster.raft_view import RaftView, SingleRaft
+from flyq.broker.cluster.raft_view import RaftView, StandaloneRaftView
 from flyq.broker.cluster.registrar import BrokerRegistrar
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
@@ -27,7 +27,7 @@ from flyq.raft.store.store import mark_standalone
 from flyq.replica.core.lease import Lease
 from flyq.replica.driver import FrameSender
 from flyq.replica.peers.calls import Method
-from flyq.storage.datadir.directory import translated
+from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.manager import LogManager, OpenReport
 
 
@@ -93,9 +93,9 @@ class ControlPlane(ABC):
         """Pass every metadata change, and frames from other brokers, to `partitions`."""
         self._watch.follow(partitions)
 
-    def tell(self, listener: MetadataListener) -> None:
+    def add_listener(self, listener: MetadataListener) -> None:
         """Call `listener` after every metadata change."""
-        self._watch.tell(listener)
+        self._watch.add_listener(listener)
 
     @abstractmethod
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
@@ -155,14 +155,14 @@ class StandaloneControlPlane(ControlPlane):
             clock=context.clock,
         )
         node.disk.on_sync = context.on_journal_sync
-        self.raft = SingleRaft(node)
+        self.raft = StandaloneRaftView(node)
         self._watch = MetadataWatch(node, self.machine, context.broker_id, context.on_failure)
         self._proposals = Proposals(node.propose)
 
     async def start(self) -> None:
         await super().start()
         data_dir = self._context.data_dir
-        with translated(f"marking {data_dir} as standalone", data_dir):
+        with translate_os_errors(f"marking {data_dir} as standalone", data_dir):
             await asyncio.to_thread(mark_standalone, self._context.fs, data_dir)
 
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
@@ -174,8 +174,8 @@ class StandaloneControlPlane(ControlPlane):
             context.clock,
             self.consensus.propose,
             make_room=context.make_room,
-            patient=False,
+            retry_errors=False,
         )
         await registrar.join(endpoints, rack, report)
-        self._watch.registered(context.logs.life)
+        self._watch.registered(context.logs.incarnation_tracker)
         return None

@@ -80,7 +80,7 @@ class DiskMonitor:
             self._probe_result = None
             detector.probe_finished(finished_at, failed=failed)
         oldest_write_age = replicas.oldest_write_age()
-        if self._node.status().writer_stalled and not self._node.driver.waits_for_room:
+        if self._node.status().writer_stalled and not self._node.driver.waiting_for_space:
             oldest_write_age = max(oldest_write_age, SUSPECT_SECONDS)
         if detector.tick(now, oldest_write_age):
             self._probe_result = asyncio.get_running_loop().run_in_executor(self._thread, self._probe)
@@ -90,7 +90,7 @@ class DiskMonitor:
                 extra={"fields": {"event": "disk_stalled"}},
             )
         elif was_stalled and not detector.stalled:
-            _log.warning("the disk responds again", extra={"fields": {"event": "disk_recovered"}})
+            _log.warning("the disk has recovered", extra={"fields": {"event": "disk_recovered"}})
 
     def _probe(self) -> tuple[float, bool]:
         """Return when the probe ended, and whether it failed. Blocks."""
@@ -102,7 +102,7 @@ class DiskMonitor:
 
     def _report(self, replicas: Replicas, incarnation: int, now: float) -> None:
         image, stalled = self._image(), self.detector.stalled
-        full = replicas.disk_full or self._node.driver.waits_for_room
+        full = replicas.disk_full or self._node.driver.waiting_for_space
         command = self._reporter.report(image, incarnation, now, full=full, stalled=stalled)
         if command is not None:
             self._propose(command)

@@ -21,7 +21,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
 from flyq.model.errors import FlyqError, InvalidRequest, NotLeader
 from flyq.replica.core.lease import LEASE_SECONDS, BrokerHeartbeat, Lease
-from flyq.replica.liveness.preferred import SETTLED_SECONDS, Preferred
+from flyq.replica.liveness.preferred import SETTLED_SECONDS, PreferredLeaderElection
 from flyq.replica.liveness.sessions import TICK_SECONDS, Sessions
 from flyq.replica.peers.calls import Method
 
@@ -70,7 +70,7 @@ class Membership:
         self._preferred_seconds = preferred_seconds
         self._lease: Lease | None = None
         self._sessions: Sessions | None = None
-        self._preferred_election = Preferred()
+        self._preferred_election = PreferredLeaderElection()
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
         self._grace_ends = 0.0
@@ -83,7 +83,7 @@ class Membership:
     def start(self) -> None:
         self._schedule_tick(self._clock.monotonic())
 
-    def live(self, lease: Lease) -> None:
+    def start_heartbeats(self, lease: Lease) -> None:
         """Start sending heartbeats for the incarnation of `lease`. Their responses renew the lease."""
         self._lease = lease
         self._lease_granted = asyncio.Event()
@@ -95,7 +95,7 @@ class Membership:
             async with asyncio.timeout(timeout):
                 await self._lease_granted.wait()
 
-    def fall_silent(self) -> None:
+    def stop_heartbeats(self) -> None:
         """Stop sending heartbeats, because this broker is shutting down."""
         self._lease = None
 
@@ -129,7 +129,7 @@ class Membership:
         lease, leader = self._lease, self._node.leader()
         if lease is None or leader is None:
             return
-        heartbeat = lease.beat(now, self._node.applied_index())
+        heartbeat = lease.next_heartbeat(now, self._node.applied_index())
         if heartbeat is None:
             return
         if leader == self._broker_id:
@@ -145,7 +145,7 @@ class Membership:
     async def _send_to_controller(self, lease: Lease, leader: int, heartbeat: BrokerHeartbeat) -> None:
         body = cbor.encode([VERSION, *heartbeat])
         try:
-            response, _ = await self._calls.call(leader, Method.BEAT, body, timeout=LEASE_SECONDS)
+            response, _ = await self._calls.call(leader, Method.HEARTBEAT, body, timeout=LEASE_SECONDS)
             fields: Any = cbor.decode(response)
         except FlyqError:
             return  # no retry: the next heartbeat looks up the leader again
@@ -153,15 +153,17 @@ class Membership:
             self._renew_lease(lease, heartbeat)
 
     def _renew_lease(self, lease: Lease, heartbeat: BrokerHeartbeat) -> None:
-        lease.answered(heartbeat.number)
+        lease.acknowledged(heartbeat.number)
         if lease is self._lease:
             self._lease_granted.set()
 
     # -- on the controller ----------------------------------------------------------------------------------
 
-    def answer_beat(self, peer: int, body: bytes, payload: memoryview) -> Awaitable[tuple[bytes, Sequence[Buffer]]]:
+    def handle_heartbeat(
+        self, peer: int, body: bytes, payload: memoryview
+    ) -> Awaitable[tuple[bytes, Sequence[Buffer]]]:
         """Handle BEAT. Raises `NotLeader`, `MalformedCbor` or `InvalidRequest`."""
-        heartbeat = decode_beat(body)
+        heartbeat = decode_heartbeat(body)
         if not self._record_heartbeat(peer, heartbeat, self._clock.monotonic()):
             raise NotLeader("this broker is not the confirmed controller, or the sender's metadata is outdated")
         response: asyncio.Future[tuple[bytes, Sequence[Buffer]]] = asyncio.get_running_loop().create_future()
@@ -175,7 +177,7 @@ class Membership:
 
     def _record_heartbeat(self, broker: int, heartbeat: BrokerHeartbeat, now: float) -> bool:
         sessions = self._controller_sessions(now)
-        return sessions is not None and sessions.heard(broker, heartbeat, now)
+        return sessions is not None and sessions.record_heartbeat(broker, heartbeat, now)
 
     def _controller_sessions(self, now: float) -> Sessions | None:
         """Return the broker sessions, or None unless this node is certain that it leads Raft.
@@ -186,7 +188,7 @@ class Membership:
             self._sessions = None
         elif self._sessions is None:
             self._sessions = Sessions(self._broker_id, now)
-            self._preferred_election = Preferred(settled_seconds=self._preferred_seconds)
+            self._preferred_election = PreferredLeaderElection(settled_seconds=self._preferred_seconds)
         return self._sessions
 
     def _check_sessions(self, now: float) -> None:
@@ -201,7 +203,7 @@ class Membership:
             self._propose(elections)
 
 
-def decode_beat(body: bytes) -> BrokerHeartbeat:
+def decode_heartbeat(body: bytes) -> BrokerHeartbeat:
     """Raises `MalformedCbor`, `InvalidRequest`."""
     fields: Any = cbor.decode(body)
     if type(fields) is not list or len(fields) != 4 or fields[0] != VERSION:

@@ -67,7 +67,7 @@ class MetadataWatch:
         """Pass every later change to `follower`."""
         self._follower = follower
 
-    def tell(self, listener: MetadataListener) -> None:
+    def add_listener(self, listener: MetadataListener) -> None:
         """Add a listener for every later change. Listeners are called after the follower."""
         self._listeners.append(listener)
 

@@ -12,7 +12,7 @@ from hashlib import blake2b
 
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FencedProducer, InvalidRequest
-from flyq.model.feature_levels import OWNERS_LEVEL
+from flyq.model.feature_levels import PRODUCER_OWNERS_LEVEL
 from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.records.header import BatchHeader
 
@@ -22,7 +22,7 @@ _TAG_BYTES = 3
 
 def ids_have_owners(image: MetadataImage) -> bool:
     """Whether producer ids are bound to principals."""
-    return image.security.enabled and image.feature_level >= OWNERS_LEVEL
+    return image.security.enabled and image.feature_level >= PRODUCER_OWNERS_LEVEL
 
 
 def id_for(number: int, principal: str, image: MetadataImage) -> int:

@@ -14,7 +14,7 @@ from flyq.raft.interfaces import Applied
 
 _log = logging.getLogger("flyq.broker")
 
-MOST = 256
+MAX_IN_FLIGHT = 256
 """The limit on proposals in flight. Further ones are dropped; their callers propose them again."""
 
 
@@ -30,7 +30,7 @@ class Proposals:
     def __call__(self, command: Command) -> None:
         if self._stopped:
             return
-        if len(self._tasks) >= MOST:
+        if len(self._tasks) >= MAX_IN_FLIGHT:
             self.dropped += 1
             return
         task = asyncio.get_running_loop().create_task(self._run(command), name="flyq-proposal")

@@ -50,7 +50,7 @@ class RaftView(Protocol):
         """Return the counters for metrics. Raises `NotReady` while the node starts."""
         ...
 
-    def heir(self, target: int | None) -> int:
+    def successor(self, target: int | None) -> int:
         """Return the node that a transfer to `target` would choose: the best candidate if `target` is None.
 
         Raises `UnknownBroker`, `NotLeader` (its details name the leader), or `NotAvailable` if the target cannot lead.
@@ -58,11 +58,11 @@ class RaftView(Protocol):
         ...
 
     async def transfer(self, target: int | None, timeout: float) -> int:
-        """Transfer leadership and return the new leader. Raises the errors of `heir`, and `RequestTimedOut`."""
+        """Transfer leadership and return the new leader. Raises the errors of `successor`, and `RequestTimedOut`."""
         ...
 
 
-class SingleRaft:
+class StandaloneRaftView:
     """The `RaftView` of a standalone broker, which is always the leader."""
 
     def __init__(self, consensus: Consensus) -> None:
@@ -95,7 +95,7 @@ class SingleRaft:
         applied = self._consensus.applied_index()
         return RaftCounts(applied, 0, applied)
 
-    def heir(self, target: int | None) -> int:
+    def successor(self, target: int | None) -> int:
         if target is not None and target != self._consensus.node_id:
             raise UnknownBroker(
                 f"broker {target} is not a Raft voter; broker {self._consensus.node_id} is the only node"
@@ -105,14 +105,14 @@ class SingleRaft:
         return target
 
     async def transfer(self, target: int | None, timeout: float) -> int:
-        return self.heir(target)
+        return self.successor(target)
 
 
 async def _query_locally(method: Method, respond: Callable[[], bytes]) -> bytes:
     return respond()
 
 
-class NodeRaft:
+class ClusterRaftView:
     """The `RaftView` of a cluster member. `query` calls the leader; see `ClusterConsensus.query`."""
 
     def __init__(
@@ -188,7 +188,7 @@ class NodeRaft:
         driver = self._node.driver
         return RaftCounts(driver.applied, driver.leader_changes, driver.proposals)
 
-    def heir(self, target: int | None) -> int:
+    def successor(self, target: int | None) -> int:
         machine = self._machine()
         if target is not None and target not in self.voters:
             voters = ", ".join(map(str, self.voters))
@@ -210,12 +210,12 @@ class NodeRaft:
 
     async def transfer(self, target: int | None, timeout: float) -> int:
         """See `RaftView`. The election may choose a node other than the target; the actual leader is returned."""
-        heir = self.heir(target)
+        successor = self.successor(target)
         machine = self._machine()
-        if heir == machine.id:
-            return heir
+        if successor == machine.id:
+            return successor
         driver, term = self._node.driver, machine.term
-        self._node.begin_transfer(heir)
+        self._node.begin_transfer(successor)
         try:
             async with asyncio.timeout(timeout):
                 await driver.until(lambda: machine.leader is not None and machine.term > term)

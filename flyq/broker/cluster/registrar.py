@@ -27,8 +27,8 @@ WAIT_SECONDS = 0.2
 class BrokerRegistrar:
     """Registers the broker once, at startup. Until then, `reason` says why it is not registered.
 
-    `propose` replicates a command, `make_room` releases the disk reserve (S7), and `on_raised` is called when the
-    incarnation had to be increased. If `patient` is true, transient errors are retried instead of raised.
+    `propose` replicates a command, `make_room` releases the disk reserve (S7), and `on_incarnation_increased` is
+    called when the incarnation had to be increased. With `retry_errors`, transient errors are retried, not raised.
     """
 
     def __init__(
@@ -40,8 +40,8 @@ class BrokerRegistrar:
         propose: Callable[[bytes], Awaitable[Applied]],
         *,
         make_room: Callable[[], bool] = lambda: False,
-        on_raised: Callable[[IncarnationTracker], None] = lambda life: None,
-        patient: bool = True,
+        on_incarnation_increased: Callable[[IncarnationTracker], None] = lambda incarnation_tracker: None,
+        retry_errors: bool = True,
     ) -> None:
         self.reason = "registration has not started"
         self._logs = logs
@@ -50,36 +50,40 @@ class BrokerRegistrar:
         self._clock = clock
         self._propose = propose
         self._make_room = make_room
-        self._on_incarnation_increased = on_raised
-        self._patient = patient
+        self._on_incarnation_increased = on_incarnation_increased
+        self._retry_errors = retry_errors
 
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> None:
         """Wait until this incarnation's registration is applied locally, and record that on disk.
 
-        Raises the error of a rejected registration, and disk errors. If `patient` is false, it also raises transient
+        Raises the error of a rejected registration, and disk errors. Without `retry_errors`, it also raises transient
         consensus errors.
         """
-        life = self._logs.life
+        incarnation_tracker = self._logs.incarnation_tracker
         registration = Registration(
             self._broker_id,
             endpoints,
-            lossy=life.lossy.partitions,
-            damaged={*report.damaged, *report.missing, *life.damaged.partitions},
+            lossy=incarnation_tracker.lossy.partitions,
+            damaged={*report.damaged, *report.missing, *incarnation_tracker.damaged.partitions},
             rack=rack,
             level=HIGHEST_LEVEL,
         )
-        registration.raised(life.incarnation, life.nonce, life.tried)
+        registration.set_incarnation(
+            incarnation_tracker.incarnation, incarnation_tracker.nonce, incarnation_tracker.tried
+        )
         self.reason = "waiting for the controller's confirmation"
         while (stage := registration.stage(self._image(), self._clock.monotonic())) is not Stage.DONE:
-            if stage is Stage.RAISE:
+            if stage is Stage.INCREASE_INCARNATION:
                 _log.warning(
                     "the cluster has a later incarnation of broker %d, number %d: this data directory is outdated or "
                     "new; missing data will be fetched from other brokers",
-                    self._broker_id, registration.above,
+                    self._broker_id, registration.registered_incarnation,
                 )  # fmt: skip
-                await self._write(partial(self._logs.raise_incarnation, registration.above))
-                registration.raised(life.incarnation, life.nonce, life.tried)
-                self._on_incarnation_increased(life)
+                await self._write(partial(self._logs.raise_incarnation, registration.registered_incarnation))
+                registration.set_incarnation(
+                    incarnation_tracker.incarnation, incarnation_tracker.nonce, incarnation_tracker.tried
+                )
+                self._on_incarnation_increased(incarnation_tracker)
             elif stage is Stage.PROPOSE:
                 await self._try_register(registration)
             else:
@@ -97,7 +101,7 @@ class BrokerRegistrar:
                 await asyncio.to_thread(write)
             except StorageFull as error:
                 if not await asyncio.to_thread(self._make_room):
-                    if not self._patient:
+                    if not self._retry_errors:
                         raise
                     self._log_wait_reason(error)
                     await asyncio.sleep(WAIT_SECONDS)
@@ -108,12 +112,12 @@ class BrokerRegistrar:
         try:
             outcome = (await self._propose(encode_command(registration.command()))).result
         except StorageFull as error:
-            if not await asyncio.to_thread(self._make_room) and not self._patient:
+            if not await asyncio.to_thread(self._make_room) and not self._retry_errors:
                 raise
             self._log_wait_reason(error)
             return
         except FlyqError as error:
-            if not (error.retriable or isinstance(error, OutcomeUnknown)) or not self._patient:
+            if not (error.retriable or isinstance(error, OutcomeUnknown)) or not self._retry_errors:
                 raise
             self._log_wait_reason(error)
             return

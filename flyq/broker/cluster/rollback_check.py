@@ -16,8 +16,8 @@ from flyq.metadata.commands.commands import MAX_PRODUCER_IDS_PER_BLOCK, Allocate
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import CorruptState, FlyqError, OutcomeUnknown
 from flyq.raft.interfaces import Consensus
-from flyq.storage.datadir.directory import translated
-from flyq.storage.datadir.incarnation import MAX_TRIED
+from flyq.storage.datadir.directory import translate_os_errors
+from flyq.storage.datadir.incarnation import MAX_TRIED_INCARNATIONS
 from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, read_metadata_index
 from flyq.storage.manager import LogManager
 
@@ -39,12 +39,12 @@ async def rollback_check(
     Raises:
         CorruptState: The metadata was rolled back and no operator has accepted that.
     """
-    data_dir, tried = logs.data_dir, logs.life.tried
-    with translated("reading the metadata index", data_dir):
+    data_dir, tried = logs.data_dir, logs.incarnation_tracker.tried
+    with translate_os_errors("reading the metadata index", data_dir):
         index = await asyncio.to_thread(read_metadata_index, fs, data_dir)
         accepted = await asyncio.to_thread(fs.exists, f"{data_dir}/{ACCEPT_OLDER_FILE}")
     # The first entry of `tried` is the last registered incarnation, unless the list is full and has dropped it.
-    incarnation = tried[0][0] if logs.owned and len(tried) < MAX_TRIED else 0
+    incarnation = tried[0][0] if logs.owned and len(tried) < MAX_TRIED_INCARNATIONS else 0
 
     def is_older() -> bool:
         broker = image().brokers.get(broker_id)
@@ -91,6 +91,6 @@ async def _retry(call: Callable[[], Awaitable[object]]) -> None:
 
 
 def _remove(fs: FileSystem, data_dir: str, name: str) -> None:
-    with translated(f"removing {name}", data_dir):
+    with translate_os_errors(f"removing {name}", data_dir):
         fs.unlink(f"{data_dir}/{name}")
         fs.sync_dir(data_dir)

@@ -10,7 +10,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import ConfigError, CorruptState, StorageFull
 from flyq.raft.store.offline import is_full_member, read_log
-from flyq.storage.datadir.directory import translated
+from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.datadir.voters import VoterSet, read_voters, write_voters
 
 ACCEPT_VOTERS_FILE = "accept-voters"
@@ -31,7 +31,7 @@ class VoterCheck:
     def check_directory(self) -> None:
         """Raise `ConfigError` if the directory belongs to another voter set. Call this before Raft starts. Blocks."""
         fs, raft_dir = self._fs, f"{self._data_dir}/raft"
-        with translated("reading the voter set", self._data_dir):
+        with translate_os_errors("reading the voter set", self._data_dir):
             stored = read_voters(fs, self._data_dir)
             if stored is not None and stored.voters != self._voters:
                 raise self._error(f"{self._data_dir} belongs to the voters {list(stored.voters)}")
@@ -55,7 +55,7 @@ class VoterCheck:
 
     def store(self) -> None:
         """Write the `voters` file if it is missing. On a full disk, a later start writes it. Blocks."""
-        with contextlib.suppress(StorageFull), translated("storing the voter set", self._data_dir):
+        with contextlib.suppress(StorageFull), translate_os_errors("storing the voter set", self._data_dir):
             if not self._stored:
                 write_voters(self._fs, self._data_dir, VoterSet(self._voters))
                 self._fs.unlink(self._accept_path)

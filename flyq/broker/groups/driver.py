@@ -14,7 +14,7 @@ from uuid import uuid4
 
 from flyq.broker.groups.patterns import TopicPatterns
 from flyq.groups.classic.coordinator import ClassicCoordinator
-from flyq.groups.commits import AnyCommit, Batch, CommitQueue, Done
+from flyq.groups.commits import AnyCommit, Batch, CommitQueue, CommitResult
 from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.expiry import expired
 from flyq.groups.members import Moment, Output, Propose, Token
@@ -91,7 +91,7 @@ class GroupDriver:
         topics: list[str] | None = None
         if records is not None:
             delta = delta_between(before, after, records)
-            topics = [entry.topic.name for entry in (*delta.appeared, *delta.vanished)]
+            topics = [entry.topic.name for entry in (*delta.created, *delta.deleted)]
         changes, moment = groups_delta(before, after, records), self._moment()
         self.coordinator.metadata(after, changes, topics, moment)
         self.classic.metadata(after, changes, moment)
@@ -188,7 +188,9 @@ class GroupDriver:
 
     # -- commits ------------------------------------------------------------------------------------------------
 
-    def commit(self, commit: AnyCommit, make_response: Callable[[Done], T], timeout: float) -> asyncio.Future[T]:
+    def commit(
+        self, commit: AnyCommit, make_response: Callable[[CommitResult], T], timeout: float
+    ) -> asyncio.Future[T]:
         """Queue an offset commit. The future resolves to `make_response(result)` once it is applied locally.
 
         This uses no task or coroutine, because there are thousands of commits per second. Raises `BrokerBusy`,
@@ -286,7 +288,7 @@ class GroupDriver:
         self._timer.cancel()
         self._cancel_commit_timer()
         for queue in self._commits.values():
-            _complete_commits(queue.give_up())
+            _complete_commits(queue.fail_all())
         for future in [future for future in self._pending_requests if not future.done()]:
             future.set_exception(BrokerShuttingDown("the broker is stopping; look up the group's coordinator again"))
         for task in list(self._tasks):
@@ -300,7 +302,7 @@ class _PendingCommit:
     __slots__ = ("future", "make_response", "timer")
 
     def __init__(
-        self, future: asyncio.Future[Any], make_response: Callable[[Done], Any], timer: asyncio.TimerHandle
+        self, future: asyncio.Future[Any], make_response: Callable[[CommitResult], Any], timer: asyncio.TimerHandle
     ) -> None:
         self.future, self.make_response, self.timer = future, make_response, timer
 
@@ -312,7 +314,7 @@ def _time_out_commit(future: asyncio.Future[Any]) -> None:
         )
 
 
-def _complete_commits(done: Iterable[Done]) -> None:
+def _complete_commits(done: Iterable[CommitResult]) -> None:
     for result in done:
         pending: Any = result.token
         pending.timer.cancel()

@@ -13,7 +13,7 @@ from flyq.replica.manager import PartitionManager
 class Groups:
     """Owns the group driver and the offsets logs.
 
-    Create it after the broker has registered and `PartitionManager.settle` has run. A standalone broker has no `lease`.
+    Create it after the broker has registered and `PartitionManager.start` has run. A standalone broker has no `lease`.
     """
 
     def __init__(
@@ -36,8 +36,8 @@ class Groups:
             lambda: lease is None or lease.held(clock.monotonic()),
             control_plane.consensus.propose,
         )
-        control_plane.tell(self.logs.changed)
-        control_plane.tell(self.driver.changed)
+        control_plane.add_listener(self.logs.changed)
+        control_plane.add_listener(self.driver.changed)
 
     async def start(self) -> None:
         """Open the offsets logs, and start writing them. Raises `StorageFailed`."""

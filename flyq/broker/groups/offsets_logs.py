@@ -14,7 +14,7 @@ from functools import partial
 
 from flyq.broker.groups.kafka_offsets_reader import KafkaOffsetsReader
 from flyq.broker.groups.offsets_partition import OffsetsPartition
-from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt
+from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt_batches
 from flyq.metadata.image.delta import groups_delta
 from flyq.metadata.image.group_image import OFFSETS_TOPIC, GroupsImage
 from flyq.metadata.image.group_image import OffsetsPartition as State
@@ -33,7 +33,7 @@ from flyq.storage.log.log import Log
 _log = logging.getLogger("flyq.broker")
 
 CONFIG = TopicConfig(flush_policy="os", segment_bytes=16 * MIB, retention_ms=-1)
-OLD_BYTES = 8 * MIB
+REBUILD_MIN_BYTES = 8 * MIB
 """A log is rebuilt once it exceeds both this size and three times its size after the last rebuild."""
 RETRY_SECONDS = 1.0
 MAX_QUEUED = 10_000
@@ -167,7 +167,7 @@ class OffsetsLogs:
                 self._context.on_fatal(error)
                 return
             except StorageFull as error:
-                self._context.met_full_disk()
+                self._context.mark_disk_full()
                 _log.warning("an offsets log is waiting for disk space: %s", error.message)
                 while True:
                     await asyncio.sleep(RETRY_SECONDS)
@@ -207,7 +207,7 @@ class OffsetsLogs:
         for record in records:
             log = self.partitions[PartitionId(topic_id, record.partition)].log
             step = next_step(record, log.log_end_offset)
-            too_large = log.size_bytes > OLD_BYTES and log.size_bytes > 3 * self._size_after_rebuild.get(
+            too_large = log.size_bytes > REBUILD_MIN_BYTES and log.size_bytes > 3 * self._size_after_rebuild.get(
                 record.partition, 0
             )
             if too_large or step is Step.REBUILD or (step is Step.APPEND and not self._try_append(log, record)):
@@ -240,7 +240,7 @@ class OffsetsLogs:
     def _rewrite(self, log: Log, state: State) -> int:
         """Replace the log's contents, in a worker, and return its new size."""
         log.reset_to(0)
-        for batch in rebuilt(state):
+        for batch in rebuilt_batches(state):
             _append_batch(log, batch, self._context.clock.wall_ms())
         return log.size_bytes
 

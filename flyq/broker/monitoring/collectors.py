@@ -22,7 +22,7 @@ from flyq.model.messages.broker import CertificateInfo
 from flyq.net.registry import ConnectionRegistry
 from flyq.replica.manager import PartitionManager
 from flyq.telemetry.exposition import Snapshot
-from flyq.telemetry.metrics import one, reading
+from flyq.telemetry.metrics import metric_snapshot, single_snapshot
 from flyq.version import __version__
 
 LIMITS: dict[type[FlyqError], str] = {
@@ -64,33 +64,35 @@ class BrokerCollector:
 
     def _broker(self) -> Iterator[Snapshot]:
         facts = self._facts()
-        yield reading("flyq_build_info", [((__version__,), 1)])
+        yield metric_snapshot("flyq_build_info", [((__version__,), 1)])
         codes = dict.fromkeys(reason.code for reason in not_healthy(facts))
-        yield reading("flyq_health_problems", [((code,), 1) for code in codes])
-        yield one("flyq_partitions_offline", len(facts.offline))
+        yield metric_snapshot("flyq_health_problems", [((code,), 1) for code in codes])
+        yield single_snapshot("flyq_partitions_offline", len(facts.offline))
         if facts.disk_free is not None and facts.disk_total is not None:
-            yield one("flyq_disk_free_bytes", facts.disk_free)
-            yield one("flyq_disk_total_bytes", facts.disk_total)
+            yield single_snapshot("flyq_disk_free_bytes", facts.disk_free)
+            yield single_snapshot("flyq_disk_total_bytes", facts.disk_total)
         expiries = [((certificate.use,), certificate.expires_ms // 1000) for certificate in self._certificates()]
-        yield reading("flyq_certificate_expiry_timestamp_seconds", expiries)
+        yield metric_snapshot("flyq_certificate_expiry_timestamp_seconds", expiries)
 
     def _connections(self) -> Iterator[Snapshot]:
         registry, links = self._registry, self._control_plane.links()
         errors = self._context.metrics.errors()
-        yield reading("flyq_connections", [(("client",), len(registry.connections)), (("broker",), links.connected)])
+        yield metric_snapshot(
+            "flyq_connections", [(("client",), len(registry.connections)), (("broker",), links.connected)]
+        )
         refused = [((limit,), errors.get(error.code, 0)) for error, limit in LIMITS.items()]
-        yield reading("flyq_limit_refusals_total", refused)
+        yield metric_snapshot("flyq_limit_refusals_total", refused)
         failures = [
             (("peer",), links.refused),
             (("login",), self._context.metrics.logins.cell("refused").value),
             (("principal",), errors.get(NotAuthorized.code, 0)),
         ]
-        yield reading("flyq_auth_failures_total", failures)
-        yield one("flyq_request_memory_bytes", registry.budget.used)
-        yield one("flyq_request_memory_waits_total", registry.memory_waits)
+        yield metric_snapshot("flyq_auth_failures_total", failures)
+        yield single_snapshot("flyq_request_memory_bytes", registry.budget.used)
+        yield single_snapshot("flyq_request_memory_waits_total", registry.memory_waits)
         waits = [((limit,), seconds) for limit, seconds in registry.waits.items()]
-        yield reading("flyq_quota_throttle_seconds_total", waits)
-        yield one("flyq_unsent_answer_bytes", registry.unsent)
+        yield metric_snapshot("flyq_quota_throttle_seconds_total", waits)
+        yield single_snapshot("flyq_unsent_answer_bytes", registry.unsent)
 
     def _cluster(self) -> Iterator[Snapshot | None]:
         image, me = self._context.image(), self._context.broker_id
@@ -106,48 +108,48 @@ class BrokerCollector:
                 if partition.reassignment is not None:
                     reassigning += 1
                     if partition.leader == me:
-                        copies = self._partitions.directory.copies(partition.id)
+                        copies = self._partitions.directory.new_replica_problems(partition.id)
                         stuck += bool(reassignment_problems(image, partition, copies))
             yield None
-        yield one("flyq_cluster_brokers", len(image.brokers) - len(image.fenced))
-        yield one("flyq_cluster_brokers_configured", self._control_plane.links().brokers)
-        yield one("flyq_cluster_brokers_impaired", len(image.impaired))
-        yield one("flyq_cluster_topics", len(image.topics_by_id))
-        yield one("flyq_cluster_partitions", image.partition_count)
-        yield one("flyq_partitions_leaderless", leaderless)
-        yield one("flyq_partitions_under_replicated", under_replicated)
-        yield one("flyq_partitions_under_min_isr", under_min_isr)
-        yield one("flyq_partitions_data_loss", lost)
-        yield one("flyq_partitions_reassigning", reassigning)
-        yield one("flyq_reassignments_stuck", stuck)
-        yield one("flyq_partitions_led", led)
+        yield single_snapshot("flyq_cluster_brokers", len(image.brokers) - len(image.fenced))
+        yield single_snapshot("flyq_cluster_brokers_configured", self._control_plane.links().brokers)
+        yield single_snapshot("flyq_cluster_brokers_impaired", len(image.impaired))
+        yield single_snapshot("flyq_cluster_topics", len(image.topics_by_id))
+        yield single_snapshot("flyq_cluster_partitions", image.partition_count)
+        yield single_snapshot("flyq_partitions_leaderless", leaderless)
+        yield single_snapshot("flyq_partitions_under_replicated", under_replicated)
+        yield single_snapshot("flyq_partitions_under_min_isr", under_min_isr)
+        yield single_snapshot("flyq_partitions_data_loss", lost)
+        yield single_snapshot("flyq_partitions_reassigning", reassigning)
+        yield single_snapshot("flyq_reassignments_stuck", stuck)
+        yield single_snapshot("flyq_partitions_led", led)
 
     def _consensus(self) -> Iterator[Snapshot]:
         try:
             state, counts = self._control_plane.raft.describe(), self._control_plane.raft.counts()
         except FlyqError:  # Raft is starting or has stopped
             return
-        yield one("flyq_raft_is_leader", int(self._control_plane.consensus.is_leader()))
-        yield one("flyq_raft_term", state.term)
-        yield one("flyq_raft_commit_index", state.commit)
-        yield one("flyq_raft_applied_index", counts.applied)
-        yield one("flyq_raft_leader_changes_total", counts.leader_changes)
-        yield one("flyq_raft_proposals_total", counts.proposals)
-        yield one("flyq_raft_proposals_pending", state.pending_proposals)
+        yield single_snapshot("flyq_raft_is_leader", int(self._control_plane.consensus.is_leader()))
+        yield single_snapshot("flyq_raft_term", state.term)
+        yield single_snapshot("flyq_raft_commit_index", state.commit)
+        yield single_snapshot("flyq_raft_applied_index", counts.applied)
+        yield single_snapshot("flyq_raft_leader_changes_total", counts.leader_changes)
+        yield single_snapshot("flyq_raft_proposals_total", counts.proposals)
+        yield single_snapshot("flyq_raft_proposals_pending", state.pending_proposals)
         nodes = (*state.voters, *state.observers)
         followers = [node for node in nodes if node.node_id != state.node_id and node.matched >= 0]
         lags = [((str(voter.node_id),), max(0, state.last - voter.matched)) for voter in followers]
-        yield reading("flyq_raft_follower_lag_entries", lags)
+        yield metric_snapshot("flyq_raft_follower_lag_entries", lags)
 
     def _replication(self) -> Iterator[Snapshot]:
         partitions = self._partitions
-        yield one("flyq_log_deleted_segments_total", partitions.context.deleted_segments)
-        yield one("flyq_log_damaged_copies_total", partitions.context.damaged_copies)
-        yield one("flyq_scrub_read_bytes_total", partitions.scrubber.read_bytes)
-        yield one("flyq_scrub_oldest_seconds", partitions.scrubber.oldest_seconds())
+        yield single_snapshot("flyq_log_deleted_segments_total", partitions.context.deleted_segments)
+        yield single_snapshot("flyq_log_damaged_copies_total", partitions.context.damaged_replicas)
+        yield single_snapshot("flyq_scrub_read_bytes_total", partitions.scrubber.read_bytes)
+        yield single_snapshot("flyq_scrub_oldest_seconds", partitions.scrubber.oldest_seconds())
         if partitions.driver is not None:
-            yield one("flyq_isr_shrinks_total", partitions.driver.isr_changes.shrinks)
-            yield one("flyq_isr_expands_total", partitions.driver.isr_changes.expands)
+            yield single_snapshot("flyq_isr_shrinks_total", partitions.driver.isr_changes.shrinks)
+            yield single_snapshot("flyq_isr_expands_total", partitions.driver.isr_changes.expands)
         total = partitions.compactor.history.total
-        yield reading("flyq_compaction_runs_total", [(("done",), total.passes), (("failed",), total.failures)])
-        yield one("flyq_compaction_reclaimed_bytes_total", total.reclaimed_bytes)
+        yield metric_snapshot("flyq_compaction_runs_total", [(("done",), total.passes), (("failed",), total.failures)])
+        yield single_snapshot("flyq_compaction_reclaimed_bytes_total", total.reclaimed_bytes)

@@ -18,7 +18,7 @@ from flyq.model.units import format_size
 
 _MAX_LISTED = 20
 _MAX_LISTED_PATHS = 3
-LOW_DISK = 0.05
+LOW_DISK_FRACTION = 0.05
 
 
 class HealthFacts(msgspec.Struct, frozen=True):
@@ -41,7 +41,7 @@ class HealthFacts(msgspec.Struct, frozen=True):
     leader: int | None = None
     offline: Mapping[PartitionId, str] = {}
     damaged: Sequence[str] = ()
-    apart: Sequence[str] = ()
+    membership_problems: Sequence[str] = ()
     disk_free: int | None = None
     disk_total: int | None = None
     warnings: Sequence[str] = ()
@@ -91,11 +91,11 @@ def not_ready(facts: HealthFacts) -> list[Reason]:
     if facts.stopping:
         return [*found, Reason(reasons.BROKER_STOPPING, "the broker is shutting down")]
     if not facts.started:
-        more = "" if facts.apart else ": its logs are being recovered"
+        more = "" if facts.membership_problems else ": its logs are being recovered"
         found.append(Reason(reasons.BROKER_STARTING, f"the broker is starting{more}"))
     elif facts.leader is None:
         found.append(Reason(reasons.NO_CONTROLLER, "no controller is elected"))
-    return [*found, *(Reason(reasons.BROKER_APART, reason) for reason in facts.apart)]
+    return [*found, *(Reason(reasons.BROKER_APART, reason) for reason in facts.membership_problems)]
 
 
 def not_healthy(facts: HealthFacts) -> list[Reason]:
@@ -115,7 +115,7 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
     for error in facts.removal_errors[:_MAX_LISTED]:
         found.append(Reason(reasons.REMOVAL_FAILED, f"cannot remove the data of a deleted or moved partition: {error}"))
     found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limits[:_MAX_LISTED]]
-    if facts.disk_free is not None and facts.disk_total and facts.disk_free < LOW_DISK * facts.disk_total:
+    if facts.disk_free is not None and facts.disk_total and facts.disk_free < LOW_DISK_FRACTION * facts.disk_total:
         free, total = format_size(facts.disk_free), format_size(facts.disk_total)
         state = "full, so the broker refuses records" if facts.disk_full else "nearly full"
         found.append(Reason(reasons.DISK_FULL, f"the disk is {state}: {free} of {total} are free"))

@@ -21,9 +21,9 @@ SAMPLE_MS = 2_000
 MAX_SAMPLES = 450
 """15 minutes of samples, about 100 KiB."""
 TREND_MS = 20_000
-KEPT_TREND = 45
+MAX_TREND_POINTS = 45
 """15 minutes of lag values."""
-MOST_TRENDS = 10_000
+MAX_TRENDS = 10_000
 """The limit on (group, partition) pairs with a lag history, at 360 bytes each. The rest report only the current lag."""
 _ROWS_PER_YIELD = 200
 
@@ -70,7 +70,7 @@ class History:
             response.events = self._events.since(message.since_ms)
         if message.groups:
             await self._lag.refresh()
-            response.groups = await self.behind()
+            response.groups = await self.group_trends()
         return Reply(response)
 
     async def _take_samples(self) -> None:
@@ -90,24 +90,24 @@ class History:
             await asyncio.sleep((TREND_MS - self._wall_ms() % TREND_MS) / 1000)
             self._events.log_starts(self._log_starts())
             with contextlib.suppress(FlyqError):
-                self.remember(await self._lag.in_sync())
+                self.record_lags(await self._lag.in_sync())
 
-    def remember(self, lags: Mapping[GroupPartition, int]) -> None:
+    def record_lags(self, lags: Mapping[GroupPartition, int]) -> None:
         """Append a lag value to the trend of each group partition in `lags`, and drop all other trends."""
         before, self._trends = self._trends, {}
-        for key, records in islice(lags.items(), MOST_TRENDS):
+        for key, records in islice(lags.items(), MAX_TRENDS):
             trend = self._trends[key] = before.get(key) or array("q")
             trend.append(records)
-            del trend[:-KEPT_TREND]
+            del trend[:-MAX_TREND_POINTS]
 
-    async def behind(self) -> list[GroupTrend]:
+    async def group_trends(self) -> list[GroupTrend]:
         """Return each group's lag and trend, summed over the partitions that this broker leads."""
         totals: dict[bytes, GroupTrend] = {}
         for number, row in enumerate(self._lag.rows, 1):
             total = totals.setdefault(row.group, GroupTrend(row.group))
             total.partitions += 1
             total.lag += row.records
-            total.trend = together(total.trend, self._trends.get((row.group, row.topic, row.partition), ()))
+            total.trend = sum_trends(total.trend, self._trends.get((row.group, row.topic, row.partition), ()))
             if row.seconds is not None:
                 total.lag_ms = max(total.lag_ms, round(row.seconds * 1000))
             if number % _ROWS_PER_YIELD == 0:
@@ -115,7 +115,7 @@ class History:
         return list(totals.values())
 
 
-def together(first: Sequence[int], second: Sequence[int]) -> list[int]:
+def sum_trends(first: Sequence[int], second: Sequence[int]) -> list[int]:
     """Sum two trends that both end now. The shorter one is padded at the front with its first value."""
     short, long = sorted((first, second), key=len)
     missing = len(long) - len(short)

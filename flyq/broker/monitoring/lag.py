@@ -21,13 +21,13 @@ from flyq.model.ids import PartitionId
 from flyq.model.names import group_text
 from flyq.records.slices import find_first_timestamp
 from flyq.telemetry.exposition import Snapshot
-from flyq.telemetry.metrics import one, reading
+from flyq.telemetry.metrics import metric_snapshot, single_snapshot
 
-MOST_ROWS = 10_000
+MAX_ROWS = 10_000
 """The limit on rows per refresh. Further rows are only counted."""
-MOST_READS = 2_000
+MAX_READS = 2_000
 """The limit on log reads per refresh. Rows beyond it have no lag in seconds for that refresh."""
-MOST_TIMES = 50_000
+MAX_CACHED_TIMESTAMPS = 50_000
 """The limit on cached timestamps. The cache saves reads for committed offsets that have not moved."""
 MAX_EMPTY_BATCHES = 100
 """The limit on empty batches that one timestamp lookup skips."""
@@ -59,7 +59,7 @@ class GroupLag:
         self._by_topic = by_topic
         self.rows: list[Lag] = []
         self.left_out = 0
-        self._times: dict[tuple[PartitionId, int], int] = {}
+        self._timestamp_cache: dict[tuple[PartitionId, int], int] = {}
         self._lock = asyncio.Lock()
         self._states = GroupStateCache()
         self._fresh_until = 0.0
@@ -72,7 +72,7 @@ class GroupLag:
             if loop.time() < self._fresh_until:
                 return
             committed, self.left_out = await self._committed_offsets(self._local_replicas(leaders_only=True))
-            self._reads_left = MOST_READS
+            self._reads_left = MAX_READS
             remaining = iter(committed)
             rows: list[Lag] = []
 
@@ -103,7 +103,7 @@ class GroupLag:
     async def _committed_offsets(
         self, replicas: Mapping[PartitionKey, ServedPartition]
     ) -> tuple[list[tuple[bytes, ServedPartition, int]], int]:
-        """Return up to `MOST_ROWS` committed offsets for these replicas, and the number left out."""
+        """Return up to `MAX_ROWS` committed offsets for these replicas, and the number left out."""
         groups = self._context.image().groups
         found: list[tuple[bytes, ServedPartition, int]] = []
         omitted = 0
@@ -113,7 +113,7 @@ class GroupLag:
                     partition = replicas.get(key)
                     if partition is None:
                         continue
-                    if len(found) < MOST_ROWS:
+                    if len(found) < MAX_ROWS:
                         found.append((group_id, partition, entry.offset))
                     else:
                         omitted += 1
@@ -150,13 +150,13 @@ class GroupLag:
 
     async def _timestamp_at(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
         """Return the timestamp of the first record from `offset` on (or None), and where the search ended."""
-        timestamp, search_end = self._times.pop((partition.id, offset), None), offset
+        timestamp, search_end = self._timestamp_cache.pop((partition.id, offset), None), offset
         if timestamp is None:
             timestamp, search_end = await self._read_timestamp(partition, offset)
         if timestamp is not None:
-            self._times[(partition.id, offset)] = timestamp
-            if len(self._times) > MOST_TIMES:
-                del self._times[next(iter(self._times))]
+            self._timestamp_cache[(partition.id, offset)] = timestamp
+            if len(self._timestamp_cache) > MAX_CACHED_TIMESTAMPS:
+                del self._timestamp_cache[next(iter(self._timestamp_cache))]
         return timestamp, search_end
 
     async def _read_timestamp(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
@@ -187,17 +187,17 @@ class GroupLag:
                 yield None
         yield lag.snapshot()
         yield seconds.snapshot()
-        yield one("flyq_consumer_group_lag_left_out", self.left_out)
+        yield single_snapshot("flyq_consumer_group_lag_left_out", self.left_out)
         yield from self._group_metrics()
 
     def _group_metrics(self) -> Iterator[Snapshot | None]:
-        """Yield the metrics of the first `MOST_ROWS` groups that this broker coordinates."""
+        """Yield the metrics of the first `MAX_ROWS` groups that this broker coordinates."""
         image = self._context.image()
         groups, driver = image.groups, self._groups
         found: list[tuple[bytes, GroupState]] = []
         for partition in groups.partitions if groups is not None else ():
             if partition.coordinator == self._context.broker_id:
-                found += islice(partition.groups.items(), MOST_ROWS - len(found))
+                found += islice(partition.groups.items(), MAX_ROWS - len(found))
                 yield None
         names = [(group_text(group_id),) for group_id, _ in found]
         states = []
@@ -205,12 +205,12 @@ class GroupLag:
             states.append((*name, self._states.get(image, group_id, group)))
             if len(states) % _ROWS_PER_YIELD == 0:
                 yield None
-        yield reading("flyq_consumer_group_state", [(labels, 1) for labels in states])
+        yield metric_snapshot("flyq_consumer_group_state", [(labels, 1) for labels in states])
         members = [(name, len(group.members)) for name, (_, group) in zip(names, found, strict=True)]
-        yield reading("flyq_consumer_group_members", members)
+        yield metric_snapshot("flyq_consumer_group_members", members)
         rebalances = driver.coordinator.rebalances + driver.classic.rebalances if driver is not None else {}
         counts = [(name, rebalances.get(group_id, 0)) for name, (group_id, _) in zip(names, found, strict=True)]
-        yield reading("flyq_consumer_group_rebalances_total", counts)
+        yield metric_snapshot("flyq_consumer_group_rebalances_total", counts)
 
 
 def _labels(row: Lag) -> tuple[str, ...]:

@@ -9,8 +9,8 @@ from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.collectors import BrokerCollector
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.lag import GroupLag
-from flyq.broker.monitoring.observation import ProcessMonitor
 from flyq.broker.monitoring.partition_collectors import PartitionCollector
+from flyq.broker.monitoring.process_monitor import ProcessMonitor
 from flyq.broker.services.context import LogContext
 from flyq.model.messages.broker import CertificateInfo
 from flyq.net.registry import ConnectionRegistry

@@ -67,7 +67,7 @@ class PartitionCollector:
             return
         served = list(self._partitions.partitions)
         compacted = [partition for partition in served if partition.config.compacts]
-        backlogs = await self._partitions.compactor.outlooks(compacted) if compacted else []
+        backlogs = await self._partitions.compactor.backlogs(compacted) if compacted else []
         self._dirty = [
             (_labels(partition), backlog.ratio)
             for partition, backlog in zip(compacted, backlogs, strict=True)
@@ -94,19 +94,19 @@ class PartitionCollector:
         now_ms = self._wall_ms()
         for partition in served:
             log, labels = partition.log, _labels(partition)
-            numbers, state = log.numbers(), log.index_state()
+            totals, state = log.totals(), log.index_state()
             log_values: tuple[float, ...] = (
                 log.log_start_offset,
                 log.high_watermark,
                 log.log_end_offset,
-                numbers.size,
-                numbers.segments,
+                totals.size,
+                totals.segments,
                 int(partition.leads),
             )
             index_values: tuple[float, ...] = (
-                numbers.index_entries * MIB / numbers.size if numbers.size else 0.0,
-                numbers.index_entries * 1000 / numbers.records if numbers.records else 0.0,
-                numbers.index_bytes,
+                totals.index_entries * MIB / totals.size if totals.size else 0.0,
+                totals.index_entries * 1000 / totals.records if totals.records else 0.0,
+                totals.index_bytes,
                 len(state.gaps),
                 state.to_build,
                 state.stale_bytes,
@@ -128,7 +128,7 @@ class PartitionCollector:
             if not follower_lags:
                 continue
             labels, offset_range = _labels(partition), partition.log_end_offset - partition.log_start_offset
-            copies = partition.copies()
+            copies = partition.new_replica_problems()
             for follower, (_, lag, lag_seconds) in follower_lags.items():
                 if follower in copies:  # a new replica of a reassignment is far behind, and must not trigger lag alerts
                     remaining += partition.log.size_bytes * (lag if lag >= 0 else offset_range) // max(offset_range, 1)
@@ -148,7 +148,7 @@ class PartitionCollector:
         for partition, fields in self._indexes.describe_all() if self._indexes is not None else ():
             size = partition.log.size_bytes
             for field in fields:
-                numbers = (
+                totals = (
                     field.entries * MIB / size if size else 0.0,
                     field.entries * 1000 / field.records if field.records else 0.0,
                     field.size + field.memory,
@@ -160,14 +160,14 @@ class PartitionCollector:
                     field.built_ms / 1000,
                     field.failures,
                 )
-                _add(series, (*_labels(partition), field.field), numbers)
+                _add(series, (*_labels(partition), field.field), totals)
             yield None
         for metric in series:
             yield metric.snapshot()
 
 
-def _add(series: Sequence[Series], labels: tuple[str, ...], numbers: Sequence[float]) -> None:
-    for metric, number in zip(series, numbers, strict=True):
+def _add(series: Sequence[Series], labels: tuple[str, ...], totals: Sequence[float]) -> None:
+    for metric, number in zip(series, totals, strict=True):
         metric.add(labels, number)
 
 

@@ -6,7 +6,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from flyq.metadata.image.delta import Delta, Moved, Placed, delta_between
+from flyq.metadata.image.delta import Delta, PartitionChange, TopicAndPartition, delta_between
 from flyq.metadata.image.image import BrokerState, MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.model.messages.history import EventInfo
@@ -15,7 +15,7 @@ from flyq.protocol import apis
 
 ADMIN, LEADERS, REPLICAS, TOPICS = "admin", "leaders", "replicas", "topics"
 DELETIONS, BROKERS, SLOW = "deletions", "brokers", "slow"
-KEPT = 200
+MAX_EVENTS_PER_KIND = 200
 """Events kept per kind, so that a burst of one kind does not evict the others."""
 SLOW_SECONDS = 1.0
 SLOW_MERGE_WINDOW_MS = 10_000
@@ -50,7 +50,7 @@ class RecentEvents:
 
     def add(self, kind: str, text: str, *, who: str = "", topic: str = "", index: int = 0) -> None:
         event = EventInfo(self._wall_ms(), kind, text[:1000], who, topic, index)
-        self._events_by_kind.setdefault(kind, deque(maxlen=KEPT)).append(event)
+        self._events_by_kind.setdefault(kind, deque(maxlen=MAX_EVENTS_PER_KIND)).append(event)
 
     def since(self, since_ms: int) -> list[EventInfo]:
         """Return the events at or after `since_ms`, oldest first."""
@@ -93,7 +93,7 @@ class RecentEvents:
         if before.topics_by_id is after.topics_by_id and before.brokers == after.brokers:
             return
         delta = delta_between(before, after, records)
-        self.leader_changes += sum(move.before.leader != move.after.leader for move in delta.moved)
+        self.leader_changes += sum(move.before.leader != move.after.leader for move in delta.changed)
         for kind, text, topic in describe_changes(before, after, delta):
             self.add(kind, text, topic=topic, index=after.index)
 
@@ -104,17 +104,17 @@ def describe_changes(before: MetadataImage, after: MetadataImage, delta: Delta) 
         text = _broker_event(before.brokers.get(broker), after.brokers.get(broker))
         if text:
             yield BROKERS, f"broker {broker} {text}", ""
-    names = {topic for topic in (entry.topic.name for entry in delta.appeared) if before.topic(topic) is None}
+    names = {topic for topic in (entry.topic.name for entry in delta.created) if before.topic(topic) is None}
     if names:
         yield TOPICS, f"created: {_list_names(sorted(names))}", _single_name(names)
-    grown = {entry.topic.name for entry in delta.appeared} - names
+    grown = {entry.topic.name for entry in delta.created} - names
     if grown:
         yield TOPICS, f"partitions added: {_list_names(sorted(grown))}", _single_name(grown)
-    deleted_topics = {entry.topic.name for entry in delta.vanished}
+    deleted_topics = {entry.topic.name for entry in delta.deleted}
     if deleted_topics:
         yield TOPICS, f"deleted: {_list_names(sorted(deleted_topics))}", ""
-    yield from _leader_events([move for move in delta.moved if move.before.leader != move.after.leader])
-    yield from _replica_events(delta.moved)
+    yield from _leader_events([move for move in delta.changed if move.before.leader != move.after.leader])
+    yield from _replica_events(delta.changed)
 
 
 def _broker_event(before: BrokerState | None, after: BrokerState | None) -> str:
@@ -129,7 +129,7 @@ def _broker_event(before: BrokerState | None, after: BrokerState | None) -> str:
     return ""
 
 
-def _leader_events(moves: Sequence[Moved]) -> Iterator[tuple[str, str, str]]:
+def _leader_events(moves: Sequence[PartitionChange]) -> Iterator[tuple[str, str, str]]:
     if len(moves) <= _MAX_LISTED_NAMES:
         for topic, old, new in moves:
             new_state = f"is now led by broker {new.leader}" if new.leader is not None else "has no leader"
@@ -147,16 +147,16 @@ def _leader_events(moves: Sequence[Moved]) -> Iterator[tuple[str, str, str]]:
     yield LEADERS, f"{len(moves)} partitions changed leader ({summary})", _single_name({m.topic.name for m in moves})
 
 
-def _replica_events(moves: Iterable[Moved]) -> Iterator[tuple[str, str, str]]:
+def _replica_events(moves: Iterable[PartitionChange]) -> Iterator[tuple[str, str, str]]:
     """Yield ISR changes grouped by broker, because a failed broker leaves the ISRs of all its partitions at once."""
-    changes: dict[tuple[int, str], list[Placed]] = {}
+    changes: dict[tuple[int, str], list[TopicAndPartition]] = {}
     for topic, old, new in moves:
         for broker in {*old.isr} ^ {*new.isr}:
             if broker in new.isr:
                 change = "has a new replica in sync" if broker in old.adding else "is in sync again"
             else:
                 change = "is not in sync" if broker in new.replicas else "no longer has a replica"
-            changes.setdefault((broker, change), []).append(Placed(topic, new))
+            changes.setdefault((broker, change), []).append(TopicAndPartition(topic, new))
     for (broker, change), affected in sorted(changes.items(), key=lambda item: item[0]):
         names = _list_names([f"{topic.name}-{partition.partition}" for topic, partition in affected])
         yield REPLICAS, f"broker {broker} {change}: {names}", _single_name({entry.topic.name for entry in affected})

@@ -34,7 +34,7 @@ class Series:
         if current is None:
             self._values[key] = value
         else:
-            self._values[key] = max(current, value) if self._metric.is_level else current + value
+            self._values[key] = max(current, value) if self._metric.aggregates_by_max else current + value
 
     def snapshot(self) -> Snapshot:
         metric = self._metric

@@ -14,7 +14,7 @@ from flyq.net.registry import ConnectionRegistry, ResponseBuffer
 
 _log = logging.getLogger("flyq.broker")
 
-PATIENCE_SECONDS = 2.0
+STALL_SECONDS = 2.0
 
 
 class _ReadProgress(NamedTuple):
@@ -25,14 +25,14 @@ class _ReadProgress(NamedTuple):
 
 
 class SlowClientEvictor:
-    """Call `look` about twice a second with the loop's time."""
+    """Call `evict_stalled` about twice a second with the loop's time."""
 
     def __init__(self, registry: ConnectionRegistry, budget: int = UNSENT_BYTE_BUDGET) -> None:
         self._registry = registry
         self._budget = budget
         self._progress: dict[ResponseBuffer, _ReadProgress] = {}
 
-    def look(self, now: float) -> int:
+    def evict_stalled(self, now: float) -> int:
         """Close stalled connections if the budget is exceeded, and return how many were closed."""
         registry = self._registry
         if registry.unsent <= self._budget:
@@ -46,7 +46,7 @@ class SlowClientEvictor:
                 stalled = before is not None and unsent >= before.unsent
                 progress[connection] = _ReadProgress(unsent, before.since if before is not None and stalled else now)
         self._progress = progress
-        stuck = [(entry.unsent, c) for c, entry in progress.items() if now - entry.since >= PATIENCE_SECONDS]
+        stuck = [(entry.unsent, c) for c, entry in progress.items() if now - entry.since >= STALL_SECONDS]
         stuck.sort(key=lambda found: found[0], reverse=True)
         closed, freed = 0, 0
         excess = registry.unsent - self._budget // 2

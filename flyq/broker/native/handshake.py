@@ -58,13 +58,13 @@ def authenticate(logins: Logins, request: Request[AuthenticateRequest]) -> Reply
         if message.mechanism != login.mechanism:
             raise AuthenticationFailed(f"the mechanism changed from {login.mechanism} to {message.mechanism}")
         response = login.server.final(message.data)
-        session = logins.by_password(peer.remote, login.server.user, login.server.shown)
+        session = logins.by_password(peer.remote, login.server.user, login.server.matched_credential)
         if peer.session is not None and peer.session.principal != session.principal:
             raise AuthenticationFailed(f"already authenticated as {peer.session.principal}; open a new connection")
     except AuthenticationFailed:
         logins.failed(peer.remote, login.server.user)
         raise
-    peer.enter(session)
+    peer.set_session(session)
     return Reply(AuthenticateResponse(response, session.principal, logins.session_ms))
 
 

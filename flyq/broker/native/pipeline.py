@@ -11,7 +11,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from flyq.broker.native.forwarding.forwarder import Forwarding
-from flyq.broker.native.forwarding.split import OF_BROKERS, SHAPES
+from flyq.broker.native.forwarding.split import LEADER_APIS, NAMED_BROKER_APIS
 from flyq.broker.native.handshake import api_versions, authenticate
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.dispatcher import BrokerServices
@@ -49,7 +49,7 @@ class Pipeline:
         key, peer, forwarding = request.api.key, request.peer, self.forwarding
         if key in self._handshake and peer.principal:  # the services refuse a request without a principal
             return self._handshake[key](request)
-        if forwarding is not None and peer.forward and key in SHAPES and not forwarding.is_local(request):
+        if forwarding is not None and peer.forward and key in LEADER_APIS and not forwarding.is_local(request):
             return self._forward(request, forwarding.route, remote=False)
         # `_execute`, inlined for the hot path.
         return self._services.execute(ServiceRequest(peer, request.message, request.payload, request.stages, True))
@@ -65,7 +65,7 @@ class Pipeline:
 
     def _forward_to_named_broker(self, request: Request) -> ServiceResult:
         assert request.broker is not None
-        if request.api.key not in OF_BROKERS:
+        if request.api.key not in NAMED_BROKER_APIS:
             raise InvalidRequest(f"{request.api.name} cannot be addressed to a specific broker")
         if self.forwarding is None:
             raise UnknownBroker(f"there is no broker {request.broker}; broker {self._broker_id} is standalone")

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from flyq.broker.groups.offsets_topic import name_of_id, topic_names
-from flyq.broker.services.produce import check_sizes, cut_payload, join_buffers
+from flyq.broker.services.produce import check_sizes, join_buffers, select_payload
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopicId
@@ -147,14 +147,14 @@ class RequestAuthorizer:
 
     def _check_request_level(self, request: ServiceRequest, permission: Permission) -> None:
         peer = request.peer
-        if peer.principal == ANONYMOUS and not self._authorizer.knows_anonymous():
+        if peer.principal == ANONYMOUS and not self._authorizer.allows_anonymous():
             raise NotAuthorized(
                 "authentication required; provide credentials (CLI: pass --config client.toml, "
                 "or set FLYQ_CLIENT__USER and FLYQ_CLIENT__PASSWORD)"
             )
-        if permission.somewhere is not None:
-            operation, kind = permission.somewhere
-            if not (_in_scope(peer, operation) and self._authorizer.somewhere(peer.principal, operation, kind)):
+        if permission.on_any_resource is not None:
+            operation, kind = permission.on_any_resource
+            if not (_in_scope(peer, operation) and self._authorizer.on_any_resource(peer.principal, operation, kind)):
                 raise NotAuthorized(f"{_describe_principal(peer, operation)} may not {operation} any {kind}")
         error = None if permission.whole is None else self._first_denial(peer, permission.whole(request.message))
         if error is not None:
@@ -197,21 +197,21 @@ class RequestAuthorizer:
             raise next(iter(refused.values()))  # no response can carry the error, so refuse the whole request
 
         def merge_errors(reply: Reply) -> Reply:
-            allowed_results = iter(getattr(reply.message, per_item.answers))
+            allowed_results = iter(getattr(reply.message, per_item.results))
             merged = [
                 results[position] if position in results else next(allowed_results) for position in range(len(items))
             ]
-            return replace(reply, message=replace(reply.message, **{per_item.answers: merged}))
+            return replace(reply, message=replace(reply.message, **{per_item.results: merged}))
 
         if not positions:
             return Reply(
-                operation.response(**{per_item.answers: [results[position] for position in range(len(items))]})
+                operation.response(**{per_item.results: [results[position] for position in range(len(items))]})
             )
         changes: dict[str, Any] = {per_item.items: [items[position] for position in positions]}
         payload = request.payload
         if isinstance(message, ProduceRequest):
             check_sizes(message, payload)
-            payload = join_buffers(cut_payload(message, payload, positions) or [memoryview(bytearray())])
+            payload = join_buffers(select_payload(message, payload, positions) or [memoryview(bytearray())])
         elif isinstance(message, FetchRequest):
             changes["max_wait_ms"] = 0  # report the errors immediately
         allowed_request = replace(request, message=replace(message, **changes), payload=payload)
@@ -233,8 +233,8 @@ class RequestAuthorizer:
         result = handle(request)
         if message.topics is not None and listing.refused is not None:
             result = map_reply(result, lambda reply: self._hide_denied_topics(operation, peer, reply, listing))
-        if permission.operators and not self._allows(peer, Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER):
-            result = map_reply(result, lambda reply: _with_field_cleared(reply, permission.operators))
+        if permission.operator_field and not self._allows(peer, Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER):
+            result = map_reply(result, lambda reply: _with_field_cleared(reply, permission.operator_field))
         return result
 
     def _hide_denied_topics(self, operation: Protected, peer: Peer, reply: Reply[Any], listing: Listing) -> Reply:

@@ -135,7 +135,7 @@ class Partitions(Protocol):
 
     async def wait_until_serving(self, partition_ids: Sequence[PartitionId], timeout: float) -> None: ...
 
-    async def wait_until_gone(self, partition_ids: Sequence[PartitionId], timeout: float) -> None: ...
+    async def wait_until_removed(self, partition_ids: Sequence[PartitionId], timeout: float) -> None: ...
 
 
 class AllPartitions:
@@ -171,9 +171,9 @@ class AllPartitions:
         """See `Partitions`."""
         await self._topics.wait_until_serving(partition_ids, timeout)
 
-    async def wait_until_gone(self, partition_ids: Sequence[PartitionId], timeout: float) -> None:
+    async def wait_until_removed(self, partition_ids: Sequence[PartitionId], timeout: float) -> None:
         """See `Partitions`."""
-        await self._topics.wait_until_gone(partition_ids, timeout)
+        await self._topics.wait_until_removed(partition_ids, timeout)
 
 
 class BrokerContext(msgspec.Struct):
@@ -197,13 +197,13 @@ class ClusterContext(BrokerContext):
     disk_full: Callable[[], Awaitable[str]] | None = None
     """Returns why this broker refuses records for lack of space, or an empty string (S7)."""
     raft: RaftView | None = None
-    """None on a standalone broker, as are `peer_calls` and `bounded`."""
+    """None on a standalone broker, as are `peer_calls` and `consensus_until`."""
     peer_calls: Calls | None = None
-    bounded: Callable[[float], RequestConsensus] | None = None
+    consensus_until: Callable[[float], RequestConsensus] | None = None
 
     def within(self, deadline: float | None) -> RequestConsensus:
         """Return consensus for a request that ends at `deadline` (event loop time)."""
-        return self.consensus if self.bounded is None or deadline is None else self.bounded(deadline)
+        return self.consensus if self.consensus_until is None or deadline is None else self.consensus_until(deadline)
 
 
 class LogContext(BrokerContext):
@@ -211,15 +211,15 @@ class LogContext(BrokerContext):
 
     partitions: Partitions
     workers: Executor
-    answer_allowance: Callable[[], int] = lambda: MAX_FETCH_BYTES
+    response_size_limit: Callable[[], int] = lambda: MAX_FETCH_BYTES
     """The current size limit of one response, in bytes."""
     secondary: SecondaryIndexes | None = None
     compactor: Compactor | None = None
     health: Callable[[], list[str]] = list
     """The reasons why the broker is unhealthy."""
     follower_lag: Callable[[PartitionId], Lags] = lambda _: {}
-    copies: Callable[[PartitionId], Mapping[int, str]] = lambda _: {}
-    """Returns a reassignment's new replicas outside the ISR, if this broker is the leader (see `Partition.copies`)."""
+    new_replica_problems: Callable[[PartitionId], Mapping[int, str]] = lambda _: {}
+    """Returns a reassignment's new replicas outside the ISR, if this broker is the leader."""
     when_flushed: Callable[[PartitionId, int, Callable[[], None]], Callable[[], None]] | None = None
     """See `FlushWatch.add`."""
     isolation: Isolation = field(default_factory=Isolation)

@@ -26,7 +26,7 @@ from flyq.model.limits import MIB
 from flyq.records import budget
 from flyq.records.conversion import Part, convert, needs_conversion
 from flyq.records.header import ALL_FORMATS, BatchHeader, iter_headers
-from flyq.secondary.search import Found, Query
+from flyq.secondary.search import Query, SearchResult
 
 RESPONSE_BYTES = 4 * MIB if accelerator.ENABLED else MIB
 """Conversion for one response stops after about this many uncompressed bytes."""
@@ -158,7 +158,9 @@ class Converter:
 
         return await self._run_holding(buffers, work)
 
-    async def lookup(self, partition: PartitionId, result: Found, query: Query, formats: tuple[int, ...]) -> Found:
+    async def lookup(
+        self, partition: PartitionId, result: SearchResult, query: Query, formats: tuple[int, ...]
+    ) -> SearchResult:
         """Convert the batches of a lookup. Matches that no longer fit are left for the next page."""
         if not any(needs_conversion(data, formats) for data in result.batches):
             return result
@@ -166,7 +168,7 @@ class Converter:
         def has_match(part: Part) -> bool:
             return any(part.base_offset <= offset < part.next_offset for offset in result.offsets)
 
-        def work() -> Found:
+        def work() -> SearchResult:
             batches = _batches(result.batches)
             parts = self._parts(partition, batches, formats, result.offsets[0], descending=query.newest_first)
             selected = _leading_parts(filter(has_match, parts), query.max_bytes)

@@ -64,7 +64,7 @@ class FetchHandler:
         self._context = context
         self._partitions = context.partitions
         self._metrics = context.metrics
-        self.converter = Converter(lambda: context.answer_allowance())
+        self.converter = Converter(lambda: context.response_size_limit())
         self.oversized = OversizedBatches()
         self.sleeping: set[WaitingFetch] = set()
         self._woken_fetches: deque[WaitingFetch] = deque()
@@ -77,7 +77,7 @@ class FetchHandler:
 
     def response_memory_exhausted(self) -> bool:
         """Return whether slow clients have exhausted response memory, so that responses must carry no records."""
-        return self._context.answer_allowance() <= _EXHAUSTED_THRESHOLD_BYTES
+        return self._context.response_size_limit() <= _EXHAUSTED_THRESHOLD_BYTES
 
     def wake(self, fetch: WaitingFetch) -> None:
         """Schedule a sleeping fetch to read again."""
@@ -99,7 +99,7 @@ class FetchHandler:
     ) -> Reply[FetchResponse] | asyncio.Future[Reply[FetchResponse]]:
         """Start a fetch. Partition errors are in the reply."""
         message = request.message
-        max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, self._context.answer_allowance())
+        max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, self._context.response_size_limit())
         if message.backwards:
             return asyncio.ensure_future(fetch_backwards(self, message, max_bytes))
         if max_bytes <= _EXHAUSTED_THRESHOLD_BYTES and self.response_memory_exhausted():

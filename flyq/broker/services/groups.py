@@ -12,7 +12,7 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.metadata import brokers
 from flyq.broker.services.proposer import Proposer
-from flyq.groups.commits import Done
+from flyq.groups.commits import CommitResult
 from flyq.metadata.commands.commands import encode_command
 from flyq.metadata.commands.group_commands import Commit, CommittedOffset, CreateOffsetsTopic
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupsImage, OffsetEntry, OffsetsPartition, PartitionKey
@@ -202,7 +202,7 @@ class GroupHandlers:
         return self._directory.driver.commit(commit, partial(_commit_reply, message), message.timeout_ms / 1000)
 
 
-def _commit_reply(message: OffsetCommitRequest, result: Done) -> Reply[OffsetCommitResponse]:
+def _commit_reply(message: OffsetCommitRequest, result: CommitResult) -> Reply[OffsetCommitResponse]:
     results = []
     for partition, outcome in zip(message.partitions, result.outcomes, strict=True):
         fields = error_fields(outcome.error) if outcome.error is not None else {}

@@ -12,7 +12,7 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.groups import GroupDirectory
 from flyq.broker.services.proposer import Proposer
 from flyq.groups.classic.consumer_protocol import CONSUMER, decode_subscription
-from flyq.groups.commits import ENTRY_BYTES, MOST_BYTES
+from flyq.groups.commits import ENTRY_BYTES, MAX_COMMIT_BYTES_PER_COMMAND
 from flyq.metadata.commands.group_commands import DeleteOffsets, KafkaCommit, KafkaOffset
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupState, PartitionKey
 from flyq.metadata.image.image import MetadataImage
@@ -126,7 +126,7 @@ def _key(image: MetadataImage, item: NamedOffset) -> PartitionKey | None:
 
 def _split_commit(offsets: list[KafkaOffset]) -> Iterator[list[KafkaOffset]]:
     """Split a commit so that each part fits a command."""
-    step = MOST_BYTES // (ENTRY_BYTES + max((len(offset.metadata) for offset in offsets), default=0))
+    step = MAX_COMMIT_BYTES_PER_COMMAND // (ENTRY_BYTES + max((len(offset.metadata) for offset in offsets), default=0))
     return (offsets[start : start + step] for start in range(0, len(offsets), step))
 
 

@@ -13,7 +13,7 @@ from flyq.model.limits import KIB, MAX_LOOKUP_SCAN_BYTES
 from flyq.model.messages.lookup import LookupPartition, LookupRequest, LookupResponse, LookupResult
 from flyq.model.request import Reply, ServiceRequest
 from flyq.replica.maintenance.secondary import SecondaryIndexes
-from flyq.secondary.search import Found, Query
+from flyq.secondary.search import Query, SearchResult
 
 _EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
 """Response memory counts as exhausted when the size limit for a response is at or below this."""
@@ -55,13 +55,13 @@ async def lookup(
 
 async def _find(
     context: LogContext, converter: Converter, message: LookupRequest, lookup_partition: LookupPartition
-) -> Found:
+) -> SearchResult:
     partition_id = PartitionId(lookup_partition.topic_id, lookup_partition.partition)
     partition: ServedPartition = context.partitions.get(partition_id)
     check_epoch(partition, lookup_partition.leader_epoch)
     field = indexed_field(partition, message.field)
     partition.latest_offset()  # raises if this leader's high watermark may be stale (C2, L9)
-    size_limit = context.answer_allowance()
+    size_limit = context.response_size_limit()
     if size_limit <= _EXHAUSTED_THRESHOLD_BYTES:
         raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
     secondary = require_secondary_indexes(context)

@@ -153,7 +153,7 @@ _DECLARED = (
     # Logs
     ServiceOperation(
         "describe_logs", m.DescribeLogsRequest, m.DescribeLogsResponse, lambda d: _bind(logs.describe_logs, d.logs),
-        acl.PARTITION_LISTING._replace(operators="health"), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
+        acl.PARTITION_LISTING._replace(operator_field="health"), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(
         "delete_records", lm.DeleteRecordsRequest, lm.DeleteRecordsResponse,

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from flyq.metadata.image.image import MetadataImage, PartitionState
-from flyq.metadata.image.leaderless import state_of, unfenced, why_leaderless
+from flyq.metadata.image.leaderless import describe_broker, unfenced, why_leaderless
 from flyq.model import topic_config
 from flyq.model.reasons import (
     DATA_LOSS,
@@ -99,7 +99,7 @@ def reassignment_problems(
     reasons = []
     for broker in sorted(awaited):
         if not unfenced(image, (broker,)):
-            reasons.append(state_of(image, broker))
+            reasons.append(describe_broker(image, broker))
         elif new_replica_problems.get(broker):
             reasons.append(f"broker {broker} is not catching up: {new_replica_problems[broker]}")
     return [Problem(REASSIGNMENT_STUCK, f"its reassignment is stuck: {'; '.join(reasons)}")] if reasons else []
@@ -112,7 +112,7 @@ def _data_loss(state: PartitionState) -> Problem:
 
 def _why_not_in_sync(image: MetadataImage, replica: int, progress: FollowerProgress | None) -> str:
     if replica not in unfenced(image, (replica,)):
-        return f"{state_of(image, replica)} and not in sync"
+        return f"{describe_broker(image, replica)} and not in sync"
     if progress is None or progress.matched < 0:
         return f"broker {replica} is not in sync"
     if progress.lag_records <= 0:

@@ -62,7 +62,7 @@ class ProduceHandler:
         self._workers = context.workers
         self._isolation = context.isolation
         self._rewriter = BatchRewriter(context)
-        self._turns: dict[PartitionId, asyncio.Future[None]] = {}
+        self._last_queued_append: dict[PartitionId, asyncio.Future[None]] = {}
 
     def produce(
         self, request: ServiceRequest[ProduceRequest]
@@ -135,7 +135,7 @@ class ProduceHandler:
             prepare = _needs_worker(config, data, batches, inline)
             if (
                 prepare
-                or (self._turns and partition.id in self._turns)
+                or (self._last_queued_append and partition.id in self._last_queued_append)
                 or (magic == MAGIC_KAFKA and not self._kafka_level.is_active)
             ):
                 return self._queue_append(partition, data, batches, acks, produce_partition.leader_epoch, prepare)
@@ -212,8 +212,8 @@ class ProduceHandler:
         prepare: bool,
     ) -> asyncio.Future[Any]:
         loop = asyncio.get_running_loop()
-        previous = self._turns.get(partition.id)
-        append_done = self._turns[partition.id] = loop.create_future()
+        previous = self._last_queued_append.get(partition.id)
+        append_done = self._last_queued_append[partition.id] = loop.create_future()
         config = partition.config if prepare else None
         return loop.create_task(
             self._run_queued_append(partition, data, batches, acks, leader_epoch, config, previous, append_done)
@@ -252,8 +252,8 @@ class ProduceHandler:
                 self._record_metrics(partition, size, batches)
             finally:
                 append_done.set_result(None)
-                if self._turns.get(partition.id) is append_done:
-                    del self._turns[partition.id]
+                if self._last_queued_append.get(partition.id) is append_done:
+                    del self._last_queued_append[partition.id]
             del data
             # Once the records are appended, release the rewriter's memory, so that stalled replication cannot block
             # rewrites for other partitions.
@@ -309,7 +309,7 @@ class ProduceHandler:
         timer = loop.call_later(timeout_ms / 1000, on_timeout)
         for future in pending:
             if isinstance(future, EagerFuture):
-                future.tell(on_partition_done)
+                future.set_listener(on_partition_done)
             else:
                 future.add_done_callback(on_partition_done)
         return reply
@@ -454,7 +454,7 @@ def check_sizes(message: ProduceRequest, payload: memoryview) -> None:
         raise InvalidRequest(f"the sizes of the partitions add up to {total} bytes, the payload has {len(payload)}")
 
 
-def cut_payload(message: ProduceRequest, payload: memoryview, positions: Sequence[int]) -> list[memoryview]:
+def select_payload(message: ProduceRequest, payload: memoryview, positions: Sequence[int]) -> list[memoryview]:
     """Return views of the batches of the partitions with the indexes `positions`, merging adjacent ones.
 
     The caller must have called `check_sizes`.

@@ -21,7 +21,7 @@ from flyq.metadata.commands.commands import (
 )
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, InvalidRequest, OutcomeUnknown
-from flyq.model.feature_levels import OWNERS_LEVEL
+from flyq.model.feature_levels import PRODUCER_OWNERS_LEVEL
 from flyq.model.limits import PRODUCER_ID_BLOCK
 from flyq.model.messages.producer import NO_ID, InitProducerIdRequest, InitProducerIdResponse
 from flyq.model.request import Reply, ServiceRequest
@@ -40,7 +40,7 @@ class ProducerIds:
         self._remaining_ids = 0
         self._refill: asyncio.Task[None] | None = None
 
-    async def take(self) -> int:
+    async def allocate(self) -> int:
         """Return an id that has never been issued."""
         while not self._ranges:
             await asyncio.shield(self._ensure_refill())
@@ -62,11 +62,11 @@ class ProducerIds:
     async def enable_ownership(self) -> None:
         """Start binding producer ids to principals (M9) if access control is enabled and every broker supports it."""
         image = self._context.image()
-        if not image.security.enabled or image.feature_level >= OWNERS_LEVEL:
+        if not image.security.enabled or image.feature_level >= PRODUCER_OWNERS_LEVEL:
             return
-        if all(broker.level >= OWNERS_LEVEL for broker in image.brokers.values()):
+        if all(broker.level >= PRODUCER_OWNERS_LEVEL for broker in image.brokers.values()):
             with contextlib.suppress(InvalidRequest):  # an older broker has just registered
-                await self._propose(SetFeatureLevel(OWNERS_LEVEL))
+                await self._propose(SetFeatureLevel(PRODUCER_OWNERS_LEVEL))
 
     def _ensure_refill(self) -> asyncio.Task[None]:
         """Return the refill in flight, starting one if necessary. All callers share its outcome."""
@@ -99,7 +99,7 @@ class ProducerIds:
 
 
 def _retrieve_exception(task: asyncio.Task[None]) -> None:
-    """Retrieve a refill's exception, so that asyncio does not log it. Waiters still get it, and `take` retries."""
+    """Retrieve a refill's exception, so that asyncio does not log it. Waiters still get it, and `allocate` retries."""
     if not task.cancelled():
         task.exception()
 
@@ -121,7 +121,7 @@ async def init_producer_id(
     if message.producer_id != NO_ID:
         number = number_of(message.producer_id, principal, context.image())
     if number is None:
-        number, epoch = await ids.take(), 0
+        number, epoch = await ids.allocate(), 0
     else:
         number, epoch = await ids.bump(number, message.producer_epoch)
     return Reply(InitProducerIdResponse(id_for(number, principal, context.image()), epoch))

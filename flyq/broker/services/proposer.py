@@ -97,7 +97,7 @@ class Proposer:
 
         In a cluster, this broker may lag behind the broker through which the client has just made a change.
         """
-        if self._context.bounded is not None:
+        if self._context.consensus_until is not None:
             await self._context.within(deadline).barrier()
 
     async def _commit(self, command: Command, deadline: float | None) -> dict[str, Any]:

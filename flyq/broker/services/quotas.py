@@ -68,13 +68,13 @@ def charge_rates(
     policy: QuotaPolicy, handler: ServiceHandler, quotas: Quotas, request: ServiceRequest, now: Callable[[], float]
 ) -> ServiceResult:
     """Call `handler`, charging the request and the payloads in both directions. Raises `BrokerBusy` over quota."""
-    payer = quotas.payer(request.peer)
-    if not policy.membership and (wait := payer.wait(now())) > 0:
+    client_quota = quotas.client_quota(request.peer)
+    if not policy.membership and (wait := client_quota.wait(now())) > 0:
         raise BrokerBusy(f"rate quota exceeded; retry in {wait:.1f} s", {"throttle_ms": math.ceil(wait * 1000)})
-    payer.received(len(request.payload), now())
+    client_quota.received(len(request.payload), now())
 
     def sent(reply: Reply) -> Reply:
-        payer.sent(sum(map(len, reply.payload)), now())
+        client_quota.sent(sum(map(len, reply.payload)), now())
         return reply
 
     return map_reply(handler(request), sent)
@@ -93,7 +93,7 @@ def limited(
         def handle_membership(request: ServiceRequest[Any]) -> ServiceResult:
             message = request.message
             if quotas.is_set and getattr(message, "epoch", 0) >= 0:  # a negative epoch leaves the group
-                quotas.joins(request.peer, message.group, now())
+                quotas.track_group(request.peer, message.group, now())
             return handler(request)
 
         return handle_membership
@@ -111,14 +111,14 @@ def limited(
             refund = sum(n for n, item in zip(amounts, results, strict=True) if item.error) if results else 0
             return reply
         finally:
-            quotas.took(request.peer, limit, -refund, now())
+            quotas.charge(request.peer, limit, -refund, now())
 
     def handle(request: ServiceRequest) -> ServiceResult:
         amounts = count(request, image()) if quotas.is_set else []
         if not any(amounts):
             return handler(request)
         quotas.check(request.peer, limit, sum(amounts), now())
-        quotas.took(request.peer, limit, sum(amounts), now())
+        quotas.charge(request.peer, limit, sum(amounts), now())
         result = handler(request)
         assert result is not None and not isinstance(result, Reply), "these handlers are coroutines"
         return refund_failures(request, amounts, result)

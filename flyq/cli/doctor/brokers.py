@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flyq.broker.monitoring.health import LOW_DISK
+from flyq.broker.monitoring.health import LOW_DISK_FRACTION
 from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import BrokerFacts, Facts, Probe
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate
@@ -188,8 +188,11 @@ def _clock(subject: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: 
 
 
 def _disk(subject: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
-    # Below LOW_DISK, the broker reports the problem itself.
-    if about.disk_total > 0 and LOW_DISK * about.disk_total <= about.disk_free < DISK_WARNING_SHARE * about.disk_total:
+    # Below LOW_DISK_FRACTION, the broker reports the problem itself.
+    if (
+        about.disk_total > 0
+        and LOW_DISK_FRACTION * about.disk_total <= about.disk_free < DISK_WARNING_SHARE * about.disk_total
+    ):
         observation = f"{format_size(about.disk_free)} of {format_size(about.disk_total)} are free"
         advice = "shorten retention, delete topics, or add disk space"
         yield Finding(WARNING, codes.DISK_FULL, subject, observation, advice)

@@ -8,7 +8,7 @@ from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate
 from flyq.model import reasons as codes
-from flyq.model.group_lag import is_late
+from flyq.model.group_lag import is_lagging
 from flyq.model.messages.core import TopicDescription
 
 MAX_RAFT_LAG = 10_000
@@ -112,7 +112,7 @@ def group_lag(facts: Facts) -> Iterator[Finding]:
     """Report groups that are far behind, each with its worst partition."""
     lagging: dict[bytes, tuple[float, str]] = {}
     for position in facts.lagging:
-        if position.seconds is not None and is_late(position.seconds):
+        if position.seconds is not None and is_lagging(position.seconds):
             location = f"{position.topic}-{position.partition} ({position.lag:,} records)"
             observation = f"{_text(position.group)} is {short_seconds(position.seconds)} behind in {location}"
             lagging[position.group] = max(lagging.get(position.group, (0.0, "")), (position.seconds, observation))

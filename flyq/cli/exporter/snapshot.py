@@ -161,8 +161,8 @@ class ClusterPoller:
             if seconds_left <= 0:
                 return
             for tp, found in (await group_admin.measure_lag(request, timeout=seconds_left)).items():
-                if isinstance(found, OffsetLag) and found.waiting_ms is not None:
-                    self._timestamps[*ids[tp], request[tp]] = found.waiting_ms
+                if isinstance(found, OffsetLag) and found.next_timestamp_ms is not None:
+                    self._timestamps[*ids[tp], request[tp]] = found.next_timestamp_ms
 
 
 def _offsets(

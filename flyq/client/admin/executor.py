@@ -39,7 +39,7 @@ class RequestExecutor:
         """Send a read-only request to any broker, retrying on retriable errors."""
 
         async def attempt() -> R:
-            return await self.cluster.ask_any(api, request, api.response)
+            return await self.cluster.request_any_broker(api, request, api.response)
 
         result: R = await self.cluster.retrying(attempt)
         return result

@@ -130,7 +130,7 @@ class GroupAdmin:
         group_id, member_ids = id_bytes("group", group), list(members)
 
         async def attempt() -> int:
-            lookup: o.FindCoordinatorResponse = await self._cluster.ask_any(
+            lookup: o.FindCoordinatorResponse = await self._cluster.request_any_broker(
                 apis.FIND_COORDINATOR, o.FindCoordinatorRequest(group_id), o.FindCoordinatorResponse
             )
             if (error := _error(lookup)) is not None:
@@ -258,7 +258,7 @@ class GroupAdmin:
         self, group: bytes, resets: Sequence[o.ResetPartition], *, timeout_ms: int = 30_000, dry_run: bool = False
     ) -> None:
         """Send offset resets that the CLI has prepared. They are atomic only if they fit in one request."""
-        for part in request_parts(resets):
+        for part in split_resets(resets):
             request = o.ResetOffsetsRequest(group, part, timeout_ms, dry_run)
             response = await self._executor.write(apis.RESET_OFFSETS, request, timeout_ms)
             if response.error:
@@ -293,7 +293,7 @@ def _group_description(group: bytes, info: o.GroupInfo, names: Mapping[int, str]
     return GroupDescription(group, info.state, info.coordinator, dict(info.configs), members, offsets)
 
 
-def request_parts(resets: Sequence[o.ResetPartition]) -> list[list[o.ResetPartition]]:
+def split_resets(resets: Sequence[o.ResetPartition]) -> list[list[o.ResetPartition]]:
     """Split resets to fit the request size limits."""
     parts: list[list[o.ResetPartition]] = []
     size = 0

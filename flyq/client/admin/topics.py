@@ -11,7 +11,7 @@ import msgspec
 from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
 from flyq.client.arguments import to_ms, wrong_type
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leaders import LeaderRef, ask_leaders, first_error, list_offsets
+from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_error, request_leaders
 from flyq.model.errors import FlyqError, UsageError, error_from_code
 from flyq.model.ids import TopicPartition
 from flyq.model.messages import core as m
@@ -99,7 +99,7 @@ class TopicAdmin:
                 raise UsageError(f"unknown offset position {position!r}{did_you_mean(str(position), OFFSETS)}")
             positions[tp] = number
         results = await list_offsets(self._cluster, positions)
-        first_error(results)
+        raise_first_error(results)
         return {tp: result for tp, result in results.items() if not isinstance(result, FlyqError)}
 
     async def delete_records(
@@ -119,8 +119,8 @@ class TopicAdmin:
             )
             return response.partitions
 
-        results = await ask_leaders(self._cluster, before, query, timeout=timeout_ms / 1000 + GRACE_SECONDS)
-        first_error(results)
+        results = await request_leaders(self._cluster, before, query, timeout=timeout_ms / 1000 + GRACE_SECONDS)
+        raise_first_error(results)
         return {tp: result.log_start_offset for tp, result in results.items() if not isinstance(result, FlyqError)}
 
     async def describe_logs(

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.client.backup.manifest import DATA_FILE, DataFile, Manifest, decode_manifest, encode_manifest
-from flyq.host.filesystem import NO_ROOM
+from flyq.host.filesystem import DISK_FULL_ERRNOS
 from flyq.host.private_directory import PrivateDirectory
 from flyq.model.errors import CorruptState, DataFolderLocked, ForeignFolder, StorageFailed, StorageFull, UsageError
 from flyq.model.limits import GIB, MAX_BATCH_BYTES, MIB
@@ -61,7 +61,7 @@ class BackupDirectory(PrivateDirectory):
         except BrokenPipeError:
             raise
         except OSError as error:
-            error_type = StorageFull if error.errno in NO_ROOM else StorageFailed
+            error_type = StorageFull if error.errno in DISK_FULL_ERRNOS else StorageFailed
             raise error_type(f"{error.filename or self.path}: {error.strerror}") from None
 
     def check_destination(self) -> None:

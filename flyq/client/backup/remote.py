@@ -10,7 +10,7 @@ import msgspec
 
 from flyq.client.api import Client
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leaders import LeaderRef, ask_leaders, first_error
+from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import NotAuthorized, NotAvailable, NotReady, OutcomeUnknown, UnknownTopic, UnsupportedVersion
 from flyq.model.ids import TopicPartition
@@ -98,8 +98,8 @@ class Remote:
             assert isinstance(result, api.response)
             return [result]
 
-        outcome = await ask_leaders(self._cluster, [tp], send)
-        first_error(outcome)
+        outcome = await request_leaders(self._cluster, [tp], send)
+        raise_first_error(outcome)
         return cast(PartitionResponse, outcome[tp]), data
 
 

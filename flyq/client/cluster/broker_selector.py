@@ -24,20 +24,20 @@ class BrokerSelector:
         self._last_request_at: dict[int, float] = {}
         self._pending_since: dict[int, float] = {}
 
-    def asked(self, broker: int, now: float) -> None:
+    def record_request(self, broker: int, now: float) -> None:
         self._last_request_at[broker] = now
         self._pending_since.setdefault(broker, now)
 
-    def answered(self, broker: int) -> None:
+    def record_response(self, broker: int) -> None:
         """Record that the broker has responded or reconnected."""
         self._pending_since.pop(broker, None)
 
-    def heard(self, broker: int, received_at: float) -> None:
+    def record_contact(self, broker: int, received_at: float) -> None:
         """Record that data arrived from the broker, perhaps the response to an abandoned request."""
         if self._pending_since.get(broker, received_at) < received_at:
             del self._pending_since[broker]
 
-    def is_silent(self, broker: int, now: float) -> bool:
+    def is_unresponsive(self, broker: int, now: float) -> bool:
         return now - self._pending_since.get(broker, now) >= self.hedge_delay
 
     def order(self, brokers: Iterable[int], connected: frozenset[int], avoid: frozenset[int], now: float) -> list[int]:
@@ -47,7 +47,7 @@ class BrokerSelector:
         def rank(broker: int) -> tuple[bool, bool, bool, float]:
             return (
                 broker in avoid,
-                self.is_silent(broker, now),
+                self.is_unresponsive(broker, now),
                 broker not in connected,
                 self._last_request_at.get(broker, 0.0),
             )

@@ -73,7 +73,7 @@ class Cluster:
         self.events = events or Notifier()
         self.random = random or Random()
         self.backoff = Backoff(settings.retry_backoff_ms / 1000, settings.retry_backoff_max_ms / 1000, self.random)
-        self.spare_identities: list[tuple[int, int]] = []
+        self.spare_producer_ids: list[tuple[int, int]] = []
         """Producer IDs and epochs that closed producers left for later producers to reuse."""
         self.on_replaced: set[Callable[[FlyqError], None]] = set()
         """Callbacks for when a different cluster is found at this cluster's addresses."""
@@ -170,7 +170,7 @@ class Cluster:
         self.check_open()
         return await self._first_success(self._connection_attempts(avoid))
 
-    async def ask_any(
+    async def request_any_broker(
         self,
         api: Api,
         message: Message,
@@ -189,10 +189,10 @@ class Cluster:
         async def send(get_connection: Callable[[], Awaitable[Connection]]) -> M:
             connection = await get_connection()
             broker = connection.hello.broker_id
-            self._selector.asked(broker, self._loop.time())
+            self._selector.record_request(broker, self._loop.time())
             try:
                 result, _ = await self.request(connection, api, message, response)
-                self._selector.answered(broker)
+                self._selector.record_response(broker)
                 if accept is not None:
                     accept(broker, result)
             except FlyqError as error:
@@ -246,7 +246,7 @@ class Cluster:
         known = {broker: Address(address.host, address.port) for broker, address in self.cache.brokers.items()}
         ready = {b: connection for b in self._links if (connection := self.ready_connection(b)) is not None}
         for broker, connection in ready.items():
-            self._selector.heard(broker, connection.last_received)
+            self._selector.record_contact(broker, connection.last_received)
         order = self._selector.order({*known, *ready}, frozenset(ready), avoid, self._loop.time())
         attempts: list[Callable[[], Awaitable[Connection]]] = []
         attempts += [functools.partial(self.connection, broker) for broker in order if broker not in avoid]
@@ -300,7 +300,9 @@ class Cluster:
                     "the advertised addresses"
                 )
             supported = {r.key for r in hello.apis if r.min_version <= 1 <= r.max_version}
-            missing = [a.name for a in apis.APIS.values() if 0 < a.key < apis.NEEDED and a.key not in supported]
+            missing = [
+                a.name for a in apis.APIS.values() if 0 < a.key < apis.FIRST_OPTIONAL_KEY and a.key not in supported
+            ]
             if missing:
                 raise UnsupportedVersion(
                     f"{address}: the broker ({hello.broker_version}) does not support version 1 of {', '.join(missing)}"
@@ -323,7 +325,7 @@ class Cluster:
         link.connection = connection
         connection.on_refusal = self._on_rejected_request
         link.failures = 0
-        self._selector.answered(broker_id)
+        self._selector.record_response(broker_id)
         connection.closed.add_done_callback(functools.partial(self._on_connection_lost, link, connection))
         self.events.emit("connected", f"connected to broker {broker_id}", broker=broker_id)
         return connection
@@ -413,11 +415,11 @@ class Cluster:
         found: TopicView = await self.retrying(fetch, timeout=timeout)
         return found
 
-    def take_hint(self, tp: TopicPartition, topic_id: int, error: FlyqError) -> None:
+    def apply_leader_hint(self, tp: TopicPartition, topic_id: int, error: FlyqError) -> None:
         """Cache the leader that an error names. Skip this if the topic was recreated, which restarts leader epochs."""
         view = self.cache.topics.get(tp.topic)
         if view is not None and view.topic_id == topic_id:
-            self.cache.take_hint(tp.topic, tp.partition, error.details)
+            self.cache.apply_leader_hint(tp.topic, tp.partition, error.details)
 
     async def _refresh_periodically(self) -> None:
         """Refresh cached topics periodically, because leaders and partition counts can change without any error."""

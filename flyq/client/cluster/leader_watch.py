@@ -45,7 +45,7 @@ _LEADERSHIP_ERRORS = (
 )  # fmt: skip
 
 
-def is_leadership(error: FlyqError) -> bool:
+def is_leadership_error(error: FlyqError) -> bool:
     """Whether the error suggests that the partition may have a different leader now."""
     return isinstance(error, _LEADERSHIP_ERRORS)
 
@@ -105,7 +105,7 @@ class LeaderWatch:
         self.suspect_seconds = min(SUSPECT_SECONDS, request_seconds / 2)
         self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[None] | None = None
-        self._earlier = asyncio.Event()
+        self._schedule_changed = asyncio.Event()
         self.lost_leaders: dict[TopicPartition, _LostLeader] = {}
 
     def has_newer(self, tp: TopicPartition, epoch: int) -> bool:
@@ -128,7 +128,7 @@ class LeaderWatch:
         entry.due = min(entry.due, now + after)
         entry.expires_at = now + after + _WATCH_EXPIRY_SECONDS
         entry.callbacks[callback] = None
-        self._earlier.set()
+        self._schedule_changed.set()
         if self._task is None:
             self._task = self._cluster.spawn(self._run(), "flyq-leader-watch")
 
@@ -148,7 +148,7 @@ class LeaderWatch:
                 now = self._loop.time()
                 wait = min(entry.due for entry in self.lost_leaders.values()) - now
                 if wait > 0:
-                    self._earlier.clear()
+                    self._schedule_changed.clear()
                     await self._sleep(wait)
                     continue
                 attempt += 1
@@ -159,7 +159,7 @@ class LeaderWatch:
     async def _sleep(self, seconds: float) -> None:
         try:
             async with asyncio.timeout(seconds):
-                await self._earlier.wait()
+                await self._schedule_changed.wait()
         except TimeoutError:
             return
 

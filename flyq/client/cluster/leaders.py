@@ -60,7 +60,7 @@ async def group_by_leader(
     return by_leader, errors
 
 
-async def ask_leaders(
+async def request_leaders(
     cluster: Cluster, tps: Iterable[TopicPartition], send: LeaderRequest[R], *, timeout: float | None = None
 ) -> dict[TopicPartition, R | FlyqError]:
     """Call `send` on each partition's leader, and return each partition's result or last error.
@@ -149,7 +149,7 @@ def _result_or_error(cluster: Cluster, ref: LeaderRef, result: R) -> R | FlyqErr
         return result
     error = error_from_code(result.error, result.message, result.details)
     if isinstance(error, MetadataError):
-        cluster.take_hint(ref.tp, ref.topic_id, error)
+        cluster.apply_leader_hint(ref.tp, ref.topic_id, error)
     return error
 
 
@@ -165,10 +165,10 @@ async def list_offsets(
         )
         return response.partitions
 
-    return await ask_leaders(cluster, at, send, timeout=timeout)
+    return await request_leaders(cluster, at, send, timeout=timeout)
 
 
-def first_error(outcome: Mapping[TopicPartition, object]) -> None:
+def raise_first_error(outcome: Mapping[TopicPartition, object]) -> None:
     """Raise the first error in `outcome`, if any, with the partition added to its message."""
     for tp, result in outcome.items():
         if isinstance(result, FlyqError):

@@ -27,7 +27,7 @@ _REAUTHENTICATION_FRACTION = 0.8
 """The fraction of the session lifetime after which the client reauthenticates."""
 
 INITIAL_BACKOFF_SECONDS = 1.0
-LONGEST_SECONDS = 600.0
+MAX_BACKOFF_SECONDS = 600.0
 
 
 class Login:
@@ -126,7 +126,7 @@ class LoginBackoff:
             connection = await self._connector(address)
         except AuthenticationFailed as error:
             attempts = 1 if last_failure is None else last_failure.attempts + 1
-            delay = min(LONGEST_SECONDS, INITIAL_BACKOFF_SECONDS * 2.0 ** min(attempts - 1, 20))
+            delay = min(MAX_BACKOFF_SECONDS, INITIAL_BACKOFF_SECONDS * 2.0 ** min(attempts - 1, 20))
             self._failures[address] = _LoginFailure(error.message, attempts, self._clock() + delay)
             raise
         except BaseException:

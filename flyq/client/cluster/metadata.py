@@ -77,7 +77,7 @@ class MetadataCache:
             return None
         return view.partitions[partition]
 
-    def take_hint(self, topic: str, partition: int, details: Mapping[str, Any]) -> bool:
+    def apply_leader_hint(self, topic: str, partition: int, details: Mapping[str, Any]) -> bool:
         """Cache the leader, epoch and address in an error's details, if any. Return whether the leader was updated."""
         leader, epoch = details.get("leader"), details.get("leader_epoch")
         if type(leader) is not int or type(epoch) is not int:

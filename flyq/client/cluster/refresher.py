@@ -26,7 +26,7 @@ class MetadataSource(Protocol):
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[Any]: ...
 
-    async def ask_any(
+    async def request_any_broker(
         self,
         api: Api,
         message: Message,
@@ -77,7 +77,7 @@ class Refresher:
         after = ""
         while True:
             request = MetadataRequest(topics=topics, after=after)
-            page = await self._cluster.ask_any(
+            page = await self._cluster.request_any_broker(
                 apis.METADATA, request, MetadataResponse, avoid=avoid, accept=self._apply_response
             )
             if not page.next_page:

@@ -7,7 +7,7 @@ from itertools import pairwise
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leaders import LeaderRef, ask_leaders, first_error, list_offsets
+from flyq.client.cluster.leaders import LeaderRef, list_offsets, raise_first_error, request_leaders
 from flyq.client.consumer.decode import check, to_records
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
@@ -72,7 +72,7 @@ class _BackwardReader:
             payloads[:] = [payload]
             return response.partitions
 
-        first_error(await ask_leaders(self._cluster, [self.tp], send_request))
+        raise_first_error(await request_leaders(self._cluster, [self.tp], send_request))
         return payloads[0]
 
 
@@ -84,9 +84,9 @@ async def read_backwards(
     Raises `CorruptBatch`, and any error of the offset lookups or fetches.
     """
     ends = await list_offsets(cluster, dict.fromkeys(tps, AT_LATEST))
-    first_error(ends)
+    raise_first_error(ends)
     starts = await list_offsets(cluster, dict.fromkeys(tps, AT_EARLIEST))
-    first_error(starts)
+    raise_first_error(starts)
     readers = []
     for tp in tps:
         start, end = starts[tp], ends[tp]

@@ -22,11 +22,11 @@ from typing import Generic, NamedTuple
 
 from flyq.client.arguments import checked, is_partition, to_ms, to_timestamp, wrong_type
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.cluster.leaders import first_error, list_offsets
+from flyq.client.cluster.leaders import list_offsets, raise_first_error
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.consumer.backwards import read_backwards
 from flyq.client.consumer.cursor import Cursor
-from flyq.client.consumer.decode import is_heavy, read_run
+from flyq.client.consumer.decode import needs_thread, read_run
 from flyq.client.consumer.discovery import TopicDiscovery
 from flyq.client.consumer.fetch_state import RESET_POLICIES, PartitionState, Reset
 from flyq.client.consumer.fetcher import Fetcher
@@ -99,7 +99,7 @@ class Consumer(Generic[K, V]):
         self._undecodable: _Undecodable | None = None
         self._fetcher: Fetcher | None = None
         self._chunk: Chunk | None = None
-        self._found = PollBuffer()
+        self._collected = PollBuffer()
         """The records collected by the poll in progress."""
         self._reading = False
         self._yield_at = 0.0
@@ -154,7 +154,7 @@ class Consumer(Generic[K, V]):
             raise
 
     def _discovered(self, topics: Mapping[str, TopicView]) -> None:
-        fetcher = self._open_fetcher()
+        fetcher = self._require_fetcher()
         fetcher.topics = tuple(topics)
         fetcher.resolver.wake()
 
@@ -194,12 +194,12 @@ class Consumer(Generic[K, V]):
             UnknownPartition: A partition does not exist.
             RequestTimedOut: The offset lookup took longer than `request_timeout_ms`.
         """
-        self._open_fetcher().topics = ()
+        self._require_fetcher().topics = ()
         self._stop_discovery()
         await self._assign(partitions)
 
     async def _assign(self, partitions: Iterable[TopicPartition]) -> None:
-        fetcher = self._open_fetcher()
+        fetcher = self._require_fetcher()
         topic_ids = await self._topic_ids(partitions)
         fetcher.state.assign(topic_ids.items(), RESET_POLICIES[self.settings.auto_offset_reset])
         fetcher.changed()
@@ -217,7 +217,7 @@ class Consumer(Generic[K, V]):
     @property
     def assignment(self) -> frozenset[TopicPartition]:
         """The partitions currently assigned to this consumer."""
-        return frozenset(self._open_fetcher().state.partitions)
+        return frozenset(self._require_fetcher().state.partitions)
 
     def seek(self, partition: TopicPartition, offset: int) -> None:
         """Set the position of a partition.
@@ -234,9 +234,9 @@ class Consumer(Generic[K, V]):
                 f"offset must be a non-negative integer, not {offset!r}; see seek_to_beginning and seek_to_end"
             )
         state = self._state(partition)
-        self._open_fetcher().state.move(state, offset)
-        self._found.drop(state.tp)
-        self._open_fetcher().changed()
+        self._require_fetcher().state.move(state, offset)
+        self._collected.drop(state.tp)
+        self._require_fetcher().changed()
 
     @checked
     async def seek_to_beginning(self, *partitions: TopicPartition) -> None:
@@ -310,11 +310,11 @@ class Consumer(Generic[K, V]):
         Raises:
             UsageError: A partition is not assigned to this consumer.
         """
-        fetcher = self._open_fetcher()
+        fetcher = self._require_fetcher()
         for state in self._states(partitions):
             state.paused = True
             if self._is_partly_consumed(state):
-                fetcher.state.read_again(state)  # refetch the rest of the batch
+                fetcher.state.refetch(state)  # refetch the rest of the batch
         fetcher.changed()
 
     @checked
@@ -329,11 +329,11 @@ class Consumer(Generic[K, V]):
         """
         for state in self._states(partitions):
             state.paused = False
-        self._open_fetcher().changed()
+        self._require_fetcher().changed()
 
     def paused(self) -> frozenset[TopicPartition]:
         """Return the paused partitions."""
-        return frozenset(tp for tp, state in self._open_fetcher().state.partitions.items() if state.paused)
+        return frozenset(tp for tp, state in self._require_fetcher().state.partitions.items() if state.paused)
 
     def high_watermark(self, partition: TopicPartition) -> int:
         """Get a partition's cached high watermark, without sending a request.
@@ -399,7 +399,7 @@ class Consumer(Generic[K, V]):
         if any(type(timestamp) is not int or timestamp < 0 for timestamp in timestamps.values()):
             raise UsageError("timestamps must be non-negative integers (milliseconds since 1970)")
         found = await list_offsets(self._cluster, timestamps)
-        first_error(found)
+        raise_first_error(found)
         return {
             tp: OffsetAndTimestamp(result.offset, result.timestamp) if result.offset >= 0 else None
             for tp, result in found.items()
@@ -414,7 +414,7 @@ class Consumer(Generic[K, V]):
         Returns:
             The new position of each affected partition.
         """
-        fetcher = self._open_fetcher()
+        fetcher = self._require_fetcher()
         skipped: dict[TopicPartition, int] = {}
         if (failed := self._current_undecodable()) is not None and failed.raised:
             self._undecodable = None
@@ -582,10 +582,10 @@ class Consumer(Generic[K, V]):
         """
         if type(count) is not int or count < 0:
             raise UsageError(f"count must be a non-negative integer, not {count!r}")
-        tps = tuple(map(TopicPartition._make, partitions)) or tuple(self._open_fetcher().state.partitions)
+        tps = tuple(map(TopicPartition._make, partitions)) or tuple(self._require_fetcher().state.partitions)
         records: AsyncIterator[AnyRecord] = read_backwards(self._cluster, self.settings, tps, count)
         async for record in records:
-            yield record if self._deserializer is None else self._deserializer.one(record)
+            yield record if self._deserializer is None else self._deserializer.deserialize(record)
 
     async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
         """Commit offsets. If the commit fails for one partition, the others are still committed.
@@ -681,7 +681,7 @@ class Consumer(Generic[K, V]):
         limit = int(min(limit, sys.maxsize))  # the setting may be a float
         if self._fetcher is not None:  # limit the turns, so that every partition gets a share of the result
             self._turn_records = max(1, min(limit // (len(self._fetcher.state.partitions) or 1), _MAX_TURN_RECORDS))
-        previous, self._found = self._found, collected
+        previous, self._collected = self._collected, collected
         try:
             while collected.count < limit:
                 chunk = await self._next_chunk(0.0 if collected.count and only_first else deadline)
@@ -696,7 +696,7 @@ class Consumer(Generic[K, V]):
                 raise
             self._withhold_undecodable()
         finally:
-            self._found = previous
+            self._collected = previous
 
     def _restore_positions(self, collected: PollBuffer) -> None:
         if self._fetcher is None:
@@ -705,7 +705,7 @@ class Consumer(Generic[K, V]):
             self._fetcher.state.move(state, position)
         self._fetcher.changed()
 
-    def _give_back(self, tp: TopicPartition, offset: int) -> None:
+    def _rewind_undelivered(self, tp: TopicPartition, offset: int) -> None:
         """Rewind to `offset`, because the records from there on were returned but never reached the application."""
         if tp in self.assignment:
             self.seek(tp, offset)
@@ -736,12 +736,12 @@ class Consumer(Generic[K, V]):
             self._reading = False
 
     async def _decode_next(self, deadline: float | None) -> Chunk | None:
-        fetcher = self._open_fetcher()
+        fetcher = self._require_fetcher()
         while True:
             if stopwatch() >= self._yield_at:
                 await asyncio.sleep(0)
                 self._yield_at = stopwatch() + _YIELD_INTERVAL
-            fetcher = self._open_fetcher()
+            fetcher = self._require_fetcher()
             self._raise_pending_error()
             if self._undecodable and (failed := self._current_undecodable()) and not failed.state.paused:
                 self._undecodable = failed._replace(raised=True)
@@ -773,7 +773,7 @@ class Consumer(Generic[K, V]):
         arguments = (state.tp, data, state.position, max_records, self.settings)
         self._turn_started = stopwatch()
         try:
-            if is_heavy(data, header):
+            if needs_thread(data, header):
                 records, size, next_offset = await asyncio.to_thread(read_run, *arguments)
             else:
                 records, size, next_offset = read_run(*arguments)
@@ -782,7 +782,7 @@ class Consumer(Generic[K, V]):
                 error_with_partition = type(error)(
                     f"{state.tp}: {error.message}; call skip_corrupt() to skip the batch", error.details
                 )
-                fetcher.state.damaged(state, error_with_partition, header)
+                fetcher.state.mark_corrupt(state, error_with_partition, header)
                 self._cluster.events.emit(
                     "corrupt_batch", error_with_partition.message, topic=state.tp.topic, partition=state.tp.partition
                 )
@@ -823,7 +823,7 @@ class Consumer(Generic[K, V]):
 
     # -- helpers ------------------------------------------------------------------------------------------
 
-    def _open_fetcher(self) -> Fetcher:
+    def _require_fetcher(self) -> Fetcher:
         if self._closed:
             raise ClientClosed("the consumer is closed")
         self._cluster.check_open()
@@ -833,7 +833,7 @@ class Consumer(Generic[K, V]):
 
     def _state(self, partition: TopicPartition) -> PartitionState:
         try:
-            return self._open_fetcher().state.partitions[partition]
+            return self._require_fetcher().state.partitions[partition]
         except (KeyError, TypeError):
             if not isinstance(partition, tuple) or not is_partition(partition):
                 raise wrong_type("partition", "TopicPartition", partition) from None
@@ -841,21 +841,21 @@ class Consumer(Generic[K, V]):
 
     def _states(self, partitions: Sequence[TopicPartition]) -> list[PartitionState]:
         if not partitions:
-            return list(self._open_fetcher().state.partitions.values())
+            return list(self._require_fetcher().state.partitions.values())
         return [self._state(partition) for partition in partitions]
 
     async def _seek_by_lookup(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
-        fetcher = self._open_fetcher()
+        fetcher = self._require_fetcher()
         states = self._states(partitions)
         for state in states:
             fetcher.state.look_up(state, reset)
-            self._found.drop(state.tp)
+            self._collected.drop(state.tp)
         fetcher.changed()
         await self._wait_for_positions([state.tp for state in states])
 
     async def _wait_for_positions(self, partitions: Iterable[TopicPartition]) -> None:
         """Wait for the pending offset lookups of these partitions. Raises a lookup's error, or `RequestTimedOut`."""
-        fetcher = self._open_fetcher()
+        fetcher = self._require_fetcher()
         deadline = self._loop.time() + self._cluster.settings.request_timeout_ms / 1000
         while True:
             states = [s for tp in partitions if (s := fetcher.state.partitions.get(tp)) is not None]
@@ -866,12 +866,12 @@ class Consumer(Generic[K, V]):
             if not waiting:
                 return
             if not await fetcher.wait(deadline):
-                last_error = waiting[0].trouble
+                last_error = waiting[0].last_retriable_error
                 raise RequestTimedOut(
                     f"timed out looking up the position of {waiting[0].tp}"
                     + (f": {last_error.message}" if last_error is not None else "")
                 )
-            self._open_fetcher()
+            self._require_fetcher()
 
     async def lag(self) -> dict[TopicPartition, Lag]:
         """Measure how far the consumer's positions are behind the high watermarks.
@@ -882,12 +882,12 @@ class Consumer(Generic[K, V]):
         Raises:
             FlyqError: A topic or partition does not exist, or its leader did not respond in time.
         """
-        states = self._open_fetcher().state.partitions.values()
+        states = self._require_fetcher().state.partitions.values()
         return await lag_of(self._cluster, {state.tp: state.position for state in states if state.position >= 0})
 
     async def _offsets(self, timestamps: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
         found = await list_offsets(self._cluster, timestamps)
-        first_error(found)
+        raise_first_error(found)
         return {tp: result.offset for tp, result in found.items() if not isinstance(result, FlyqError)}
 
 

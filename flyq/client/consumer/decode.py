@@ -50,7 +50,7 @@ def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompress
         )
 
 
-def is_heavy(batch: Buffer, header: BatchHeader) -> bool:
+def needs_thread(batch: Buffer, header: BatchHeader) -> bool:
     """Whether the batch should be decompressed in a thread."""
     return _decompressed_size(batch, header) > _MAX_INLINE
 

@@ -89,7 +89,7 @@ class TopicDiscovery:
         names: list[str] = []
         after, partitions = "", 0
         while True:
-            page = await self._cluster.ask_any(apis.METADATA, MetadataRequest(after=after), MetadataResponse)
+            page = await self._cluster.request_any_broker(apis.METADATA, MetadataRequest(after=after), MetadataResponse)
             names += [topic.name for topic in page.topics]
             partitions += sum(len(topic.partitions) for topic in page.topics)
             if not (after := page.next_page):
@@ -107,7 +107,7 @@ class TopicDiscovery:
             return False
         request = FetchRequest([FetchPartition(topic.topic_id, 0, max_bytes=1)], max_wait_ms=0)
         try:
-            code = (await self._cluster.ask_any(apis.FETCH, request, FetchResponse)).partitions[0].error
+            code = (await self._cluster.request_any_broker(apis.FETCH, request, FetchResponse)).partitions[0].error
         except NotAuthorized:
             code = NotAuthorized.code
         if code == NotAuthorized.code:

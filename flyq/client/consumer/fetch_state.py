@@ -75,6 +75,7 @@ class PartitionState:
         "high_watermark",
         "in_flight",
         "last_epoch",
+        "last_retriable_error",
         "log_start",
         "moved_to",
         "moves",
@@ -88,7 +89,6 @@ class PartitionState:
         "skip_to",
         "topic_id",
         "tp",
-        "trouble",
         "was_reset",
     )  # fmt: skip
 
@@ -124,7 +124,7 @@ class PartitionState:
         self.log_start = -1
         self.attempts = 0
         self.retry_at = 0.0
-        self.trouble: FlyqError | None = None
+        self.last_retriable_error: FlyqError | None = None
 
     def settle(self) -> None:
         """Stop the open cursor, if any, and account for the records that it has returned."""
@@ -148,9 +148,9 @@ class PartitionState:
         self.empty = range(0)
         self.position = self.moved_to = offset
         self.last_epoch = self.position_epoch = -1
-        self.read_again()
+        self.refetch()
 
-    def read_again(self) -> None:
+    def refetch(self) -> None:
         """Refetch from `position`, discarding prefetched data, in-flight requests and any error."""
         self.fetch_from = self.position
         if self.last_epoch >= 0:
@@ -186,7 +186,7 @@ class FetchEntry(NamedTuple):
 
 class FetchPlan(NamedTuple):
     request: FetchRequest
-    tickets: list[FetchEntry]
+    entries: list[FetchEntry]
     trimmed: bool = False
     """Whether `_trim` left out some of the fetchable partitions."""
 
@@ -236,10 +236,10 @@ class FetchState:
         self._release_buffer(state)
         state.move(offset)
 
-    def read_again(self, state: PartitionState) -> None:
+    def refetch(self, state: PartitionState) -> None:
         """Discard the prefetched data, so that it is fetched again. The partition must have a position."""
         self._release_buffer(state)
-        state.read_again()
+        state.refetch()
 
     def look_up(self, state: PartitionState, reset: Reset) -> None:
         self._release_buffer(state)
@@ -247,7 +247,7 @@ class FetchState:
 
     # -- fetching -----------------------------------------------------------------------------------------
 
-    def wanted(
+    def plan_fetches(
         self, now: float, leader: Leaders, leaderless: list[PartitionState] | None = None
     ) -> dict[int, FetchPlan]:
         """Plan at most one request per broker. Fetchable partitions without a leader are appended to `leaderless`."""
@@ -303,7 +303,7 @@ class FetchState:
         for state in sorted(paused, key=lambda state: state.buffered, reverse=True):
             if self.buffered < self._settings.prefetch_bytes:
                 return
-            self.read_again(state)
+            self.refetch(state)
 
     def _trim(self, broker: int, states: Sequence[_Routed], room: int, now: float) -> Sequence[_Routed]:
         """Leave out partitions that would get no data because the known backlog of others fills the response."""
@@ -349,7 +349,7 @@ class FetchState:
         self._fetches[broker] = self._fetches.get(broker, 0) + 1
         if plan.trimmed:
             self._trimmed.add(broker)
-        for entry in plan.tickets:
+        for entry in plan.entries:
             entry.state.in_flight += 1
 
     def finished(self, broker: int, plan: FetchPlan) -> None:
@@ -357,7 +357,7 @@ class FetchState:
         self._fetches[broker] -= 1
         if plan.trimmed:
             self._trimmed.discard(broker)
-        for state, generation in plan.tickets:
+        for state, generation in plan.entries:
             if state.generation == generation:
                 state.in_flight -= 1
 
@@ -374,7 +374,7 @@ class FetchState:
         state.reported_end = result.high_watermark
         state.log_start = result.log_start_offset
         state.attempts = 0
-        state.trouble = None
+        state.last_retriable_error = None
         start = 0
         try:
             while start < len(data):
@@ -447,7 +447,7 @@ class FetchState:
 
     def postpone(self, state: PartitionState, error: FlyqError, now: float) -> None:
         state.attempts += 1
-        state.trouble = error
+        state.last_retriable_error = error
         state.retry_at = now + self._backoff.delay(state.attempts)
 
     def next_retry(self, now: float) -> float:
@@ -478,7 +478,7 @@ class FetchState:
             or 0 < self._settings.prefetch_bytes - self.buffered <= freed
         )
 
-    def damaged(self, state: PartitionState, error: FlyqError, header: BatchHeader) -> None:
+    def mark_corrupt(self, state: PartitionState, error: FlyqError, header: BatchHeader) -> None:
         """Record that a batch cannot be decoded. The error stays until the application seeks or skips."""
         self._release_buffer(state)
         state.ready.clear()

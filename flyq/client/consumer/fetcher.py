@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leader_watch import NewLeaderBackoff, is_leadership
+from flyq.client.cluster.leader_watch import NewLeaderBackoff, is_leadership_error
 from flyq.client.cluster.metadata import PartitionView
 from flyq.client.consumer.fetch_state import RESET_POLICIES, FetchEntry, FetchPlan, FetchState, PartitionState
 from flyq.client.consumer.position_resolver import PositionResolver
@@ -52,7 +52,7 @@ class _Fetch:
 
     def epochs(self) -> Iterator[tuple[PartitionState, int]]:
         """Yield each partition whose generation is unchanged, with the leader epoch in the request."""
-        for entry, requested in zip(self.plan.tickets, self.plan.request.partitions, strict=True):
+        for entry, requested in zip(self.plan.entries, self.plan.request.partitions, strict=True):
             if entry.generation == entry.state.generation:
                 yield entry.state, requested.leader_epoch
 
@@ -160,12 +160,12 @@ class Fetcher:
             fetch.connection.abort()  # its calls end with ConnectionLost
         self._check_overdue(now)
         leaderless: list[PartitionState] = []
-        for broker, plan in self.state.wanted(now, self._leader, leaderless).items():
+        for broker, plan in self.state.plan_fetches(now, self._leader, leaderless).items():
             connection = self._cluster.ready_connection(broker)
             if connection is None:
-                self._connect(broker, plan.tickets)
+                self._connect(broker, plan.entries)
             elif connection.throttled_until > now:
-                for entry in plan.tickets:
+                for entry in plan.entries:
                     entry.state.retry_at = connection.throttled_until
             else:
                 self._start(broker, connection, plan, now)
@@ -191,7 +191,7 @@ class Fetcher:
 
     def _retry_on_new_leader(self, state: PartitionState, broker: int | None, epoch: int, error: FlyqError) -> None:
         """After a leadership error, retry the partition as soon as a newer leader is known."""
-        if not is_leadership(error) or self._closed:
+        if not is_leadership_error(error) or self._closed:
             return
         if self._watch.has_newer(state.tp, epoch):
             state.retry_at = 0.0
@@ -314,20 +314,20 @@ class Fetcher:
     @staticmethod
     def _matches_request(plan: FetchPlan, response: FetchResponse, payload: memoryview) -> bool:
         sizes = [result.size for result in response.partitions if result.size > 0]
-        return len(response.partitions) == len(plan.tickets) and sum(sizes) == len(payload)
+        return len(response.partitions) == len(plan.entries) and sum(sizes) == len(payload)
 
     def _apply_response(self, fetch: _Fetch, response: FetchResponse, payload: memoryview) -> None:
         position, now, plan = 0, self._loop.time(), fetch.plan
-        for entry, result, requested in zip(plan.tickets, response.partitions, plan.request.partitions, strict=True):
+        for entry, result, requested in zip(plan.entries, response.partitions, plan.request.partitions, strict=True):
             data = payload[position : position + result.size] if result.size > 0 else _NO_DATA
             position += len(data)
             if result.error:
                 self._on_partition_error(entry, result, now, fetch.broker, requested.leader_epoch)
                 continue
-            trouble = entry.state.trouble
+            last_retriable_error = entry.state.last_retriable_error
             if entry.state.position_epoch < 0 and entry.generation == entry.state.generation:
                 entry.state.position_epoch = requested.leader_epoch
-            if self.state.received(entry, result, data, len(payload)) and trouble is not None:
+            if self.state.received(entry, result, data, len(payload)) and last_retriable_error is not None:
                 self._replacement_reported = False
                 self._cluster.events.emit(
                     "fetch_recovered", f"resumed fetching {entry.state.tp}", **entry.state.event_fields()
@@ -352,14 +352,14 @@ class Fetcher:
             self.resolver.out_of_range(state, error)
         elif error.retriable:
             if isinstance(error, MetadataError):
-                self._cluster.take_hint(state.tp, state.topic_id, error)
+                self._cluster.apply_leader_hint(state.tp, state.topic_id, error)
             self._postpone(state, error, now, broker, epoch)
         else:
             self.state.failed(entry, type(error)(f"{state.tp}: {error.message}", error.details), now)
 
     def _fail(self, fetch: _Fetch, error: FlyqError) -> None:
         now = self._loop.time()
-        for entry, requested in zip(fetch.plan.tickets, fetch.plan.request.partitions, strict=True):
+        for entry, requested in zip(fetch.plan.entries, fetch.plan.request.partitions, strict=True):
             if entry.generation != entry.state.generation:
                 continue
             if error.retriable:
@@ -371,7 +371,7 @@ class Fetcher:
         self, state: PartitionState, error: FlyqError, now: float, broker: int | None = None, epoch: int = -1
     ) -> None:
         """Retry after a backoff, or as soon as a leader newer than `epoch` is known. Report only the first failure."""
-        if state.trouble is None:
+        if state.last_retriable_error is None:
             # Log a lost broker once, not for each partition.
             quiet = now - self._failure_logged_at < _FAILURE_LOG_INTERVAL
             self._failure_logged_at = self._failure_logged_at if quiet else now
@@ -383,7 +383,7 @@ class Fetcher:
         delay = self._new_leader_backoff.delay(state, error, epoch)
         if delay is not None:
             state.retry_at = min(state.retry_at, now + delay)
-        elif isinstance(error, UnknownTopicId) or self._leader(state.tp) is None or not is_leadership(error):
+        elif isinstance(error, UnknownTopicId) or self._leader(state.tp) is None or not is_leadership_error(error):
             self.resolver.refresh(state.tp.topic)
         else:
             self._retry_on_new_leader(state, broker, epoch, error)

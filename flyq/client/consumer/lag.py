@@ -12,7 +12,7 @@ import msgspec
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leaders import LeaderRef, ask_leaders, first_error
+from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
 from flyq.client.consumer.decode import check, to_records
 from flyq.host.clock import SystemClock
 from flyq.model.errors import CorruptBatch, FlyqError, OffsetOutOfRange, UnsupportedCodec
@@ -53,7 +53,7 @@ async def lag_of(cluster: Cluster, positions: Mapping[TopicPartition, int]) -> d
     A position below the log start offset counts as the log start offset.
     """
     results = await measure_lag(cluster, positions, timeout=LAG_TIMEOUT)
-    first_error(results)
+    raise_first_error(results)
     now = SystemClock().wall_ms()
     return {
         tp: _lag(measured, positions[tp], now) for tp, measured in results.items() if isinstance(measured, OffsetLag)
@@ -62,22 +62,22 @@ async def lag_of(cluster: Cluster, positions: Mapping[TopicPartition, int]) -> d
 
 def _lag(measured: OffsetLag, position: int, now_ms: int) -> Lag:
     seconds = 0.0 if not measured.lag else None
-    if measured.lag and measured.waiting_ms is not None:
-        seconds = max(0, now_ms - measured.waiting_ms) / 1000
+    if measured.lag and measured.next_timestamp_ms is not None:
+        seconds = max(0, now_ms - measured.next_timestamp_ms) / 1000
     return Lag(measured.lag, seconds, position, measured.end)
 
 
 class OffsetLag(msgspec.Struct, frozen=True):
     """The lag of an offset in a partition whose log spans `start` to `end` (exclusive).
 
-    `lag` counts offsets. `waiting_ms` is the timestamp of the first record at or after the offset, or None
+    `lag` counts offsets. `next_timestamp_ms` is the timestamp of the first record at or after the offset, or None
     at the end of the log or if it is unknown.
     """
 
     start: int
     end: int
     lag: int
-    waiting_ms: int | None = None
+    next_timestamp_ms: int | None = None
 
 
 async def measure_lag(
@@ -86,7 +86,7 @@ async def measure_lag(
     """Return the lag of each offset, or the partition's error.
 
     An offset below the log start offset counts as the log start offset. `timeout` is in seconds. With `times=False`,
-    `waiting_ms` is not looked up.
+    `next_timestamp_ms` is not looked up.
     """
     query = _LagQuery(cluster, offsets, times)
     deadline = asyncio.get_running_loop().time() + timeout
@@ -96,7 +96,7 @@ async def measure_lag(
         if not remaining or time_left <= 0:
             break
         query.progress = False
-        for tp, result in (await ask_leaders(cluster, remaining, query.send_request, timeout=time_left)).items():
+        for tp, result in (await request_leaders(cluster, remaining, query.send_request, timeout=time_left)).items():
             if isinstance(result, FlyqError):
                 query.failed(tp, result)
         remaining = [tp for tp in remaining if query.is_unresolved(tp)]
@@ -154,7 +154,7 @@ class _LagQuery:
         if timestamp is None and next_offset >= result.high_watermark:  # compaction has removed all the rest
             self._resolve(tp, msgspec.structs.replace(known, lag=0))
         elif timestamp is not None or next_offset <= offset:
-            self._resolve(tp, msgspec.structs.replace(known, waiting_ms=timestamp))
+            self._resolve(tp, msgspec.structs.replace(known, next_timestamp_ms=timestamp))
         self._offsets[tp] = next_offset
 
     def failed(self, tp: TopicPartition, error: FlyqError) -> None:

@@ -13,7 +13,7 @@ import msgspec
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leaders import LeaderRef, ask_leaders, first_error
+from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
 from flyq.client.consumer.decode import check, to_records
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
@@ -21,8 +21,8 @@ from flyq.model.errors import CorruptBatch, UnknownPartition, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
 from flyq.model.messages.lookup import (
-    ALL_FOUND,
-    FROM_EDGE,
+    DEFAULT_START,
+    SEARCH_COMPLETE,
     LookupPartition,
     LookupRequest,
     LookupResponse,
@@ -46,7 +46,7 @@ class LookupQuery(msgspec.Struct, frozen=True):
     """The starting offset by partition: inclusive, or an exclusive upper bound with `newest_first`."""
 
 
-def wanted(
+def build_query(
     field: str,
     value: bytes | str,
     *,
@@ -77,7 +77,7 @@ class _PartitionMatches:
         self._cluster = cluster
         self._tp = tp
         self._query = query
-        self._start = query.start.get(tp.partition, FROM_EDGE)
+        self._start = query.start.get(tp.partition, DEFAULT_START)
         self._end = -1
         self._done = False
 
@@ -89,7 +89,7 @@ class _PartitionMatches:
                 self._end = result.high_watermark
             self.records.extend(self._decoded(result, payload))
             self._start = result.next
-            self._done = result.next == ALL_FOUND or (not self._query.newest_first and result.next >= self._end)
+            self._done = result.next == SEARCH_COMPLETE or (not self._query.newest_first and result.next >= self._end)
         return bool(self.records)
 
     def _decoded(self, result: LookupResult, payload: memoryview) -> list[ConsumerRecord]:
@@ -119,8 +119,8 @@ class _PartitionMatches:
             payloads[0] = payload
             return response.partitions
 
-        outcome = await ask_leaders(self._cluster, [self._tp], send_request)
-        first_error(outcome)
+        outcome = await request_leaders(self._cluster, [self._tp], send_request)
+        raise_first_error(outcome)
         result = outcome[self._tp]
         assert isinstance(result, LookupResult)
         return result, payloads[0]

@@ -228,12 +228,12 @@ class PositionResolver:
                 state.position_epoch = result.leader_epoch
             elif result.retriable or (self.managed_by_group and isinstance(result, UnknownTopic | UnknownPartition)):
                 needs_retry = True
-                if state.trouble is None:
+                if state.last_retriable_error is None:
                     self._cluster.events.emit(
                         "fetch_failed", f"{tp}: offset lookup failed: {result.message}",
                         error=type(result).__name__, **state.event_fields(),
                     )  # fmt: skip
-                state.trouble = result
+                state.last_retriable_error = result
             elif state.error is None:
                 state.error = result
         return needs_retry

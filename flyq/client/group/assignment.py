@@ -66,7 +66,7 @@ class AssignedPartition:
         index: The Raft index of the stored offset. A non-member's commit passes it for a compare-and-set (O1).
         serial: The number that distinguishes this assignment from earlier ones of the same partition.
         state: The fetch state, or None until the committed offset has been fetched.
-        at_work: The number of records that the handlers of `run` are processing.
+        running_count: The number of records that the handlers of `run` are processing.
         top: The highest offset for which a handler has started.
         ready: Whether records may be delivered.
         resume: The target of an offset reset. It becomes `done` once the records read before it are processed.
@@ -76,17 +76,17 @@ class AssignedPartition:
     __slots__ = (
         "_delivered",
         "_done",
-        "at_work",
         "committed",
-        "gone",
+        "highest_started",
         "index",
+        "is_removed",
         "key",
         "ready",
         "reset_offset",
         "revoked",
+        "running_count",
         "serial",
         "state",
-        "top",
         "tp",
         "tracker",
     )  # fmt: skip
@@ -101,12 +101,12 @@ class AssignedPartition:
         self._done: OffsetAndMetadata | None = None
         self.committed: OffsetAndMetadata | None = None
         self.tracker: CommitTracker | None = None
-        self.at_work = 0
-        self.top = -1
+        self.running_count = 0
+        self.highest_started = -1
         self.ready = False
         self.reset_offset: int | None = None
         self.revoked = False
-        self.gone = False
+        self.is_removed = False
 
     def settle(self) -> None:
         """See `PartitionState.settle`."""
@@ -114,13 +114,13 @@ class AssignedPartition:
             self.state.settle()
 
     @property
-    def handed(self) -> OffsetAndMetadata | None:
+    def delivered(self) -> OffsetAndMetadata | None:
         """The offset after the records that the application is processing, if any."""
         self.settle()
         return self._delivered
 
-    @handed.setter
-    def handed(self, offset: OffsetAndMetadata | None) -> None:
+    @delivered.setter
+    def delivered(self, offset: OffsetAndMetadata | None) -> None:
         self.settle()
         self._delivered = offset
 
@@ -140,7 +140,7 @@ class AssignedPartition:
         self.settle()
         self.revoked = True
 
-    def begin_at(self, committed: OffsetAndMetadata | None, index: int) -> None:
+    def start_from_committed(self, committed: OffsetAndMetadata | None, index: int) -> None:
         """Start from the group's committed offset."""
         self.committed = self.done = committed
         self.index = index
@@ -170,8 +170,8 @@ class AssignedPartition:
 
     def _apply_reset_if_idle(self) -> None:
         unfinished = self.tracker is not None and self.tracker.oldest is not None
-        if self.reset_offset is not None and self.handed is None and not self.at_work and not unfinished:
-            self.moved(self.reset_offset)
+        if self.reset_offset is not None and self.delivered is None and not self.running_count and not unfinished:
+            self.record_seek(self.reset_offset)
 
     def resolve_pending_reset(self) -> None:
         """Apply or discard a pending offset reset, because records from the new position are being delivered."""
@@ -180,24 +180,24 @@ class AssignedPartition:
         self._apply_reset_if_idle()
         self.reset_offset = None
 
-    def hand_out(self, first_offset: int, next_offset: int, leader_epoch: int) -> None:
+    def mark_delivered(self, first_offset: int, next_offset: int, leader_epoch: int) -> None:
         """Record that the application has received the records from `first_offset` to `next_offset` (exclusive)."""
         self.resolve_pending_reset()
         self.set_default_start(first_offset)
-        self.handed = OffsetAndMetadata(next_offset, "", leader_epoch)
+        self.delivered = OffsetAndMetadata(next_offset, "", leader_epoch)
 
     def finish(self) -> None:
         """Mark the delivered records as processed."""
-        if self.handed is not None:
-            self.done, self.handed = self.handed, None
+        if self.delivered is not None:
+            self.done, self.delivered = self.delivered, None
         self._apply_reset_if_idle()
 
-    def moved(self, offset: int) -> None:
+    def record_seek(self, offset: int) -> None:
         """Make a seek's target the offset to commit. Records still being processed no longer affect it."""
-        self.handed = self.tracker = self.reset_offset = None
+        self.delivered = self.tracker = self.reset_offset = None
         if self.state is not None:
             self.state.was_reset = False
-        self.top = -1
+        self.highest_started = -1
         self.done = OffsetAndMetadata(offset)
 
     def sync_with_tracker(self) -> None:
@@ -206,12 +206,12 @@ class AssignedPartition:
             self.done = OffsetAndMetadata(self.tracker.committable, "", self.tracker.leader_epoch)
 
     @property
-    def is_settled(self) -> bool:
+    def is_drained(self) -> bool:
         """Whether no record is being processed, and every finished record is committable."""
-        if self.handed is not None or self.at_work:
+        if self.delivered is not None or self.running_count:
             return False
         oldest = None if self.tracker is None else self.tracker.oldest
-        return oldest is None or oldest > self.top
+        return oldest is None or oldest > self.highest_started
 
 
 class AssignmentState:
@@ -220,8 +220,8 @@ class AssignmentState:
     def __init__(self) -> None:
         self.by_key: dict[PartitionKey, AssignedPartition] = {}
         self.by_tp: dict[TopicPartition, AssignedPartition] = {}
-        self.in_hand: dict[AssignedPartition, None] = {}
-        self.lost_in_hand: dict[TopicPartition, None] = {}
+        self.processing: dict[AssignedPartition, None] = {}
+        self.lost_uncommitted: dict[TopicPartition, None] = {}
         """Partitions that were lost while they had records being processed, or processed but uncommitted."""
         self.topics_read: set[str] = set()
         """The topics of all current and former partitions."""
@@ -229,7 +229,7 @@ class AssignmentState:
     def add(self, owned: AssignedPartition) -> None:
         self.by_key[owned.key] = owned
 
-    def place(self, owned: AssignedPartition, tp: TopicPartition, state: PartitionState) -> None:
+    def attach(self, owned: AssignedPartition, tp: TopicPartition, state: PartitionState) -> None:
         """Attach the partition's name and fetch state, once fetching begins."""
         owned.tp, owned.state = tp, state
         self.by_tp[tp] = owned
@@ -242,7 +242,7 @@ class AssignmentState:
             new = AssignedPartition((state.topic_id, state.tp.partition), 0)
             new.ready = True
             self.add(new)
-            self.place(new, state.tp, state)
+            self.attach(new, state.tp, state)
 
     def matching(self, serials: Mapping[PartitionKey, int]) -> list[AssignedPartition]:
         """Return the partitions whose current assignment has the given serial number."""
@@ -256,11 +256,11 @@ class AssignmentState:
                 del self.by_key[owned.key]
             if owned.tp is not None and self.by_tp.get(owned.tp) is owned:
                 del self.by_tp[owned.tp]
-                if lost and (owned.handed is not None or owned.done != owned.committed):
-                    self.lost_in_hand[owned.tp] = None
-            self.in_hand.pop(owned, None)
-            owned.handed = None
-            owned.gone = True
+                if lost and (owned.delivered is not None or owned.done != owned.committed):
+                    self.lost_uncommitted[owned.tp] = None
+            self.processing.pop(owned, None)
+            owned.delivered = None
+            owned.is_removed = True
 
     def of(self, state: PartitionState) -> AssignedPartition | None:
         """Return the assigned partition that uses this fetch state, if any."""
@@ -269,11 +269,11 @@ class AssignmentState:
 
     def finish(self) -> bool:
         """Mark all delivered records as processed. Return whether there were any."""
-        if not self.in_hand:
+        if not self.processing:
             return False
-        for owned in self.in_hand:
+        for owned in self.processing:
             owned.finish()
-        self.in_hand.clear()
+        self.processing.clear()
         return True
 
     def due(self) -> dict[AssignedPartition, OffsetAndMetadata]:

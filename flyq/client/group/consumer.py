@@ -74,7 +74,7 @@ class GroupConsumer(Consumer[K, V]):
         """Set to False before `start`, with `enable_auto_commit=False`, to read without changing a group's offsets."""
         self._heartbeats = heartbeats
         self._listener = listener
-        self._in_group: GroupSession | None = None
+        self._group_session: GroupSession | None = None
         self._runner: Runner | None = None
         self._closing: asyncio.Task[None] | None = None
 
@@ -87,8 +87,8 @@ class GroupConsumer(Consumer[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if kind is None and self._in_group is not None and not self._closed:
-            self._in_group.finish()
+        if kind is None and self._group_session is not None and not self._closed:
+            self._group_session.finish()
         await self.aclose()
 
     async def start(self) -> None:
@@ -107,19 +107,19 @@ class GroupConsumer(Consumer[K, V]):
         if self._fetcher is not None or self._closed:
             raise UsageError("the consumer was already started or closed")
         self._fetcher = Fetcher(self._cluster, self.settings)
-        self._in_group = GroupSession(
+        self._group_session = GroupSession(
             self._cluster, self._fetcher, self.settings, self.group, self._heartbeats, self._listener
         )
-        self._in_group.stores_start &= self.stores_start_offsets
+        self._group_session.stores_start &= self.stores_start_offsets
         try:
             if self._discovery is not None:
-                await self._in_group.join(await self._discovery.initial_topics())
+                await self._group_session.join(await self._discovery.initial_topics())
             elif self._topics:
-                await self._in_group.join(self._topics)
+                await self._group_session.join(self._topics)
             elif self._partitions:
                 await self._assign(self._partitions)
             if self._discovery is not None and not self._closed:
-                self._discovery.start(self._in_group.discovered)
+                self._discovery.start(self._group_session.discovered)
         except BaseException:
             await self.aclose()
             raise
@@ -138,7 +138,7 @@ class GroupConsumer(Consumer[K, V]):
         deadline = self._loop.time() + self._cluster.settings.close_timeout_ms / 1000
         if self._runner is not None:
             await self._runner.stop(deadline)
-        session, fetcher = self._in_group, self._fetcher
+        session, fetcher = self._group_session, self._fetcher
         self._closed = True
         self._stop_discovery()
         if session is not None:
@@ -162,7 +162,7 @@ class GroupConsumer(Consumer[K, V]):
             UnknownTopic: A topic does not exist.
             UsageError: The consumer was created without topics, so it is not a group member.
         """
-        self._open_fetcher()
+        self._require_fetcher()
         names = topic_names(topics)
         await self._session.subscribe(names)
         self._stop_discovery()
@@ -208,7 +208,7 @@ class GroupConsumer(Consumer[K, V]):
 
     async def _seek_by_lookup(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
         """Look up offsets and seek. The default includes the first assignment's partitions that have not arrived."""
-        self._open_fetcher()
+        self._require_fetcher()
         rebalance = self._session.rebalance
         if not partitions and rebalance is not None and (expected := rebalance.expected()):
             offsets = await self._offsets(dict.fromkeys(expected, reset.at))
@@ -226,8 +226,8 @@ class GroupConsumer(Consumer[K, V]):
                 if self._runner is not None and owned.state.position > owned.state.moved_to:
                     # `run` kept reading while other positions were looked up. It discards those records, so seek back.
                     super().seek(tp, owned.state.moved_to)
-                owned.moved(owned.state.moved_to)
-                assignments.in_hand.pop(owned, None)
+                owned.record_seek(owned.state.moved_to)
+                assignments.processing.pop(owned, None)
 
     # -- offsets ------------------------------------------------------------------------------------------
 
@@ -240,8 +240,8 @@ class GroupConsumer(Consumer[K, V]):
         if offsets is None:
             session.finish()
             to_commit = session.assignments.due()
-            lost = list(session.assignments.lost_in_hand)
-            session.assignments.lost_in_hand.clear()
+            lost = list(session.assignments.lost_uncommitted)
+            session.assignments.lost_uncommitted.clear()
         else:
             for tp, offset in offsets.items():
                 owned = session.assignments.by_tp.get(TopicPartition(*tp))
@@ -297,7 +297,7 @@ class GroupConsumer(Consumer[K, V]):
         handle_sigterm: bool = True,
         executor: Executor | None = None,
     ) -> None:
-        self._open_fetcher()
+        self._require_fetcher()
         if self._runner is not None:
             raise UsageError("run() is already active on this consumer")
         settings = RunSettings(
@@ -329,7 +329,7 @@ class GroupConsumer(Consumer[K, V]):
         """
         self._keeps_bytes, self._undecodable = keep, None
         if self._deserializer and self._fetcher and self._chunk and self._is_partly_consumed(self._chunk.state):
-            self._fetcher.state.read_again(self._chunk.state)
+            self._fetcher.state.refetch(self._chunk.state)
 
     def _rewind_to_unfinished(self) -> None:
         """Rewind to the first records that the handlers did not finish, so that the next read does not skip them."""
@@ -349,7 +349,7 @@ class GroupConsumer(Consumer[K, V]):
             # The dead-letter topic stays assigned until the coordinator has applied the new subscription.
             for state, position in list(collected.starts()):
                 if state.tp.topic in self._discovery.excluded:
-                    self._open_fetcher().state.move(state, position)
+                    self._require_fetcher().state.move(state, position)
                     state.paused = True
                     collected.drop(state.tp)
         polled = self._still_assigned(collected.records)
@@ -358,9 +358,9 @@ class GroupConsumer(Consumer[K, V]):
             tracker = owned.tracker
             oldest = None if tracker is None or tracker.last < records[0].offset else tracker.oldest
             if oldest is not None and oldest < records[0].offset and owned.state is not None:
-                self._open_fetcher().state.move(owned.state, oldest)
-                self._open_fetcher().changed()
-                owned.moved(oldest)
+                self._require_fetcher().state.move(owned.state, oldest)
+                self._require_fetcher().changed()
+                owned.record_seek(oldest)
                 del polled[owned]
         return polled
 
@@ -372,24 +372,24 @@ class GroupConsumer(Consumer[K, V]):
         session = self._session
         membership, owned = session.membership, session.assignments.of(chunk.state)
         view = None if membership is None else membership.view  # read first: any later change stops the cursor
-        if owned is None or session.conflict is not None or not session.may_hand_out(owned):
+        if owned is None or session.conflict is not None or not session.may_deliver(owned):
             return None
-        session.assignments.in_hand[owned] = None
+        session.assignments.processing[owned] = None
         return Cursor(chunk.records, chunk.at + 1, membership, view, 0.0 if view is None else view.until)
 
     def _mark_returned(self, chunk: Chunk, end: int, last: ConsumerRecord) -> None:
         owned = self._session.assignments.by_tp[chunk.state.tp]
         if end - chunk.at > 1:
             previous = chunk.records[end - 2]
-            owned.hand_out(previous.offset, previous.offset + 1, previous.leader_epoch)
+            owned.mark_delivered(previous.offset, previous.offset + 1, previous.leader_epoch)
         owned.finish()
-        owned.hand_out(last.offset, last.offset + 1, last.leader_epoch)
+        owned.mark_delivered(last.offset, last.offset + 1, last.leader_epoch)
         super()._mark_returned(chunk, end, last)
 
     def _mark_delivered(self, owned: AssignedPartition, first_offset: int, last: ConsumerRecord) -> None:
         session = self._session
-        owned.hand_out(first_offset, last.offset + 1, last.leader_epoch)
-        session.assignments.in_hand[owned] = None
+        owned.mark_delivered(first_offset, last.offset + 1, last.leader_epoch)
+        session.assignments.processing[owned] = None
         if session.membership is not None:
             session.membership.is_busy()
 
@@ -413,14 +413,14 @@ class GroupConsumer(Consumer[K, V]):
             kept[owned.tp] = records
         return kept
 
-    def _give_back(self, tp: TopicPartition, offset: int) -> None:
+    def _rewind_undelivered(self, tp: TopicPartition, offset: int) -> None:
         session = self._session
         owned = session.assignments.by_tp.get(tp)
         if owned is not None and owned.revoked and session.rebalance is not None:
-            owned.handed = None  # the release waits for these records, and must not commit them
+            owned.delivered = None  # the release waits for these records, and must not commit them
             session.rebalance.notify_changed()
         else:
-            super()._give_back(tp, offset)
+            super()._rewind_undelivered(tp, offset)
 
     def _still_assigned(self, collected: _Records) -> dict[AssignedPartition, list[AnyRecord]]:
         """Return the records that may still be delivered (O3), since the poll may have waited after collecting them.
@@ -432,9 +432,9 @@ class GroupConsumer(Consumer[K, V]):
             owned = self._session.assignments.by_tp.get(tp)
             if owned is None or owned.state is None:
                 continue
-            if self._session.may_hand_out(owned):
+            if self._session.may_deliver(owned):
                 kept[owned] = records
-            elif not owned.gone and not owned.revoked and self._fetcher is not None:
+            elif not owned.is_removed and not owned.revoked and self._fetcher is not None:
                 self._fetcher.state.move(owned.state, records[0].offset)
                 self._fetcher.changed()
         return kept
@@ -452,21 +452,21 @@ class GroupConsumer(Consumer[K, V]):
             session.rebalance.listener_enabled.set()
         membership = session.membership if self._runner is None else None
         if membership is not None:
-            membership.is_waiting()
+            membership.mark_waiting()
         try:
             while True:
                 try:
                     chunk = await super()._next_chunk(deadline)
                 except UndecodableRecord as error:  # held back like a record: the listener may still seek past it
                     owned = session.assignments.by_tp.get(TopicPartition(error.record.topic, error.record.partition))
-                    if owned is not None and session.may_hand_out(owned):
+                    if owned is not None and session.may_deliver(owned):
                         raise
                     self._withhold_undecodable()
                 else:
                     if chunk is None:
                         return None
                     owned = session.assignments.of(chunk.state)
-                    if owned is not None and session.may_hand_out(owned):
+                    if owned is not None and session.may_deliver(owned):
                         return chunk
                 if deadline is not None and deadline <= self._loop.time():
                     return None
@@ -476,11 +476,11 @@ class GroupConsumer(Consumer[K, V]):
                 membership.is_busy()
 
     def _raise_pending_error(self) -> None:
-        if not self._found.count:  # otherwise the collected records come first, and the next call raises
+        if not self._collected.count:  # otherwise the collected records come first, and the next call raises
             self._session.check()
 
     @property
     def _session(self) -> GroupSession:
-        if self._in_group is None:
+        if self._group_session is None:
             raise UsageError("the consumer is not started; use it in `async with`, or await start()")
-        return self._in_group
+        return self._group_session

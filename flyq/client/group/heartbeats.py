@@ -12,7 +12,7 @@ from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import Notifier
-from flyq.client.group.member import Find, Send
+from flyq.client.group.member import FindCoordinator, Send
 from flyq.client.group.membership import Membership
 from flyq.model.errors import (
     BrokerUnreachable,
@@ -111,7 +111,7 @@ class Heartbeats:
         assert self._cluster is not None and self._loop is not None
         driver = _Driver(self._cluster, membership, self.clock)
         self._drivers.add(driver)
-        membership.kick = lambda: self._call(driver.wake)
+        membership.wake_driver = lambda: self._call(driver.wake)
         driver.begin(lambda: self._drivers.discard(driver))
 
     def _end(self, membership: Membership) -> None:
@@ -169,7 +169,7 @@ class _Driver:
                 continue
         self.end()
 
-    def _execute(self, requests: list[Send | Find]) -> None:
+    def _execute(self, requests: list[Send | FindCoordinator]) -> None:
         for request in requests:
             if isinstance(request, Send):
                 self._spawn(self._send(request.request))
@@ -209,7 +209,7 @@ class _Driver:
             )
         if response.error == NotCoordinator.code:
             self._coordinator = None
-        self._execute(self.membership.answered(request, response))
+        self._execute(self.membership.on_response(request, response))
 
     async def _request_heartbeat(self, request: GroupHeartbeatRequest) -> GroupHeartbeatResponse:
         if self._coordinator is None:
@@ -239,7 +239,7 @@ class _Driver:
                 await asyncio.sleep(wait)
             self._last_lookup_at = self._loop.time()
             try:
-                response = await self._cluster.ask_any(
+                response = await self._cluster.request_any_broker(
                     apis.FIND_COORDINATOR, FindCoordinatorRequest(self.membership.group), FindCoordinatorResponse
                 )
                 if response.error:
@@ -249,10 +249,10 @@ class _Driver:
                 if response.coordinator not in self._cluster.cache.brokers:
                     raise BrokerUnreachable(f"the metadata has no address for broker {response.coordinator}")
             except FlyqError as error:
-                self.membership.troubled(error)
+                self.membership.lookup_failed(error)
                 continue
             if response.leader_epoch >= self.membership.leader_epoch:  # an older epoch comes from a lagging broker
                 self._coordinator = response.coordinator
-                self.membership.coordinator_is(response.leader_epoch)
+                self.membership.coordinator_found(response.leader_epoch)
                 self.wake()
                 return

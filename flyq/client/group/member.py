@@ -60,16 +60,16 @@ class State(Enum):
 
 
 class Send(NamedTuple):
-    """Send this heartbeat to the coordinator, and pass the request and its response to `answered`."""
+    """Send this heartbeat to the coordinator, and pass the request and its response to `on_response`."""
 
     request: GroupHeartbeatRequest
 
 
-class Find(NamedTuple):
-    """Look up the coordinator, then call `coordinator_is`."""
+class FindCoordinator(NamedTuple):
+    """Look up the coordinator, then call `coordinator_found`."""
 
 
-class Adopted(NamedTuple):
+class Assigned(NamedTuple):
     """These partitions were assigned. Fetch their committed offsets first, with a read barrier (O2)."""
 
     partitions: tuple[PartitionKey, ...]
@@ -89,13 +89,13 @@ class Lost(NamedTuple):
     reason: str
 
 
-class Refused(NamedTuple):
+class Rejected(NamedTuple):
     """The coordinator rejected the member with an error that may be permanent. The member keeps retrying slowly."""
 
     error: FlyqError
 
 
-Output: TypeAlias = Send | Find | Adopted | Revoked | Lost | Refused
+Output: TypeAlias = Send | FindCoordinator | Assigned | Revoked | Lost | Rejected
 
 _FATAL_ERRORS = (GroupFull, InvalidConfig, InvalidName, InvalidRequest, NotAuthorized)
 
@@ -133,7 +133,7 @@ class GroupMember:
         self._assignor = assignor
         self._rebalance_timeout_ms = rebalance_timeout_ms
         self._seq = 0
-        self._accepted = 0
+        self._accepted_seq = 0
         self._commit_seq = 0
         self._sent: dict[int, float] = {}
         self._session_until = float("-inf")
@@ -151,7 +151,7 @@ class GroupMember:
 
     # -- for the application --------------------------------------------------------------------------------
 
-    def may_hand_out(self, partition: PartitionKey, now: float) -> bool:
+    def may_deliver(self, partition: PartitionKey, now: float) -> bool:
         """Whether a record of the partition may be delivered now. Check this before each record (O3)."""
         active = partition in self.owned and partition not in self.releasing
         return active and self.state is State.MEMBER and self.holds_lease(now)
@@ -176,7 +176,7 @@ class GroupMember:
         if self.state is State.IDLE:
             self._join_as_new_member(now)
 
-    def commit_stamp(self) -> tuple[bytes, int, int]:
+    def next_commit_identity(self) -> tuple[bytes, int, int]:
         """Return the (member, epoch, seq) of a new commit. Retries must reuse them (O1)."""
         self._commit_seq += 1
         return self.member_id, self.epoch, self._commit_seq
@@ -265,12 +265,12 @@ class GroupMember:
 
     # -- responses ------------------------------------------------------------------------------------------
 
-    def answered(self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, now: float) -> None:
+    def on_response(self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, now: float) -> None:
         """Apply the response to `request`, unless its leader epoch, member epoch or `seq` is stale (O4)."""
         sent = self._sent.pop(request.seq, None)
         if request.member != self.member_id or sent is None or self.state in (State.LEFT, State.IDLE):
             return
-        if request.seq < self._accepted or response.leader_epoch < self.leader_epoch:
+        if request.seq < self._accepted_seq or response.leader_epoch < self.leader_epoch:
             return
         self.leader_epoch = response.leader_epoch
         if response.error:
@@ -281,22 +281,22 @@ class GroupMember:
             return
         if response.epoch < self.epoch:
             return
-        self._accepted = request.seq
-        self._well(response, sent, now)
+        self._accepted_seq = request.seq
+        self._apply_success(response, sent, now)
         if self.state is State.MEMBER:
             self.progress = (frozenset(request.topics or ()), response.progress or _guess_progress(response))
 
-    def no_answer(self, request: GroupHeartbeatRequest, now: float) -> None:
+    def on_no_response(self, request: GroupHeartbeatRequest, now: float) -> None:
         """Handle a heartbeat that failed or is overdue: the coordinator may have moved."""
         if request.member == self.member_id and self.state not in (State.LEFT, State.IDLE):
             self._next_heartbeat_at = min(self._next_heartbeat_at, now + BACKOFF_SECONDS)
-            self._out.append(Find())
+            self._out.append(FindCoordinator())
 
-    def coordinator_is(self, leader_epoch: int, now: float) -> None:
+    def coordinator_found(self, leader_epoch: int, now: float) -> None:
         self.leader_epoch = max(self.leader_epoch, leader_epoch)
         self._heartbeat_now(now)
 
-    def _well(self, response: GroupHeartbeatResponse, sent: float, now: float) -> None:
+    def _apply_success(self, response: GroupHeartbeatResponse, sent: float, now: float) -> None:
         """Apply a successful response: extend the session from the heartbeat's send time, and apply the assignment."""
         self._session_until = max(self._session_until, sent + response.session_ms / 1000)
         self._lease_until = max(self._lease_until, sent + self._lease_seconds)
@@ -320,7 +320,7 @@ class GroupMember:
             # The coordinator waits for a heartbeat that lists the owned partitions at this epoch.
             self._heartbeat_now(now)
             if added:
-                self._out.append(Adopted(tuple(sorted(added)), self.epoch))
+                self._out.append(Assigned(tuple(sorted(added)), self.epoch))
         revoked = self.owned - assigned - self.releasing
         if revoked:
             self.releasing |= revoked
@@ -339,9 +339,9 @@ class GroupMember:
         if isinstance(error, UnknownMember | FencedMember):
             return
         if isinstance(error, NotCoordinator):
-            self._out.append(Find())
+            self._out.append(FindCoordinator())
         if isinstance(error, _FATAL_ERRORS):
-            self._out.append(Refused(error))
+            self._out.append(Rejected(error))
             self._next_heartbeat_at = now + 10 * RETRY_SECONDS
             return
         self._next_heartbeat_at = now + BACKOFF_SECONDS

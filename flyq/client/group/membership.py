@@ -13,7 +13,17 @@ from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
 from typing import NamedTuple, TypeAlias
 
-from flyq.client.group.member import Adopted, Find, GroupMember, Lost, PartitionKey, Refused, Revoked, Send, State
+from flyq.client.group.member import (
+    Assigned,
+    FindCoordinator,
+    GroupMember,
+    Lost,
+    PartitionKey,
+    Rejected,
+    Revoked,
+    Send,
+    State,
+)
 from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
@@ -88,7 +98,7 @@ _EMPTY_VIEW = View(MappingProxyType({}), float("-inf"), State.JOINING)
 class Membership:
     """A thread-safe wrapper of `GroupMember`.
 
-    `on_events` receives the events in order, and must not block. `kick` wakes the task that calls `step`.
+    `on_events` receives the events in order, and must not block. `wake_driver` wakes the task that calls `step`.
     """
 
     def __init__(
@@ -96,7 +106,7 @@ class Membership:
     ) -> None:
         self.group = member.group
         self.view = _EMPTY_VIEW
-        self.kick: Callable[[], None] = lambda: None
+        self.wake_driver: Callable[[], None] = lambda: None
         self._member = member
         self._clock = clock
         self._on_events = on_events
@@ -112,7 +122,7 @@ class Membership:
 
     # -- for the application's loop, without the lock --------------------------------------------------------
 
-    def may_hand_out(self, key: PartitionKey, serial: int) -> bool:
+    def may_deliver(self, key: PartitionKey, serial: int) -> bool:
         """Whether a record of this assignment may be delivered now. Check this before each record (O3)."""
         view = self.view
         return view.serials.get(key) == serial and self._clock() < view.until
@@ -125,23 +135,23 @@ class Membership:
         """Count `max_poll_interval_ms` from `since` (by default now), when the application began processing."""
         self._busy_since = self._clock() if since is None else since
         if self.view.state is State.IDLE:
-            self.kick()
+            self.wake_driver()
 
-    def is_waiting(self) -> None:
+    def mark_waiting(self) -> None:
         """Suspend `max_poll_interval_ms` while the application waits for records."""
         self._busy_since = None
         if self.view.state is State.IDLE:
-            self.kick()
+            self.wake_driver()
 
     # -- for the application's loop --------------------------------------------------------------------------
 
-    def stamp(self, partitions: Serials) -> CommitIdentity:
+    def commit_identity(self, partitions: Serials) -> CommitIdentity:
         """Return the identity for a new commit of these partitions. Retries must reuse it."""
         with self._lock:
             held = frozenset(key for key, serial in partitions.items() if self._serials.get(key) == serial)
             if not held:
                 return CommitIdentity(self._member.member_id, 0, 0, held)
-            return CommitIdentity(*self._member.commit_stamp(), held)
+            return CommitIdentity(*self._member.next_commit_identity(), held)
 
     def released(self, partitions: Serials) -> None:
         """Release these partitions. All work on them must have ended."""
@@ -151,13 +161,13 @@ class Membership:
                 del self._serials[key]
             self._member.released(released, self._clock())
             self._publish()
-        self.kick()
+        self.wake_driver()
 
     def subscribe(self, topics: Iterable[str]) -> None:
         with self._lock:
             self._progress = None
             self._member.subscribe(list(topics), self._clock())
-        self.kick()
+        self.wake_driver()
 
     def leave(self, *, static: bool = False) -> None:
         """Start leaving the group; a `Left` event follows. `static` keeps the partitions reserved for a restart."""
@@ -168,11 +178,11 @@ class Membership:
             self._serials.clear()
             self._member.leave(now, static=static)
             self._publish()
-        self.kick()
+        self.wake_driver()
 
     # -- for the heartbeat thread ----------------------------------------------------------------------------
 
-    def step(self) -> tuple[list[Send | Find], float]:
+    def step(self) -> tuple[list[Send | FindCoordinator], float]:
         """Return the requests to send now, and the latest time (boot clock) at which to call this again."""
         with self._lock:
             now = self._clock()
@@ -193,20 +203,22 @@ class Membership:
         elif busy is None or busy > self._idle_at:
             self._member.polled(now)
 
-    def answered(self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse) -> list[Send | Find]:
+    def on_response(
+        self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse
+    ) -> list[Send | FindCoordinator]:
         with self._lock:
-            self._member.answered(request, response, self._clock())
+            self._member.on_response(request, response, self._clock())
             if not response.error:
                 self._reported_error_type = None
             return self._process_outputs()
 
-    def failed(self, request: GroupHeartbeatRequest, error: FlyqError) -> list[Send | Find]:
+    def failed(self, request: GroupHeartbeatRequest, error: FlyqError) -> list[Send | FindCoordinator]:
         """Handle a heartbeat that failed or is overdue."""
         with self._lock:
-            self._member.no_answer(request, self._clock())
+            self._member.on_no_response(request, self._clock())
             return self._process_outputs(self._failure_events(error))
 
-    def troubled(self, error: FlyqError) -> None:
+    def lookup_failed(self, error: FlyqError) -> None:
         """Report a failed coordinator lookup. `NotAuthorized` is fatal."""
         with self._lock:
             fatal = isinstance(error, NotAuthorized)
@@ -219,9 +231,9 @@ class Membership:
         self._reported_error_type = type(error)
         return [HeartbeatFailed(error)]
 
-    def coordinator_is(self, leader_epoch: int) -> None:
+    def coordinator_found(self, leader_epoch: int) -> None:
         with self._lock:
-            self._member.coordinator_is(leader_epoch, self._clock())
+            self._member.coordinator_found(leader_epoch, self._clock())
 
     @property
     def leader_epoch(self) -> int:
@@ -235,12 +247,12 @@ class Membership:
 
     # -- with the lock ---------------------------------------------------------------------------------------
 
-    def _process_outputs(self, events: list[Event] | None = None) -> list[Send | Find]:
+    def _process_outputs(self, events: list[Event] | None = None) -> list[Send | FindCoordinator]:
         """Drain the member's outputs: publish the view, send events to the application's loop, and return requests."""
         new_events: list[Event] = [] if events is None else events
-        requests: list[Send | Find] = []
+        requests: list[Send | FindCoordinator] = []
         for out in self._member.take():
-            if isinstance(out, Adopted):
+            if isinstance(out, Assigned):
                 assigned = {key: self._assign_serial(key) for key in out.partitions}
                 new_events.append(PartitionsAssigned(assigned))
             elif isinstance(out, Revoked):
@@ -250,7 +262,7 @@ class Membership:
             elif isinstance(out, Lost):
                 lost = {key: self._serials.pop(key) for key in out.partitions if key in self._serials}
                 new_events.append(PartitionsLost(lost, out.reason))
-            elif isinstance(out, Refused):
+            elif isinstance(out, Rejected):
                 new_events.append(HeartbeatFailed(out.error, fatal=True))
             else:
                 requests.append(out)

@@ -72,7 +72,7 @@ async def fetch_committed(
         request = OffsetFetchRequest(group, part, max(1, round(seconds * 1000)))
 
         async def attempt(request: OffsetFetchRequest = request) -> OffsetFetchResponse:
-            return await cluster.ask_any(apis.OFFSET_FETCH, request, OffsetFetchResponse)
+            return await cluster.request_any_broker(apis.OFFSET_FETCH, request, OffsetFetchResponse)
 
         response: OffsetFetchResponse = await cluster.retrying(attempt, timeout=seconds)
         for entry in response.partitions:
@@ -114,7 +114,7 @@ async def send_commit(
         )
         try:
             async with asyncio.timeout_at(min(deadline, loop.time() + RETRY_SECONDS * 2 ** min(attempts - 1, 3))):
-                response = await cluster.ask_any(apis.OFFSET_COMMIT, pending_request, OffsetCommitResponse)
+                response = await cluster.request_any_broker(apis.OFFSET_COMMIT, pending_request, OffsetCommitResponse)
         except TimeoutError:
             response = OffsetCommitResponse()
         except FlyqError as error:
@@ -218,7 +218,7 @@ def set_position(
     """Move a newly assigned partition to the group's committed offset or start offset, or else to `fallback`."""
     state = owned.state
     assert state is not None
-    owned.begin_at(None if entry.initial else as_offset(entry), entry.index)
+    owned.start_from_committed(None if entry.initial else as_offset(entry), entry.index)
     if entry.initial and (entry.offset == 0 or state.reset == RESET_POLICIES["earliest"]):
         fetch.look_up(state, Reset(AT_EARLIEST))  # retention may have removed offset 0
     elif entry.offset >= 0:

@@ -195,7 +195,7 @@ class Rebalance:
     async def _initialize_partitions(self, new: list[AssignedPartition]) -> None:
         """Fetch the committed offsets and start reading. Retry for as long as the partitions stay assigned."""
         attempts, reported = 0, False
-        while pending := [owned for owned in new if not owned.gone and not owned.revoked and owned.tp is None]:
+        while pending := [owned for owned in new if not owned.is_removed and not owned.revoked and owned.tp is None]:
             attempts += 1
             try:
                 names = await self._names([owned.key for owned in pending])
@@ -210,7 +210,7 @@ class Rebalance:
                 reported = True
             else:
                 await self._start_partitions(
-                    [owned for owned in known if not owned.gone and not owned.revoked], names, found
+                    [owned for owned in known if not owned.is_removed and not owned.revoked], names, found
                 )
                 if len(known) == len(pending):
                     return
@@ -284,11 +284,11 @@ class Rebalance:
             subscribed_view.topic_id != owned.key[0] or tp.partition >= len(subscribed_view.partitions)
         )
         partition_state = state.add(tp, owned.key[0], Reset(AT_EARLIEST) if is_new else self._policy)
-        self._assignments.place(owned, tp, partition_state)
+        self._assignments.attach(owned, tp, partition_state)
         set_position(state, owned, entry, self.start_times.get(owned.key), self._cluster.events)
         if (offset := self._seeks.pop(owned.key, None)) is not None:
             state.move(partition_state, offset)
-            owned.moved(offset)
+            owned.record_seek(offset)
 
     # -- revoked and lost partitions -------------------------------------------------------------------------
 
@@ -314,14 +314,14 @@ class Rebalance:
         """Wait for processing to end, call the listener, and commit. The partitions are released even on failure."""
         fetching = [owned for owned in to_release if owned.tp is not None]
         try:
-            while any(not owned.gone and not owned.is_settled for owned in fetching):
+            while any(not owned.is_removed and not owned.is_drained for owned in fetching):
                 await self.changed(None)
-            still_owned = [owned for owned in fetching if not owned.gone]
+            still_owned = [owned for owned in fetching if not owned.is_removed]
             if still_owned:
                 await self._call_listener("on_partitions_revoked", still_owned)
             await self.commit_due(still_owned)
         finally:
-            not_lost = [owned for owned in to_release if not owned.gone]
+            not_lost = [owned for owned in to_release if not owned.is_removed]
             self._assignments.remove(not_lost, lost=False)
             self._membership.released({owned.key: owned.serial for owned in not_lost})
         if fetching:

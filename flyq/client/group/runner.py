@@ -69,7 +69,7 @@ class _Item:
     @property
     def is_stale(self) -> bool:
         """Whether the partition was lost, or its position was moved, after the record was read."""
-        return self.owned.gone or self.tracker is not self.owned.tracker
+        return self.owned.is_removed or self.tracker is not self.owned.tracker
 
 
 class _Polled(NamedTuple):
@@ -245,7 +245,7 @@ class Runner:
     def _outstanding(self) -> int:
         trackers = [owned.tracker for owned in self._session.assignments.by_key.values() if owned.tracker is not None]
         backlog = sum(len(polled.records) for polled in self._backlog)
-        return max(backlog + self._scheduler.waiting + self._scheduler.at_work, sum(map(len, trackers)))
+        return max(backlog + self._scheduler.waiting + self._scheduler.running_count, sum(map(len, trackers)))
 
     def _add_to_backlog(self, owned: AssignedPartition, records: list[ConsumerRecord]) -> None:
         owned.resolve_pending_reset()
@@ -253,7 +253,7 @@ class Runner:
         if tracker is None or tracker.last >= records[0].offset:  # the first records, or the position moved back
             owned.set_default_start(records[0].offset)
             tracker = owned.tracker = CommitTracker()
-            owned.top = -1
+            owned.highest_started = -1
         tracker.added(*[record.offset for record in records])
         self._backlog.append(_Polled(owned, tracker, deque(records)))
 
@@ -287,13 +287,13 @@ class Runner:
     ) -> bool:
         """Handle the first backlog entry. Return whether the pass may continue with the next."""
         handler, session, scheduler = self._handler, self._session, self._scheduler
-        others_running, task = scheduler.at_work, asyncio.current_task()
+        others_running, task = scheduler.running_count, asyncio.current_task()
         assert task is not None
         # Until a handler suspends, only the time and the heartbeat thread's view can change ownership (O3).
         membership, context = session.membership, self._context
         view = None if membership is None else membership.view
         deadline = current.deadline if view is None else min(current.deadline, view.until)
-        if tracker is not owned.tracker or not session.may_hand_out(owned):
+        if tracker is not owned.tracker or not session.may_deliver(owned):
             self._queue_backlog()
             return False
         while records:
@@ -304,8 +304,8 @@ class Runner:
                 scheduler.add(order_key, _Item(owned, tracker, record))
                 continue
             current.running = record
-            owned.at_work += 1
-            owned.top = record.offset
+            owned.running_count += 1
+            owned.highest_started = record.offset
             result = handler(record)
             if type(result) is CoroutineType or (result is not None and inspect.isawaitable(result)):
                 await result
@@ -315,7 +315,7 @@ class Runner:
                 self._warn_plain()
             current.running = None
             current.finished_any = True
-            owned.at_work -= 1
+            owned.running_count -= 1
             tracker.finished(record.offset, record.leader_epoch)
             # The handler may have called seek, cancelled this task or set a context variable.
             if tracker is not owned.tracker or task.cancelling() or not _is_current(context):
@@ -370,18 +370,18 @@ class Runner:
             order_key, item = found
             owned = item.owned
             draining = self._stopping.is_set() or owned.revoked
-            fills_gap = draining and item.record.offset < owned.top  # a later record has already started
+            fills_gap = draining and item.record.offset < owned.highest_started  # a later record has already started
             if item.is_stale or (draining and (not fills_gap or (item.tracker, order_key) in self._abandoned)):
                 self._scheduler.done(order_key)
                 self._room.set()
-            elif not (self._session.may_finish(owned) if fills_gap else self._session.may_hand_out(owned)):
+            elif not (self._session.may_finish(owned) if fills_gap else self._session.may_deliver(owned)):
                 held.append(found)
             else:
-                owned.at_work += 1
-                owned.top = max(owned.top, item.record.offset)
+                owned.running_count += 1
+                owned.highest_started = max(owned.highest_started, item.record.offset)
                 self._spawn(self._handle(order_key, item))
         for order_key, item in held:
-            self._scheduler.back(order_key, item)
+            self._scheduler.put_back(order_key, item)
         if held and self._recheck_timer is None:
             self._recheck_timer = self._loop.call_later(_RECHECK_SECONDS, self._dispatch_held)
         if held:
@@ -408,7 +408,7 @@ class Runner:
             raise
         finally:
             self._handler_start_times.pop(item, None)
-            item.owned.at_work -= 1
+            item.owned.running_count -= 1
             if done:
                 item.tracker.finished(item.record.offset, item.record.leader_epoch)
             elif not item.is_stale:  # the run is stopping
@@ -443,7 +443,7 @@ class Runner:
             except user_code.ExecutorFailed:
                 raise  # not the record's fault, so it must not go to the dead-letter topic
             except Exception as error:
-                if item.owned.gone or self._aborting:
+                if item.owned.is_removed or self._aborting:
                     raise _Stopped from error  # the partition's next owner gets the record
                 undecodable = isinstance(error, UndecodableRecord) and error.record is item.record
                 if undecodable or not self._settings.retry.may_follow(attempt, error):
@@ -488,7 +488,7 @@ class Runner:
             return
         oldest = next(iter(self._handler_start_times.values()), None)
         if oldest is None:
-            membership.is_waiting()
+            membership.mark_waiting()
         else:
             membership.is_busy(oldest)
 

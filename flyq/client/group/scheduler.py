@@ -21,7 +21,7 @@ class KeyedScheduler(Generic[T]):
         """The number of queued items that have not started."""
 
     @property
-    def at_work(self) -> int:
+    def running_count(self) -> int:
         """The number of running items."""
         return len(self._running_keys)
 
@@ -55,7 +55,7 @@ class KeyedScheduler(Generic[T]):
         self.waiting -= 1
         return order_key, self._queues[order_key].popleft()
 
-    def back(self, order_key: Hashable, item: T) -> None:
+    def put_back(self, order_key: Hashable, item: T) -> None:
         """Return an item that could not start to the front of its queue."""
         self._queues[order_key].appendleft(item)
         self.waiting += 1

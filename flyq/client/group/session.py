@@ -96,7 +96,7 @@ class GroupSession:
             rebalance_timeout_ms=self._group.max_poll_interval_ms,
         )
         self.membership = membership = Membership(member, clock, self._forward_events)
-        self.committer = Committer(self._cluster, self._group.group_id, membership.stamp, is_member=True)
+        self.committer = Committer(self._cluster, self._group.group_id, membership.commit_identity, is_member=True)
         self.rebalance = Rebalance(
             self._cluster, self._fetcher, self._settings, self._group, self.assignments, membership, self.committer,
             self._listener,
@@ -206,7 +206,7 @@ class GroupSession:
         for tp, owned in new.items():
             owned.ready = True
             self.assignments.add(owned)
-            self.assignments.place(owned, tp, state.partitions[tp])
+            self.assignments.attach(owned, tp, state.partitions[tp])
             set_position(state, owned, found[owned.key], self._start_times.get(owned.key), self._cluster.events)
         self._fetcher.changed()
         self.start_committing()
@@ -221,25 +221,25 @@ class GroupSession:
 
     # -- records ---------------------------------------------------------------------------------------------
 
-    def may_hand_out(self, owned: AssignedPartition) -> bool:
+    def may_deliver(self, owned: AssignedPartition) -> bool:
         """Whether a record of this partition may be delivered now (O3)."""
-        if not owned.ready or owned.gone or owned.revoked:
+        if not owned.ready or owned.is_removed or owned.revoked:
             return False
-        return self.membership is None or self.membership.may_hand_out(owned.key, owned.serial)
+        return self.membership is None or self.membership.may_deliver(owned.key, owned.serial)
 
     def may_finish(self, owned: AssignedPartition) -> bool:
         """Whether the partition is still owned, even if it is being revoked.
 
         During revocation, records that precede started ones are still handled, so that the commit covers them all.
         """
-        if not owned.ready or owned.gone:
+        if not owned.ready or owned.is_removed:
             return False
         return self.membership is None or self.membership.may_finish(owned.key, owned.serial)
 
     def finish(self) -> None:
         """Mark the delivered records as processed, and wake any revocation that waits for them."""
-        if self.assignments.in_hand:
-            revocation_waiting = any(owned.revoked for owned in self.assignments.in_hand)
+        if self.assignments.processing:
+            revocation_waiting = any(owned.revoked for owned in self.assignments.processing)
             self.assignments.finish()
             if revocation_waiting and self.rebalance is not None:
                 self.rebalance.notify_changed()
@@ -285,7 +285,7 @@ class GroupSession:
         for error in outcome.values():
             if isinstance(error, OffsetConflict):
                 self.conflict = error
-                for owned in list(self.assignments.in_hand):
+                for owned in list(self.assignments.processing):
                     owned.settle()  # stop any open cursor, which would not check for the conflict
                 self._fetcher.changed()
             if error is not None:

@@ -40,7 +40,7 @@ from flyq.model.errors import (
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_HEADER_PAIRS_PER_BATCH
 from flyq.records.builder import RECORD_OVERHEAD, encode_batch, record_size
 from flyq.records.compression import NONE
-from flyq.records.message import HeadersLike, own_headers
+from flyq.records.message import HeadersLike, copy_headers
 
 PER_RECORD = RECORD_OVERHEAD + 8
 """`record_size` of an empty record."""
@@ -219,7 +219,7 @@ class Accumulator:
             )
         if size + EMPTY_SIZE > topic.record_limit:  # `size` is an upper bound; the broker checks the encoded size
             encoded = len(
-                encode_batch([0], [key], [value], [own_headers(headers)] if headers else None, checksum=False)
+                encode_batch([0], [key], [value], [copy_headers(headers)] if headers else None, checksum=False)
             )
             if encoded > topic.record_limit:
                 raise RecordTooLarge(
@@ -444,7 +444,7 @@ class Accumulator:
         if self.sequencer is None:
             return []
         failed = (
-            self.sequencer.start_over(queue, sequence_error)
+            self.sequencer.restart_sequence(queue, sequence_error)
             if sequence_error
             else self.sequencer.close_gap(queue, dropped)
         )
@@ -510,7 +510,7 @@ class Accumulator:
         waiting = [queue for queue in self._active if not queue.in_flight]
         return [batch for queue in waiting for batch in self.drop_queue(queue, error)]
 
-    def refuse(self, error: FlyqError) -> list[Batch]:
+    def fail_blocked(self, error: FlyqError) -> list[Batch]:
         """Fail the batches that wait for a producer ID or epoch, because none can be obtained."""
         waiting = [queue for queue in self._active if self.sequencer is not None and self.sequencer.blocked(queue)]
         return [batch for queue in waiting for batch in self.drop_queue(queue, error)]
@@ -524,7 +524,7 @@ class Accumulator:
     def lacks_identity(self) -> bool:
         """Whether any batch waits for a new producer ID or epoch."""
         sequencer = self.sequencer
-        return sequencer is not None and sequencer.wanted and any(map(sequencer.blocked, self._active))
+        return sequencer is not None and sequencer.needs_identity and any(map(sequencer.blocked, self._active))
 
     def skip_linger(self, now: float) -> list[Batch]:
         """Make all waiting batches ready, as for a flush, and return the incomplete batches."""

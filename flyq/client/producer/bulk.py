@@ -70,7 +70,9 @@ def sizes_of(columns: Columns) -> list[int]:
     return [size + len(key) if key is not None else size for size, key in zip(value_sizes, columns.keys, strict=True)]
 
 
-def spread(topic: TopicQueues, columns: Columns, partition: int | None) -> dict[int, list[int] | None] | None:
+def group_by_partition(
+    topic: TopicQueues, columns: Columns, partition: int | None
+) -> dict[int, list[int] | None] | None:
     """Map each target partition to the indexes of its records, or to None if it gets all of them.
 
     Returns None for keyless records with a sticky partitioner, which `extend_sticky` places batch by batch.

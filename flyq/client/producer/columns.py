@@ -10,7 +10,7 @@ from flyq.model.cbor import decode, encode
 from flyq.model.errors import InvalidRecord
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
 from flyq.records.body import ARRAY, BYTES_HEADS, body_parts, encode_body, item_head
-from flyq.records.builder import are_large, record_size, timestamp_deltas
+from flyq.records.builder import has_large_values, record_size, timestamp_deltas
 from flyq.records.header import HEADER_SIZE
 from flyq.records.message import Headers, HeadersLike
 
@@ -86,7 +86,7 @@ def python_encode_columns(
     all_keys = keys + [None] * (count - len(keys)) if keys else None
     rest = (item_head(ARRAY, count), headers, NULL) if headers else (NULL, NULL)
     # Both encodings end with two null columns, which `rest` replaces.
-    if are_large(values):
+    if has_large_values(values):
         batch = bytearray().join([bytes(HEADER_SIZE), *body_parts(deltas, all_keys, values, None)[:-1], *rest])
     else:
         body = memoryview(encode_body(deltas, all_keys, values, None))

@@ -10,7 +10,7 @@ from asyncio import get_running_loop
 from collections.abc import Callable, Iterator, Sequence
 
 from flyq.client.cluster.connection import Connection
-from flyq.client.cluster.leader_watch import LeaderWatch, NewLeaderBackoff, is_leadership
+from flyq.client.cluster.leader_watch import LeaderWatch, NewLeaderBackoff, is_leadership_error
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.queues import PartitionQueue
@@ -67,7 +67,7 @@ class Failover:
     ) -> None:
         self.requests: dict[InFlightProduce, None] = {}
         self._watch = watch
-        self._machine = accumulator
+        self._accumulator = accumulator
         self._report = report
         self._resume = resume
         self._loop = get_running_loop()
@@ -107,7 +107,7 @@ class Failover:
         if delay is not None:
             queue.retry_at = min(queue.retry_at, self._loop.time() + delay)
             return
-        if not is_leadership(error) or self._stopped:
+        if not is_leadership_error(error) or self._stopped:
             return
         if self._watch.has_newer(queue.tp, epoch):
             queue.retry_at = 0.0
@@ -167,7 +167,7 @@ class Failover:
         )
         for index, queue in moved:
             request.queues[index] = None
-            self._report(self._machine.failed(queue, error, unknown=True, now=now))
+            self._report(self._accumulator.failed(queue, error, unknown=True, now=now))
             queue.retry_at = 0.0
         if request.connection.last_received < request.sent_at:
             request.connection.abort()  # the connection is unresponsive and would only delay other requests

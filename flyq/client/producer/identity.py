@@ -19,7 +19,7 @@ _clusters_with_spares: weakref.WeakSet[Cluster] = weakref.WeakSet()
 def _after_fork() -> None:
     """Drop the reusable producer IDs in a forked child. If both processes used one, batches would look duplicated."""
     for cluster in _clusters_with_spares:
-        cluster.spare_identities.clear()
+        cluster.spare_producer_ids.clear()
 
 
 if hasattr(os, "register_at_fork"):
@@ -46,7 +46,7 @@ class IdentitySource:
         if self._task is not None:
             self._task.cancel()
         if (spare := self._sequencer.release()) is not None and self._pid == os.getpid():
-            self._cluster.spare_identities.append(spare)
+            self._cluster.spare_producer_ids.append(spare)
             _clusters_with_spares.add(self._cluster)
 
     async def _fetch(self) -> None:
@@ -55,7 +55,7 @@ class IdentitySource:
         Retrying after an unknown outcome is safe, because an extra epoch increment has no effect on the log.
         """
         attempt = 0
-        previous = self._sequencer.to_raise
+        previous = self._sequencer.identity_to_bump
         try:
             while True:
                 try:
@@ -70,7 +70,7 @@ class IdentitySource:
                 await asyncio.sleep(self._cluster.backoff.delay(attempt))
         finally:
             self._task = None
-        self._sequencer.learned(identity)
+        self._sequencer.set_identity(identity)
         if previous is not None:
             self._cluster.events.emit(
                 "producer_epoch_raised",
@@ -83,8 +83,8 @@ class IdentitySource:
 
     async def _request_identity(self, previous: Identity | None) -> Identity:
         # Reuse a closed producer's ID only as the first identity: if it is fenced, other reusable IDs probably are too.
-        if self._sequencer.identity is None and self._cluster.spare_identities:
-            return Identity(*self._cluster.spare_identities.pop())
+        if self._sequencer.identity is None and self._cluster.spare_producer_ids:
+            return Identity(*self._cluster.spare_producer_ids.pop())
         request = InitProducerIdRequest() if previous is None else InitProducerIdRequest(*previous)
-        response = await self._cluster.ask_any(apis.INIT_PRODUCER_ID, request, InitProducerIdResponse)
+        response = await self._cluster.request_any_broker(apis.INIT_PRODUCER_ID, request, InitProducerIdResponse)
         return Identity(response.producer_id, response.producer_epoch)

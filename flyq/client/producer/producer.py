@@ -70,7 +70,7 @@ class Producer(Generic[K, V]):
         self.settings = settings
         self._cluster = cluster
         self._wall_ms = (clock or SystemClock()).wall_ms
-        self._machine = Accumulator(
+        self._accumulator = Accumulator(
             batch_size=min(settings.batch_size, settings.max_request_bytes),
             linger=None if settings.adaptive_batching else settings.linger_ms / 1000,
             buffer_memory=settings.buffer_memory,
@@ -82,13 +82,13 @@ class Producer(Generic[K, V]):
         )
         if settings.partitioner:
             PARTITIONERS.get(settings.partitioner)
-        self._sender = Sender(cluster, self._machine, settings, self._grant_buffer_space)
+        self._sender = Sender(cluster, self._accumulator, settings, self._grant_buffer_space)
         self._loop = asyncio.get_running_loop()
         self._owner = LoopOwner()
         self._time = self._loop.time
         self._topics = self._sender.topics.open
         self._unrouted = Unrouted(
-            cluster, self._machine, self._sender, settings.delivery_timeout_ms / 1000, self._grant_buffer_space
+            cluster, self._accumulator, self._sender, settings.delivery_timeout_ms / 1000, self._grant_buffer_space
         )
         self._space_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._closing = False
@@ -98,8 +98,8 @@ class Producer(Generic[K, V]):
         self._appender: _records.Appender | None = None
         self._send_appender: _records.Appender | None = None  # `send` has more conditions, so it has its own `now_ms`
         if accelerator.ENABLED and clock is None:
-            self._appender = _records.Appender(self._machine, self._topics, self._open_batch)
-            self._send_appender = _records.Appender(self._machine, self._topics, self._open_batch)
+            self._appender = _records.Appender(self._accumulator, self._topics, self._open_batch)
+            self._send_appender = _records.Appender(self._accumulator, self._topics, self._open_batch)
 
     async def __aenter__(self) -> Producer[K, V]:
         return self
@@ -157,7 +157,7 @@ class Producer(Generic[K, V]):
             queues = None
         if queues is None:
             return self._buffer_unrouted(topic, Message(value, key, headers, timestamp), partition)
-        accumulator = self._machine
+        accumulator = self._accumulator
         if key is None and partition is None and headers is None:
             open_batch = accumulator.append_value(queues, value, timestamp)  # type: ignore[arg-type]
             if open_batch is not None:
@@ -168,13 +168,13 @@ class Producer(Generic[K, V]):
             self._sender.topics.recheck(topic)
             raise
         if accumulator.wake_at < self._sender.due:
-            self._sender.arm(accumulator.wake_at)
+            self._sender.schedule_send(accumulator.wake_at)
         return Delivery(batch, len(batch.values) - 1)
 
     def _open_batch(self, queue: PartitionQueue) -> Batch:
-        batch = self._machine.open_batch(queue, self._time())
-        if self._machine.wake_at < self._sender.due:
-            self._sender.arm(self._machine.wake_at)
+        batch = self._accumulator.open_batch(queue, self._time())
+        if self._accumulator.wake_at < self._sender.due:
+            self._sender.schedule_send(self._accumulator.wake_at)
         return batch
 
     def _buffer_unrouted(self, topic: str, message: Message[Any, Any], partition: int | None) -> Delivery:
@@ -186,9 +186,9 @@ class Producer(Generic[K, V]):
         queues = self._sender.topics.cached(topic)
         if queues is not None:  # an idle producer raises the same errors as a busy one
             try:
-                self._machine.check(queues, message.key, message.value, message.headers)
+                self._accumulator.check(queues, message.key, message.value, message.headers)
                 if partition is not None:
-                    self._machine.queue(queues, partition)
+                    self._accumulator.queue(queues, partition)
             except _STALE_METADATA_ERRORS:
                 self._sender.topics.recheck(topic)
                 raise
@@ -208,13 +208,13 @@ class Producer(Generic[K, V]):
         queues = self._topics.get(topic)
         if queues is not None:
             try:
-                batch = self._machine.append_encoded(
+                batch = self._accumulator.append_encoded(
                     queues, key, value, encoded, size, timestamp, partition, self._time()
                 )
             except _STALE_METADATA_ERRORS:
                 pass
             else:
-                self._sender.arm(self._machine.wake_at)
+                self._sender.schedule_send(self._accumulator.wake_at)
                 return Delivery(batch, len(batch.values) - 1)
         headers = decode_headers(encoded)
         try:
@@ -362,7 +362,7 @@ class Producer(Generic[K, V]):
         return await delivery
 
     def _expedite(self, batch: Batch) -> None:
-        self._machine.expedite(batch, self._time())
+        self._accumulator.expedite(batch, self._time())
         self._sender.send_if_due()
 
     # -- many records -------------------------------------------------------------------------------------
@@ -410,7 +410,7 @@ class Producer(Generic[K, V]):
     async def _send_all(self, queues: TopicQueues, records: Sequence[Any], partition: int | None) -> SendResults:
         if partition is not None and not 0 <= partition < queues.count:
             await self._refresh_metadata(queues.name)
-            self._machine.queue(queues, partition)
+            self._accumulator.queue(queues, partition)
         parts: list[Part] = []
         for start in range(0, len(records), _BULK_CHUNK):
             chunk = records if len(records) <= _BULK_CHUNK else records[start : start + _BULK_CHUNK]
@@ -419,11 +419,11 @@ class Producer(Generic[K, V]):
                 self._sender.send_if_due()  # send full batches while the remaining records are appended
                 await asyncio.sleep(0)
         batches = batches_of(parts)
-        if self._machine.adaptive is None or len(batches) <= _MAX_EXPEDITED_BATCHES:
+        if self._accumulator.adaptive is None or len(batches) <= _MAX_EXPEDITED_BATCHES:
             now = self._time()
             for batch in batches:
                 batch.ready_at = min(batch.ready_at, now)
-            self._machine.wake_at = min(self._machine.wake_at, now)
+            self._accumulator.wake_at = min(self._accumulator.wake_at, now)
             self._sender.send_if_due()
         await wait_all(batches)
         return SendResults(len(records), parts)
@@ -437,7 +437,7 @@ class Producer(Generic[K, V]):
         parts: list[Part],
     ) -> None:
         """Append a chunk of records. `parts` receives their indexes in the input, with their batches or error."""
-        accumulator = self._machine
+        accumulator = self._accumulator
         columns = bulk.as_columns(chunk)
         if columns is None or not bulk.all_fit(columns, queues.record_limit):
             await self._add_each(queues, chunk, positions, partition, parts)
@@ -471,7 +471,7 @@ class Producer(Generic[K, V]):
                 await self._add_each(queues, chunk[appended:], positions[appended:], None, parts)
             return
         timestamp, now = self._wall_ms(), self._time()
-        groups = bulk.spread(queues, columns, partition)
+        groups = bulk.group_by_partition(queues, columns, partition)
         if groups is None:
             parts.append((positions, bulk.extend_sticky(accumulator, queues, columns, timestamp, now)))
         else:
@@ -486,7 +486,7 @@ class Producer(Generic[K, V]):
                     for span in spans:
                         span.batch.explicit += (span.start, span.start + span.length)
         if accumulator.wake_at < self._sender.due:
-            self._sender.arm(accumulator.wake_at)
+            self._sender.schedule_send(accumulator.wake_at)
 
     async def _add_each(
         self,
@@ -512,8 +512,8 @@ class Producer(Generic[K, V]):
                 batch.finish(-1, error)
             batches.append(batch)
             indexes.append(len(batch.values) - 1)
-            if self._machine.wake_at < self._sender.due:
-                self._sender.arm(self._machine.wake_at)
+            if self._accumulator.wake_at < self._sender.due:
+                self._sender.schedule_send(self._accumulator.wake_at)
 
     async def _add_one(self, queues: TopicQueues, record: Any, partition: int | None) -> Batch:
         """Append a record, waiting for space, and return the batch in which it is now the last record."""
@@ -522,16 +522,16 @@ class Producer(Generic[K, V]):
         timestamp = self._wall_ms() if message.timestamp is None else check_timestamp(message.timestamp)
         if not self._space_waiters and not self._closing:
             try:
-                return self._machine.append(queues, key, value, headers, timestamp, partition, self._time())
+                return self._accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
             except (BufferFull, RecordTooLarge):
                 pass
         try:
-            size = self._machine.check(queues, key, value, headers)
+            size = self._accumulator.check(queues, key, value, headers)
         except RecordTooLarge:
             await self._refresh_metadata(queues.name)
-            size = self._machine.check(queues, key, value, headers)
+            size = self._accumulator.check(queues, key, value, headers)
         await self.room(size)
-        return self._machine.append(queues, key, value, headers, timestamp, partition, self._time())
+        return self._accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
 
     # -- buffer space, flush, close -----------------------------------------------------------------------
 
@@ -548,10 +548,10 @@ class Producer(Generic[K, V]):
             raise ClientClosed("the producer is closed")
         check_loop(self._loop)
         try:
-            size = min(size, self._machine.buffer_memory)
+            size = min(size, self._accumulator.buffer_memory)
         except TypeError:
             raise wrong_type("size", "int", size) from None
-        if not self._space_waiters and self._machine.has_room(size):
+        if not self._space_waiters and self._accumulator.has_room(size):
             return
         self._sender.send_if_due()
         entry = (size, self._loop.create_future())
@@ -564,17 +564,17 @@ class Producer(Generic[K, V]):
             if entry in self._space_waiters:  # cancelled
                 self._space_waiters.remove(entry)
             elif not entry[1].cancelled() and entry[1].exception() is None:
-                self._machine.buffered -= size  # the caller uses its reserved space before any other task runs
+                self._accumulator.buffered -= size  # the caller uses its reserved space before any other task runs
             self._loop.call_soon(self._grant_buffer_space)
         if self._closing:  # closed after the space was granted
             raise ClientClosed("the producer is closed")
 
     def _grant_buffer_space(self) -> None:
         """Grant free buffer space to waiters in FIFO order. The space stays reserved until each waiter runs."""
-        while self._space_waiters and self._machine.has_room(self._space_waiters[0][0]):
+        while self._space_waiters and self._accumulator.has_room(self._space_waiters[0][0]):
             size, future = self._space_waiters.popleft()
             if not future.done():
-                self._machine.buffered += size
+                self._accumulator.buffered += size
                 future.set_result(None)
 
     @checked
@@ -594,16 +594,16 @@ class Producer(Generic[K, V]):
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
                 lookups = self._unrouted.lookups()
                 while lookups:  # a slow lookup must not hold back the records of other topics
-                    self._machine.skip_linger(self._time())
+                    self._accumulator.skip_linger(self._time())
                     self._sender.send_if_due()
                     _, lookups = await asyncio.wait(lookups, return_when=asyncio.FIRST_COMPLETED)
-                batches = self._machine.skip_linger(self._time())
+                batches = self._accumulator.skip_linger(self._time())
                 self._sender.send_if_due()
                 await wait_all(batches)
                 await self._sender.wait_until_read()
         except TimeoutError:
             raise DeliveryTimeout(
-                f"flush timed out with {self._machine.buffered} bytes undelivered after {timeout_ms} ms"
+                f"flush timed out with {self._accumulator.buffered} bytes undelivered after {timeout_ms} ms"
             ) from None
 
     @checked
@@ -657,7 +657,7 @@ class Producer(Generic[K, V]):
     @property
     def buffered_bytes(self) -> int:
         """The size in bytes of the records that await delivery."""
-        return self._machine.buffered
+        return self._accumulator.buffered
 
     # -- topics -------------------------------------------------------------------------------------------
 

@@ -77,13 +77,13 @@ class Sender:
     def __init__(
         self, cluster: Cluster, accumulator: Accumulator, settings: ProducerSettings, on_done: Callable[[], None]
     ) -> None:
-        self.topics = Topics(cluster, accumulator, settings.partitioner, lambda: self.arm(0.0))
+        self.topics = Topics(cluster, accumulator, settings.partitioner, lambda: self.schedule_send(0.0))
         self.due = _NEVER
         self.load_interval = 0.0
         """Seconds between observations of a busy producer; 0 means every loop iteration."""
         self._busy = False
         self._cluster = cluster
-        self._machine = accumulator
+        self._accumulator = accumulator
         self._acks = settings.acks_number
         self._max_in_flight = settings.max_in_flight
         self._max_request = settings.max_request_bytes
@@ -101,12 +101,12 @@ class Sender:
         self._timer_at = _NEVER
         self._stopped = False
         if accumulator.codec:
-            accumulator.compress_later = Compressor(accumulator.codec, lambda: self.arm(0.0)).submit
+            accumulator.compress_later = Compressor(accumulator.codec, lambda: self.schedule_send(0.0)).submit
         cluster.on_replaced.add(self._cluster_replaced)
 
     # -- scheduling ---------------------------------------------------------------------------------------
 
-    def arm(self, when: float) -> None:
+    def schedule_send(self, when: float) -> None:
         """Run `_send_ready` no later than `when`. An earlier timer is kept, which only costs an extra pass."""
         if when >= self.due or self._stopped:
             return
@@ -130,7 +130,7 @@ class Sender:
 
     def send_if_due(self) -> None:
         """Send ready batches now, without waiting for the next loop iteration."""
-        if self._machine.wake_at <= self._loop.time() and not self._stopped:
+        if self._accumulator.wake_at <= self._loop.time() and not self._stopped:
             self._send_ready()
 
     async def wait_until_read(self) -> None:
@@ -150,7 +150,7 @@ class Sender:
             if handle is not None:
                 handle.cancel()
         self.due = _NEVER
-        self._report(self._machine.abandon(error))
+        self._report(self._accumulator.abandon(error))
         self._on_done()
 
     def _send_ready(self) -> None:
@@ -163,26 +163,26 @@ class Sender:
             self._abort_timed_out(now)
             if self._failover.check_overdue(now):
                 self._release_held_queues()
-        if self._machine.recreated:
-            self._report(self._machine.reroute())
+        if self._accumulator.recreated:
+            self._report(self._accumulator.reroute())
             self._on_done()
-        if expired := self._machine.expire(now):
+        if expired := self._accumulator.expire(now):
             self._report(expired)
             self._on_done()
-        if self._identity is not None and self._machine.lacks_identity:
+        if self._identity is not None and self._accumulator.lacks_identity:
             self._identity.fetch_soon()
         for broker_id, queues in self._by_leader(now).items():
             self._send(broker_id, queues, now)
         if not self._busy:
             self._observe_load(now)
-        self._machine.wake_at = self._machine.next_wakeup()
-        due = self._machine.wake_at
+        self._accumulator.wake_at = self._accumulator.next_wakeup()
+        due = self._accumulator.wake_at
         for request in self._requests:
             due = min(due, request.deadline, request.suspect_at)
-        self.arm(due)
+        self.schedule_send(due)
 
     def _observe_load(self, now: float) -> None:
-        self._busy = self._machine.observe_load(now)
+        self._busy = self._accumulator.observe_load(now)
         if self._busy and self.load_interval:
             self._loop.call_later(self.load_interval, self._observe_again)
         elif self._busy:
@@ -208,12 +208,12 @@ class Sender:
         if self._stopped:
             return
         if error is not None:
-            self._report(self._machine.refuse(error))
+            self._report(self._accumulator.fail_blocked(error))
             self._on_done()
         self._send_ready()
 
     def _cluster_replaced(self, error: FlyqError) -> None:
-        self._report(self._machine.drop_waiting(error))
+        self._report(self._accumulator.drop_waiting(error))
         self._on_done()
 
     def _abort_timed_out(self, now: float) -> None:
@@ -228,13 +228,13 @@ class Sender:
     def _by_leader(self, now: float) -> dict[int, list[PartitionQueue]]:
         """Group the ready queues by leader, and postpone those without a leader."""
         by_leader: dict[int, list[PartitionQueue]] = {}
-        for queue in self._machine.ready(now):
+        for queue in self._accumulator.ready(now):
             view = self._partition_metadata(queue)
             if view is None:
                 continue
             if view.leader is None:
                 error = NotLeader(queue.topic.view.no_leader(queue.partition))
-                self._machine.postpone(queue, error, now)
+                self._accumulator.postpone(queue, error, now)
                 self._failover.retry_on_new_leader(queue, None, view.leader_epoch, error)
             else:
                 by_leader.setdefault(view.leader, []).append(queue)
@@ -250,14 +250,14 @@ class Sender:
             self._drop(queue, error or UnknownTopic(f"topic {topic.name!r} no longer exists"))
             return None
         if view is not topic.view:
-            self._machine.update(topic, view)
+            self._accumulator.update(topic, view)
         if queue.partition >= len(view.partitions):
             self._drop(queue, UnknownPartition(f"topic {topic.name} no longer has partition {queue.partition}"))
             return None
         return view.partitions[queue.partition]
 
     def _drop(self, queue: PartitionQueue, error: FlyqError) -> None:
-        self._report(self._machine.drop_queue(queue, error))
+        self._report(self._accumulator.drop_queue(queue, error))
         self._on_done()
 
     # -- sending ------------------------------------------------------------------------------------------
@@ -272,8 +272,8 @@ class Sender:
                 queue.retry_at = connection.throttled_until
             return
         broker_requests = self._requests_by_broker.setdefault(broker_id, InFlightRequests())
-        if self._machine.compress_later is not None and broker_requests.in_flight < self._max_in_flight:
-            queues = defer_compression(queues, self._machine.compress_later)
+        if self._accumulator.compress_later is not None and broker_requests.in_flight < self._max_in_flight:
+            queues = defer_compression(queues, self._accumulator.compress_later)
         index = 0
         while index < len(queues):
             # Limit unsent data: the transport copies it into a buffer that does not count towards `buffer_memory`.
@@ -304,7 +304,7 @@ class Sender:
             queue.topic.used = True
             if not included and queue.batches and queue.batches[0].size > room:  # a large record gets its own request
                 room = min(queue.batches[0].size, connection.hello.max_payload)
-            batches = self._machine.take(queue, room, now)
+            batches = self._accumulator.take(queue, room, now)
             if not batches:
                 if included or not queue.batches:
                     if queue.batches:
@@ -367,7 +367,7 @@ class Sender:
         for queue, epoch in self._failover.on_connect_finished(queues, broker_id):
             queue.retry_at = 0.0
             if isinstance(error, FlyqError):
-                self._machine.postpone(queue, error, now)
+                self._accumulator.postpone(queue, error, now)
                 self._failover.retry_on_new_leader(queue, broker_id, epoch, error)
         self._send_ready()
 
@@ -378,11 +378,11 @@ class Sender:
         error = ClientClosed() if task.cancelled() else task.exception()
         for _, queue, _ in request.waiting():
             if error is None:
-                self._machine.succeeded(queue, -1)
+                self._accumulator.succeeded(queue, -1)
             else:  # the data may have arrived, and acks=0 does not retry
                 failure = ConnectionLost(f"a request sent with acks=0 failed: {error}", {"outcome": "unknown"})
                 now = self._loop.time()
-                self._report(self._machine.failed(queue, failure, unknown=True, now=now, retry=False))
+                self._report(self._accumulator.failed(queue, failure, unknown=True, now=now, retry=False))
         self._complete_request(broker_requests)
 
     def _on_response(
@@ -411,21 +411,21 @@ class Sender:
                 self._failover.found(queue)
                 if self._identity is None:
                     warn_of_duplicates(self._cluster.events, queue)
-                self._machine.succeeded(queue, result.base_offset, result.offsets, result.append_times)
+                self._accumulator.succeeded(queue, result.base_offset, result.offsets, result.append_times)
                 continue
             error = error_from_code(result.error, result.message, result.details)
             if isinstance(error, MetadataError):
-                self._cluster.take_hint(queue.tp, queue.topic_id, error)
+                self._cluster.apply_leader_hint(queue.tp, queue.topic_id, error)
             elif isinstance(error, RecordTooLarge) and not self._stopped:
                 self._cluster.refresh_soon((queue.topic.name,))  # max.message.bytes has changed
-            self._report(self._machine.failed(queue, error, unknown=may_be_written(error), now=now))
+            self._report(self._accumulator.failed(queue, error, unknown=may_be_written(error), now=now))
             self._failover.retry_on_new_leader(queue, request.broker, epoch, error)
 
     def _apply_failure(self, request: InFlightProduce, error: FlyqError) -> None:
         """Apply the failure of a whole request to each of its partitions."""
         now = self._loop.time()
         for _, queue, epoch in request.waiting():
-            self._report(self._machine.failed(queue, error, unknown=may_be_written(error), now=now))
+            self._report(self._accumulator.failed(queue, error, unknown=may_be_written(error), now=now))
             self._failover.retry_on_new_leader(queue, request.broker, epoch, error)
 
     def _complete_request(self, broker_requests: InFlightRequests) -> None:
@@ -433,7 +433,7 @@ class Sender:
         broker_requests.resume()
         if not self._stopped:
             self._on_done()
-            if not self._machine.is_idle:
+            if not self._accumulator.is_idle:
                 self._send_ready()
 
     def _report(self, failed: list[Batch]) -> None:

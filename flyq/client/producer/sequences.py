@@ -35,23 +35,23 @@ class Sequencer:
     """Assigns sequence numbers to batches.
 
     `identity` is the newest producer ID and epoch; a partition keeps the identity it started with until it is stale.
-    While `wanted` is set, the owner must fetch a new identity and pass it to `learned`.
+    While `needs_identity` is set, the owner must fetch a new identity and pass it to `set_identity`.
     While `_closed_to_new_partitions` is set, only partitions that already use the current identity may keep using it.
     """
 
     def __init__(self) -> None:
         self.identity: Identity | None = None
-        self.wanted = True
+        self.needs_identity = True
         self._closed_to_new_partitions = False
 
     @property
-    def to_raise(self) -> Identity | None:
+    def identity_to_bump(self) -> Identity | None:
         """The identity whose epoch must be raised, or None if a new producer ID is needed."""
         return None if self._closed_to_new_partitions else self.identity
 
-    def learned(self, identity: Identity) -> None:
+    def set_identity(self, identity: Identity) -> None:
         self.identity = identity
-        self.wanted = False
+        self.needs_identity = False
         self._closed_to_new_partitions = False
 
     def release(self) -> Identity | None:
@@ -60,17 +60,17 @@ class Sequencer:
         The next epoch restarts every partition at sequence 0, replaces the state that brokers hold, and fences
         requests still in flight. Brokers accept a higher epoch without having issued it.
         """
-        identity, self._closed_to_new_partitions = self.to_raise, True
+        identity, self._closed_to_new_partitions = self.identity_to_bump, True
         if identity is None or identity.epoch >= _MAX_EPOCH:
             return None
         return Identity(identity.producer_id, identity.epoch + 1)
 
-    def forgot(self) -> None:
+    def require_new_producer_id(self) -> None:
         """Require a new producer ID for new partitions, because queues were discarded with their sequence numbers.
 
         If a discarded partition is used again, it must not restart at 0 under the same identity.
         """
-        self._closed_to_new_partitions = self.wanted = True
+        self._closed_to_new_partitions = self.needs_identity = True
 
     def blocked(self, queue: PartitionQueue) -> bool:
         """Whether the queue needs a new identity before its batches can be numbered."""
@@ -106,9 +106,9 @@ class Sequencer:
             for batch in later:
                 batch.sequence = -1
             return []
-        return self.start_over(queue)
+        return self.restart_sequence(queue)
 
-    def start_over(self, queue: PartitionQueue, error: FlyqError | None = None) -> list[Batch]:
+    def restart_sequence(self, queue: PartitionQueue, error: FlyqError | None = None) -> list[Batch]:
         """Mark the queue's sequence as stale, so that it restarts under a newer epoch.
 
         `error` is the broker's error, if any. Removes and returns the numbered batches that may be in the log.
@@ -116,7 +116,7 @@ class Sequencer:
         queue.stale = True
         if isinstance(error, FencedProducer):
             self._closed_to_new_partitions = self._closed_to_new_partitions or queue.identity is self.identity
-        self.wanted = self.wanted or queue.identity is self.identity
+        self.needs_identity = self.needs_identity or queue.identity is self.identity
         failed = [batch for batch in queue.batches if batch.sequence >= 0 and batch.unknown]
         for batch in failed:
             queue.batches.remove(batch)

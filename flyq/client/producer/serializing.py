@@ -67,7 +67,7 @@ class SerializingProducer(Producer[Any, Any]):
         )
 
     async def send_many(self, topic: str, records: Sequence[Any], *, partition: int | None = None) -> SendResults:
-        return await self._inner.send_many(topic, self._serializer.many(records), partition=partition)
+        return await self._inner.send_many(topic, self._serializer.serialize_many(records), partition=partition)
 
     async def room(self, size: int = 1) -> None:
         await self._inner.room(size)

@@ -16,13 +16,13 @@ from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.queues import TopicQueues
 from flyq.model.errors import DeliveryTimeout, FlyqError, UsageError
 
-_MANY = 1000
+_EVICTION_THRESHOLD = 1000
 """The number of topics at which the producer starts discarding unused ones."""
 _REFRESH_SECONDS = 1.0
 """Interval between metadata requests for topics in use."""
 _PARTITIONS_PER_SECOND = 500
 """With more than this many partitions in use, the refresh interval grows in proportion, to bound the brokers' load."""
-_WAIT_SECONDS = 0.25
+_METADATA_WAIT_SECONDS = 0.25
 """How long records wait for new metadata before cached metadata is used."""
 _RECHECK_SECONDS = 2.0
 """How long a record that cached metadata rejects waits for a refresh. This leaves time to try several brokers."""
@@ -40,11 +40,11 @@ class Topics:
     ) -> None:
         self.open: dict[str, TopicQueues] = {}
         self._cluster = cluster
-        self._machine = accumulator
+        self._accumulator = accumulator
         self._partitioner = partitioner
         self._on_recreated = on_recreated
         self._all: dict[str, TopicQueues] = {}
-        self._eviction_threshold = _MANY
+        self._eviction_threshold = _EVICTION_THRESHOLD
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._rechecks: dict[str, tuple[float, asyncio.Task[None]]] = {}
@@ -62,10 +62,12 @@ class Topics:
     async def look_up(self, name: str, timeout: float) -> TopicQueues:
         """Return a topic's queues, with recent metadata. Raises as `Cluster.topic`, and for an unknown partitioner."""
         if name in self._cluster.cache.topics and self._is_stale(name):
-            await asyncio.wait([self._cluster.refresh_soon((name,))], timeout=min(_WAIT_SECONDS, timeout / 2))
+            await asyncio.wait([self._cluster.refresh_soon((name,))], timeout=min(_METADATA_WAIT_SECONDS, timeout / 2))
         await self.wait_for_recheck(name, timeout / 2)
         try:
-            async with asyncio.timeout(timeout + _WAIT_SECONDS):  # the error of a last attempt is more informative
+            async with asyncio.timeout(
+                timeout + _METADATA_WAIT_SECONDS
+            ):  # the error of a last attempt is more informative
                 view = await self._cluster.topic(name, timeout=timeout)
         except TimeoutError:
             raise DeliveryTimeout(
@@ -76,7 +78,7 @@ class Topics:
         if queues is None:
             if len(self._all) >= self._eviction_threshold:
                 self._evict_unused()
-            queues = self._all[name] = self._machine.topic(view, self._new_partitioner(view))
+            queues = self._all[name] = self._accumulator.topic(view, self._new_partitioner(view))
         else:
             self._update(queues, view)
         return queues
@@ -134,7 +136,7 @@ class Topics:
             self.close(name)
 
     def _update(self, queues: TopicQueues, view: TopicView) -> None:
-        self._machine.update(queues, view)
+        self._accumulator.update(queues, view)
         if queues.retired:
             self._on_recreated()
         if not self._partitioner and view.partitioner != queues.partitioner_name:
@@ -157,6 +159,6 @@ class Topics:
             del self._all[name]
             self._rechecks.pop(name, None)
             self.open.pop(name, None)
-        if unused and self._machine.sequencer is not None:
-            self._machine.sequencer.forgot()
-        self._eviction_threshold = max(_MANY, 2 * len(self._all))
+        if unused and self._accumulator.sequencer is not None:
+            self._accumulator.sequencer.require_new_producer_id()
+        self._eviction_threshold = max(_EVICTION_THRESHOLD, 2 * len(self._all))

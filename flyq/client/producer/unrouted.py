@@ -15,7 +15,7 @@ from flyq.client.producer.queues import TopicQueues
 from flyq.client.producer.sender import Sender
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
 from flyq.records.builder import check_timestamp
-from flyq.records.message import Message, own_headers
+from flyq.records.message import Message, copy_headers
 
 
 class _Records:
@@ -47,7 +47,7 @@ class Unrouted:
         on_done: Callable[[], None],
     ) -> None:
         self._cluster = cluster
-        self._machine = accumulator
+        self._accumulator = accumulator
         self._sender = sender
         self._lookup_timeout = lookup_timeout
         self._on_done = on_done
@@ -60,9 +60,9 @@ class Unrouted:
         """Buffer a record. Raises `InvalidRecord`, `RecordTooLarge`, `BufferFull` or `ClientClosed`."""
         self._cluster.check_open()
         size = size_of(message.key, message.value, message.headers) + EMPTY_SIZE
-        if size > self._machine.buffer_memory:
+        if size > self._accumulator.buffer_memory:
             raise RecordTooLarge(f"a record of {size} bytes is larger than buffer_memory")
-        if not self._machine.has_room(size):
+        if not self._accumulator.has_room(size):
             raise BufferFull("the buffer is full while waiting for topic metadata; await room() or use send()")
         entries = self._entries(topic)
         last = entries[-1] if entries else None
@@ -70,7 +70,7 @@ class Unrouted:
             last = _Records(topic)
             entries.append(last)
         if message.headers:
-            message = Message(message.value, message.key, own_headers(message.headers), message.timestamp)
+            message = Message(message.value, message.key, copy_headers(message.headers), message.timestamp)
         queues = self._sender.topics.cached(topic)
         if queues is not None and len(last.records) >= queues.count:
             # Earlier records have reserved a batch header for every partition. Reserve only a share of a header for
@@ -79,7 +79,7 @@ class Unrouted:
         delivery = Delivery(last.placeholder, 0)
         last.records.append((delivery, message, partition))
         last.size += size
-        self._machine.buffered += size
+        self._accumulator.buffered += size
         return delivery
 
     def queues(self, topic: str) -> asyncio.Future[TopicQueues | FlyqError]:
@@ -137,7 +137,7 @@ class Unrouted:
             if not entry.done():
                 entry.set_result(outcome)
             return
-        self._machine.buffered -= entry.size
+        self._accumulator.buffered -= entry.size
         if isinstance(outcome, FlyqError):
             entry.placeholder.count = len(entry.records)
             entry.placeholder.finish(-1, outcome)
@@ -150,12 +150,12 @@ class Unrouted:
         now = self._loop.time()
         failed: list[Batch] = []
         # Accepted records must not fail with `BufferFull`, even if new metadata needs more batch headers.
-        credit = self._machine.buffered + EMPTY_SIZE * len(entry.records)
-        self._machine.buffered -= credit
+        credit = self._accumulator.buffered + EMPTY_SIZE * len(entry.records)
+        self._accumulator.buffered -= credit
         for delivery, message, partition in entry.records:
             timestamp = check_timestamp(message.timestamp or 0)
             try:
-                batch = self._machine.append(
+                batch = self._accumulator.append(
                     queues, message.key, message.value, message.headers, timestamp, partition, now
                 )
                 delivery._index = len(batch.values) - 1
@@ -166,9 +166,9 @@ class Unrouted:
                 batch.finish(-1, reason)
                 failed.append(batch)
             delivery._batch = batch
-        self._machine.buffered += credit
+        self._accumulator.buffered += credit
         waiters, entry.placeholder.waiters = entry.placeholder.waiters, []
         for waiter in waiters:
             waiter()
         report(self._cluster.events, failed)
-        self._sender.arm(now)
+        self._sender.schedule_send(now)

@@ -15,7 +15,7 @@ from flyq.model.limits import MAX_LOOKUP_VALUE, MIB
 from flyq.records.header import BatchHeader, check_batch, iter_headers
 from flyq.records.json_form import json_bytes
 from flyq.records.message import StoredRecord
-from flyq.records.slices import open_slices, whole
+from flyq.records.slices import full_bytes, open_slices
 
 PAGE_BYTES = 4 * MIB
 """The size limit of a page's JSON. The last record may exceed it."""
@@ -44,7 +44,7 @@ class Filter(NamedTuple):
             _bytes(query.get("value", "")),
         )
 
-    def fits(self, record: StoredRecord) -> bool:
+    def matches(self, record: StoredRecord) -> bool:
         if self.key is not None and record.key != self.key:
             return False
         if self.value and not _contains(record.value or b"", self.value):
@@ -84,7 +84,7 @@ class Page(NamedTuple):
         return Page(records, start, size)
 
 
-def take(data: Buffer, page: Page, page_request: PageRequest, end: int) -> Page:
+def fill_page(data: Buffer, page: Page, page_request: PageRequest, end: int) -> Page:
     """Extend the page with matching records from `data`, from offset `page.next` up to but excluding `end`.
 
     Stops early once the page is full or `_DECODED_BYTES` were decoded. Call it through `budget.run`, which limits the
@@ -100,16 +100,16 @@ def take(data: Buffer, page: Page, page_request: PageRequest, end: int) -> Page:
                     continue
                 if len(records) >= page_request.limit or size >= PAGE_BYTES:
                     return Page(records, record.offset, size)
-                if page_request.filter.fits(record):
-                    records.append(document(record, page_request.cut))
+                if page_request.filter.matches(record):
+                    records.append(format_record(record, page_request.cut))
                     size += json_size(records[-1])
         position, decoded = position + header.size, decoded + plain_size
         next_offset = max(next_offset, min(header.next_offset, end))
     return Page(records, next_offset, size)
 
 
-def take_before(data: Buffer, page: Page, page_request: PageRequest, low: int) -> Page:
-    """Like `take`, but newest first, from `page.next` down to `low`. `data` has the batches just below `page.next`."""
+def fill_page_backwards(data: Buffer, page: Page, page_request: PageRequest, low: int) -> Page:
+    """Like `fill_page`, but newest first, from `page.next` down to `low`. `data` ends just below `page.next`."""
     decoded = 0
     for position, _ in reversed(list(iter_headers(data))):
         header = check_batch(data, position, len(data) - position)
@@ -118,8 +118,8 @@ def take_before(data: Buffer, page: Page, page_request: PageRequest, low: int) -
         size = 0
         with _open_records(memoryview(data)[position : position + header.size], header) as (found, plain_size):
             for record in found:
-                if start <= record.offset < page.next and page_request.filter.fits(record):
-                    formatted = document(record, page_request.cut)
+                if start <= record.offset < page.next and page_request.filter.matches(record):
+                    formatted = format_record(record, page_request.cut)
                     newest.append((formatted, json_size(formatted)))
                     size += newest[-1][1]
                     while len(newest) > 1 and (len(newest) > page_request.limit or size > 2 * PAGE_BYTES):
@@ -143,7 +143,7 @@ def _open_records(batch: Buffer, header: BatchHeader) -> Iterator[tuple[Iterable
         yield slices.records(), slices.size
 
 
-def document(record: StoredRecord, cut: int) -> dict[str, Any]:
+def format_record(record: StoredRecord, cut: int) -> dict[str, Any]:
     """Format a record like `flyq consume -f json`, truncating its fields to `cut` bytes.
 
     The result's "cut" entry has the original size of a truncated key or value, and the number of headers if some were
@@ -153,8 +153,8 @@ def document(record: StoredRecord, cut: int) -> dict[str, Any]:
     sizes: dict[str, int] = {}
     for name, data in (("key", record.key), ("value", record.value)):
         found[name] = json_bytes(_truncate_field(data, cut))
-        if data is not None and len(whole(data)) > cut:
-            sizes[name] = len(whole(data))
+        if data is not None and len(full_bytes(data)) > cut:
+            sizes[name] = len(full_bytes(data))
     found["headers"], header_budget = [], max(cut, _MAX_HEADER_BYTES)
     for name, value in record.headers:
         if header_budget <= 0:
@@ -167,7 +167,7 @@ def document(record: StoredRecord, cut: int) -> dict[str, Any]:
 
 
 def _contains(field: bytes, page_request: bytes) -> bool:
-    data = whole(field)
+    data = full_bytes(field)
     if isinstance(data, bytes):
         return page_request in data
     return any(
@@ -180,7 +180,7 @@ def _truncate_field(field: bytes | None, max_bytes: int) -> bytes | None:
     """Truncate a field to at most `max_bytes` bytes, without splitting a UTF-8 character."""
     if field is None:
         return None
-    data = whole(field)
+    data = full_bytes(field)
     if len(data) <= max_bytes:
         return bytes(data)
     end = max_bytes

@@ -9,12 +9,12 @@ from urllib.parse import quote, unquote_to_bytes
 
 from aiohttp import web
 
-from flyq.broker.monitoring.history import together
+from flyq.broker.monitoring.history import sum_trends
 from flyq.broker.monitoring.lag import MAX_EMPTY_BATCHES
 from flyq.gateway.dispatcher import RequestDispatcher
 from flyq.gateway.responses import json_response
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
-from flyq.model.group_lag import is_late
+from flyq.model.group_lag import is_lagging
 from flyq.model.limits import MAX_GROUP_ID
 from flyq.model.messages import core as m
 from flyq.model.messages import history as h
@@ -132,7 +132,7 @@ class RestGroups:
             total.partitions += group_lag.partitions
             total.lag += group_lag.lag
             total.lag_ms = max(total.lag_ms, group_lag.lag_ms)
-            total.trend = together(total.trend, group_lag.trend)
+            total.trend = sum_trends(total.trend, group_lag.trend)
         return found, max((response.trend_ms for response in successes), default=0)
 
     async def _topic_names(self, request: web.Request) -> dict[int, str]:
@@ -214,7 +214,7 @@ def _total_lag(listing: o.GroupListing, lags: GroupTrend) -> dict[str, Any]:
     return {
         "lag": lags.lag if known else None,
         "lag_seconds": seconds if known else None,
-        "late": is_late(seconds),
+        "late": is_lagging(seconds),
         "trend": lags.trend if known else [],
     }
 
@@ -226,7 +226,7 @@ def _topic_lag(offsets: list[dict[str, Any]]) -> dict[str, Any]:
         "partitions": len(offsets),
         "lag": sum(row["lag"] for row in offsets) if known else None,
         "lag_seconds": seconds if known else None,
-        "late": is_late(seconds),
+        "late": is_lagging(seconds),
     }
 
 

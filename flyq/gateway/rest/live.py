@@ -29,17 +29,17 @@ _log = logging.getLogger("flyq.gateway")
 
 MAX_STREAMS = 32
 """The limit on open streams. By default, each polls its paths once a second."""
-MOST_OF_ONE = 8
+MAX_STREAMS_PER_USER = 8
 """The limit on streams per user, so that one unprivileged user cannot lock out the others."""
 MAX_PATHS = 8
 MAX_EVENT = 2 * MIB
 """A larger response is replaced by an error."""
 MAX_WAITING = 16 * MIB
 """The limit on queued response bytes, over all streams."""
-PATIENCE_SECONDS = 10.0
+WRITE_TIMEOUT_SECONDS = 10.0
 """A stream is aborted if the client takes longer than this to read an event."""
 HEARTBEAT_SECONDS = 10.0
-SHARED_SECONDS = 0.5
+RESPONSE_REUSE_SECONDS = 0.5
 """How long a response is reused for identical requests."""
 _DRAINED_BYTES = 64 * KIB
 _UNSTREAMABLE_PATHS = ("/v1/live", "/v1/binary")
@@ -70,9 +70,9 @@ class LiveStreams:
             raise BrokerBusy(f"{MAX_STREAMS} live streams are already open; close some pages or use another broker")
         session = session_of(request)
         owner = session.principal if session is not None else ""
-        if owner and sum(stream.owner == owner for stream in self.streams) >= MOST_OF_ONE:
+        if owner and sum(stream.owner == owner for stream in self.streams) >= MAX_STREAMS_PER_USER:
             raise BrokerBusy(
-                f"{owner} already has {MOST_OF_ONE} live streams open; close some pages or use another broker"
+                f"{owner} already has {MAX_STREAMS_PER_USER} live streams open; close some pages or use another broker"
             )
         stream = _Stream(self, request, paths, interval, owner)
         self.streams.add(stream)
@@ -93,7 +93,7 @@ class LiveStreams:
         key = (session, request.headers.get("Host", ""), path)  # broker addresses in a response can depend on Host
         if key not in self._shared_responses:
             self._shared_responses[key] = (
-                now + SHARED_SECONDS,
+                now + RESPONSE_REUSE_SECONDS,
                 asyncio.ensure_future(_get(self._registry, request, path)),
             )
         return await asyncio.shield(self._shared_responses[key][1])
@@ -185,7 +185,7 @@ class _Stream:
                 event = b"event: %d\ndata: %b\n\n" % (path_index, body.rstrip())
             else:
                 event = b":\n\n"
-            async with asyncio.timeout(PATIENCE_SECONDS):
+            async with asyncio.timeout(WRITE_TIMEOUT_SECONDS):
                 await response.write(event)
                 await self._drain()
 

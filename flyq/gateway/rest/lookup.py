@@ -11,17 +11,17 @@ from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, partition_of
 from flyq.gateway.responses import json_response
-from flyq.gateway.rest.browsing import document, json_size
+from flyq.gateway.rest.browsing import format_record, json_size
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, InvalidRequest, error_from_code
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE, MIB
 from flyq.model.messages import core as m
-from flyq.model.messages.lookup import ALL_FOUND, FROM_EDGE, LookupPartition, LookupRequest
+from flyq.model.messages.lookup import DEFAULT_START, SEARCH_COMPLETE, LookupPartition, LookupRequest
 from flyq.protocol import apis
 from flyq.records import budget
 from flyq.records.header import ALL_FORMATS, iter_headers
 from flyq.records.message import StoredRecord
-from flyq.records.slices import open_slices, whole
+from flyq.records.slices import full_bytes, open_slices
 
 _PAGE_SECONDS = 2.0
 """After this time, a partial page is returned with a cursor."""
@@ -69,8 +69,8 @@ class RestLookup:
             if len(matches) < len(result.offsets):
                 start = result.offsets[len(matches)] + int(template.newest_first)
                 break
-            if result.next == ALL_FOUND:
-                position, start = position + 1, FROM_EDGE
+            if result.next == SEARCH_COMPLETE:
+                position, start = position + 1, DEFAULT_START
             else:
                 start = result.next
             if len(records) >= limit or bytes_left <= 0 or loop.time() >= deadline:
@@ -108,7 +108,7 @@ def _parse_query(query: Any) -> LookupRequest:
 def _cursor(text: str, partition_ids: list[int]) -> tuple[int, int]:
     """Parse a cursor into an index of `partition_ids` and the offset at which to continue."""
     if not text:
-        return 0, FROM_EDGE
+        return 0, DEFAULT_START
     partition, _, start = text.partition(":")
     if partition not in map(str, partition_ids) or not (start == "-1" or (start.isascii() and start.isdigit())):
         raise InvalidRequest("`cursor` must come from the previous response")
@@ -121,14 +121,16 @@ async def _format_matches(offsets: list[int], payload: Buffer, bytes_left: int) 
     """Return the matches that fit in `bytes_left`, and the new `bytes_left`. `payload` is in the order of `offsets`."""
     found: list[dict[str, Any]] = []
     while len(found) < len(offsets) and bytes_left > 0:
-        matches, bytes_left = await budget.run(None, partial(_take, offsets[len(found) :], payload, bytes_left))
+        matches, bytes_left = await budget.run(
+            None, partial(_decode_matches, offsets[len(found) :], payload, bytes_left)
+        )
         if not matches:
             raise CorruptBatch(f"the lookup response has no record at offset {offsets[len(found)]}")
         found += matches
     return found, bytes_left
 
 
-def _take(offsets: list[int], payload: Buffer, bytes_left: int) -> tuple[list[dict[str, Any]], int]:
+def _decode_matches(offsets: list[int], payload: Buffer, bytes_left: int) -> tuple[list[dict[str, Any]], int]:
     """Like `_format_matches`, but also stop once `_PAGE_BYTES` of batches were decoded."""
     found: list[dict[str, Any]] = []
     decoded = 0
@@ -141,7 +143,7 @@ def _take(offsets: list[int], payload: Buffer, bytes_left: int) -> tuple[list[di
         with open_slices(memoryview(payload)[position : position + header.size], header) as slices:
             for record in slices.records_at(batch_offsets):
                 found.append(
-                    document(
+                    format_record(
                         record, _TRUNCATED_FIELD_BYTES if header.codec and _exceeds_page(record) else MAX_BATCH_BYTES
                     )
                 )
@@ -157,7 +159,7 @@ def _exceeds_page(record: StoredRecord) -> bool:
     bytes_left = _PAGE_BYTES
     headers = (field for name, value in record.headers for field in (name.encode(), value))
     for field in chain((record.key, record.value), headers):
-        data = whole(field or b"")
+        data = full_bytes(field or b"")
         if len(data) > bytes_left:
             return True
         bytes_left -= 100 + 6 * len(data) - 5 * len(bytes(data).translate(None, _CONTROL))

@@ -16,7 +16,7 @@ from aiohttp import web
 
 from flyq.gateway.dispatcher import RequestDispatcher, number, partition_of
 from flyq.gateway.responses import json_response
-from flyq.gateway.rest.browsing import Filter, Page, PageRequest, json_size, take, take_before
+from flyq.gateway.rest.browsing import Filter, Page, PageRequest, fill_page, fill_page_backwards, json_size
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest, UsageError, error_from_code
 from flyq.model.limits import KIB, MIB
@@ -27,7 +27,7 @@ from flyq.records import budget
 from flyq.records.header import ALL_FORMATS
 
 MAX_PAGE_RECORDS = 500
-MOST_PARTITIONS = 64
+MAX_PAGE_PARTITIONS = 64
 MAX_FIELD_BYTES = MIB
 """A longer key or value is truncated, and its full size is reported."""
 _PAGE_SECONDS = 1.5
@@ -104,7 +104,7 @@ class RestRecords:
         deadline = loop.time() + _PAGE_SECONDS
         pages = [Page([], read_range.start, 0) for read_range in ranges]
         unread = enumerate(ranges)
-        step: Callable[[Buffer, Page, PageRequest, int], Page] = take_before if backwards else take
+        step: Callable[[Buffer, Page, PageRequest, int], Page] = fill_page_backwards if backwards else fill_page
 
         async def read() -> None:
             for index, read_range in unread:
@@ -182,7 +182,7 @@ def _offset(text: str, low: int, high: int, by_time: list[int]) -> int:
 def _partitions(text: str, topic: str, count: int) -> list[int]:
     """Parse a comma-separated list of partitions. An empty list selects all."""
     chosen = [partition_of(part, topic, count) for part in text.split(",") if part] or list(range(count))
-    if len(chosen) > MOST_PARTITIONS:
+    if len(chosen) > MAX_PAGE_PARTITIONS:
         raise InvalidRequest(f"{len(chosen)} partitions are too many for one page; select some with `partition=0,1`")
     return list(dict.fromkeys(chosen))
 
@@ -191,8 +191,10 @@ def _cursor(text: str, count: int) -> dict[int, int]:
     """Parse a cursor into the offset at which each partition continues."""
     found: dict[int, int] = {}
     parts = text.split(",") if text else []
-    if len(parts) > MOST_PARTITIONS:
-        raise InvalidRequest(f"the cursor has {len(parts)} partitions, but a page can have at most {MOST_PARTITIONS}")
+    if len(parts) > MAX_PAGE_PARTITIONS:
+        raise InvalidRequest(
+            f"the cursor has {len(parts)} partitions, but a page can have at most {MAX_PAGE_PARTITIONS}"
+        )
     for part in parts:
         partition, _, offset = part.partition(":")
         found[number(partition, "cursor", 0, count - 1)] = number(offset, "cursor", 0, 2**63 - 1)

@@ -15,7 +15,7 @@ from flyq.groups.coordinator import MAX_PENDING_JOINS, JoinRateLimiter
 from flyq.groups.members import PROPOSAL_RETRY_SECONDS, MemberResponse, Moment, Output, Propose, Token, printable
 from flyq.metadata.commands.group_commands import SetClassicGroup, StoredMember
 from flyq.metadata.image.delta import GroupsDelta
-from flyq.metadata.image.group_configs import MAX_MEMBERS, number_of
+from flyq.metadata.image.group_configs import MAX_MEMBERS, numeric_config
 from flyq.metadata.image.group_image import GroupState, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
@@ -113,7 +113,7 @@ class ClassicCoordinator:
         )
         entry = self._entry(request.group, moment)
         entry.due = 0.0
-        entry.group.join(token, request, member, number_of(state.configs, MAX_MEMBERS), moment.now)
+        entry.group.join(token, request, member, numeric_config(state.configs, MAX_MEMBERS), moment.now)
         self._store(entry, moment)
 
     def sync(self, token: Token, request: SyncGroupRequest, moment: Moment) -> None:

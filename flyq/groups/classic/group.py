@@ -23,7 +23,7 @@ from flyq.model.errors import (
     UnknownMember,
 )
 from flyq.model.messages.core import Message, Result, error_fields
-from flyq.model.messages.group import SHORT_EPOCHS, Generation
+from flyq.model.messages.group import MAX_SHORT_EPOCH, Generation
 from flyq.model.messages.kafka_group import (
     ClassicHeartbeatRequest,
     JoinGroupRequest,
@@ -271,7 +271,7 @@ class ClassicGroup:
         old = self.generation
         if old.phase != "joining":
             return
-        number = old.number % SHORT_EPOCHS + 1
+        number = old.number % MAX_SHORT_EPOCH + 1
         if not self.members:
             self.generation = Generation(number, "empty", old.protocol_type)
         elif self._waiting and self._all_joined(now):

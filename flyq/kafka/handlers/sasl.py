@@ -71,7 +71,7 @@ def _scram(session: Session, token: bytes) -> bytes:
     logins.check_pause(remote, server.user)  # check again, or concurrent attempts would escape the backoff
     try:
         proof = server.final(token, repeated_nonce=True)
-        _complete_login(session, logins.by_password(remote, server.user, server.shown))
+        _complete_login(session, logins.by_password(remote, server.user, server.matched_credential))
     except AuthenticationFailed:
         session.login_penalty = logins.failed(remote, server.user)
         raise
@@ -90,7 +90,7 @@ async def _plain(session: Session, token: bytes) -> security.Session:
         return logins.by_token(remote, password)
     async with session.broker.password_check:
         logins.check_pause(remote, user)
-        credential = await asyncio.to_thread(logins.fitting, user, password)
+        credential = await asyncio.to_thread(logins.check_password, user, password)
         if credential is None:
             session.login_penalty = logins.failed(remote, user)
             raise AuthenticationFailed("the user name or the password is wrong")
@@ -101,7 +101,7 @@ def _complete_login(session: Session, login: security.Session) -> None:
     peer = session.peer
     if peer.session is not None and peer.principal != login.principal:
         raise AuthenticationFailed(f"already authenticated as {peer.principal}; open a new connection")
-    peer.enter(login)
+    peer.set_session(login)
     session.mechanism, session.bare_tokens, session.scram = "", False, None
 
 

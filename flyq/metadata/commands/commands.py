@@ -180,7 +180,7 @@ class AlterIsr(msgspec.Struct, frozen=True, tag="alter-isr", forbid_unknown_fiel
     proposals: Annotated[list[IsrProposal], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
 
 
-class LedPartition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class PartitionAtEpoch(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A partition, and the leader epoch that must be current for the command to apply."""
 
     topic_id: TopicId
@@ -192,7 +192,7 @@ class Resign(msgspec.Struct, frozen=True, tag="resign", forbid_unknown_fields=Tr
     """M4: resign as the leader of partitions that `broker_id` leads. Each is validated independently."""
 
     broker_id: BrokerId
-    partitions: Annotated[list[LedPartition], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
+    partitions: Annotated[list[PartitionAtEpoch], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
 
 
 class DropReplica(msgspec.Struct, frozen=True, tag="drop-replica", forbid_unknown_fields=True):
@@ -200,7 +200,7 @@ class DropReplica(msgspec.Struct, frozen=True, tag="drop-replica", forbid_unknow
 
     broker_id: BrokerId
     incarnation: Incarnation
-    partitions: Annotated[list[LedPartition], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
+    partitions: Annotated[list[PartitionAtEpoch], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
 
 
 class UncleanRecover(msgspec.Struct, frozen=True, tag="unclean-recover", forbid_unknown_fields=True):
@@ -227,7 +227,7 @@ class AcknowledgeLoss(msgspec.Struct, frozen=True, tag="acknowledge-loss", forbi
 class ElectPreferred(msgspec.Struct, frozen=True, tag="elect-preferred", forbid_unknown_fields=True):
     """M8: elect the preferred leaders of partitions. Each is validated independently."""
 
-    partitions: Annotated[list[LedPartition], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
+    partitions: Annotated[list[PartitionAtEpoch], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]
 
 
 class PartitionTarget(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -34,6 +34,6 @@ class Reply(msgspec.Struct, frozen=True):
         return self.payload
 
 
-def refusal(error: FlyqError) -> Reply:
+def error_reply(error: FlyqError) -> Reply:
     """Return the reply that rejects a command with `error`."""
     return Reply({}, error.code, error.message, error.details)

@@ -24,28 +24,28 @@ def altered_configs(
             raise MetadataConflict(
                 f"{key} of {resource} is now {current.get(key)!r}, expected {value!r}; read the configuration and retry"
             )
-    of_topic = isinstance(command, AlterTopicConfigs)
-    added = checked_configs(command.set, level, of_topic=of_topic)
+    for_topic = isinstance(command, AlterTopicConfigs)
+    added = checked_configs(command.set, level, for_topic=for_topic)
     for key in command.remove:
-        known = key in TOPIC_CONFIG_KEYS or (of_topic and key in KAFKA_ONLY_KEYS)
-        if key not in current and not (known and is_storable(key, level, of_topic=of_topic)):
+        known = key in TOPIC_CONFIG_KEYS or (for_topic and key in KAFKA_ONLY_KEYS)
+        if key not in current and not (known and is_storable(key, level, for_topic=for_topic)):
             raise InvalidConfig(f"unknown topic configuration {key[:100]!r}{did_you_mean(key, TOPIC_CONFIG_KEYS)}")
     if conflicting := sorted(set(added) & set(command.remove)):
         raise InvalidConfig(f"{conflicting[0]} cannot be set and removed by one command")
     return {key: value for key, value in current.items() if key not in command.remove} | added
 
 
-def checked_configs(configs: Mapping[str, str], level: int = 1, *, of_topic: bool = True) -> dict[str, str]:
+def checked_configs(configs: Mapping[str, str], level: int = 1, *, for_topic: bool = True) -> dict[str, str]:
     """Validate topic settings at feature level `level`, and return them sorted and in canonical form.
 
-    `of_topic` is false for the cluster-wide defaults. Raises `InvalidConfig`.
+    `for_topic` is false for the cluster-wide defaults. Raises `InvalidConfig`.
     """
     for key, value in configs.items():
         if not (value.isascii() and value.isprintable()):
             raise InvalidConfig(f"{key[:100]}: the value must contain only printable ASCII characters")
-    native, kafka_only = split_kafka_only(configs) if of_topic and level >= KAFKA_LEVEL else (configs, {})
+    native, kafka_only = split_kafka_only(configs) if for_topic and level >= KAFKA_LEVEL else (configs, {})
     native = {key: value.strip() if key in RECORD_SETTINGS else value for key, value in native.items()}
     for key, value in native.items():
-        if key in RECORD_SETTINGS and level < (needed := needed_level({key: value}, of_topic=of_topic)):
+        if key in RECORD_SETTINGS and level < (needed := needed_level({key: value}, for_topic=for_topic)):
             raise InvalidConfig(f"{key}={value[:100]} needs feature level {needed}; upgrade all brokers first")
     return dict(sorted((canonical_config(native) | kafka_only).items()))

@@ -12,7 +12,7 @@ from typing import Any
 
 from flyq.metadata.commands import commands, group_commands, security_commands
 from flyq.metadata.commands.commands import Command
-from flyq.metadata.commands.reply import refusal
+from flyq.metadata.commands.reply import error_reply
 from flyq.metadata.controller import (
     brokers,
     cluster,
@@ -86,4 +86,4 @@ def handle(image: MetadataImage, index: int, command: Command) -> Decision:
     try:
         return _HANDLERS[type(command)](image, index, command)
     except FlyqError as error:
-        return (), refusal(error)
+        return (), error_reply(error)

@@ -8,7 +8,7 @@ from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember, SetGr
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
-from flyq.metadata.image.group_configs import ASSIGNOR, MAX_MEMBERS, checked_group_configs, number_of
+from flyq.metadata.image.group_configs import ASSIGNOR, MAX_MEMBERS, checked_group_configs, numeric_config
 from flyq.metadata.image.group_image import GroupsImage, KafkaMember, MemberState, OffsetsPartition, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
@@ -71,7 +71,7 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
         return (), Reply({"epoch": existing.epoch})
     is_first_member = group.member_count == 0
     assigned = _inherit_assignment(group, command.instance, index)
-    max_members = number_of(group.configs, MAX_MEMBERS)
+    max_members = numeric_config(group.configs, MAX_MEMBERS)
     if group.member_count >= max_members:
         raise GroupFull(f"the group is full: at most {max_members} members are allowed")
     if is_first_member and command.assignor:

@@ -15,7 +15,7 @@ from flyq.metadata.commands.commands import (
     DropReplica,
     ElectPreferred,
     IsrProposal,
-    LedPartition,
+    PartitionAtEpoch,
     Resign,
     UncleanRecover,
 )
@@ -29,7 +29,7 @@ from flyq.model.errors import InvalidRequest, MetadataConflict, NotEnoughReplica
 from flyq.model.feature_levels import DATA_LOSS_LEVEL
 from flyq.model.ids import PartitionId
 
-EntryT = TypeVar("EntryT", IsrProposal, LedPartition)
+EntryT = TypeVar("EntryT", IsrProposal, PartitionAtEpoch)
 Transition = Callable[[PartitionState, int, EntryT], PartitionState]
 
 
@@ -70,7 +70,7 @@ def _may_join_isr(image: MetadataImage, partition: PartitionState, proposal: Isr
 def resign(image: MetadataImage, index: int, command: Resign) -> Decision:
     """Remove the leader from the ISR of each partition that has another unfenced ISR or ELR member (M4)."""
 
-    def transition(partition: PartitionState, min_insync: int, entry: LedPartition) -> PartitionState:
+    def transition(partition: PartitionState, min_insync: int, entry: PartitionAtEpoch) -> PartitionState:
         if partition.leader != command.broker_id or partition.leader_epoch != entry.leader_epoch:
             return partition
         others = {*partition.isr, *partition.elr} - {command.broker_id}
@@ -92,7 +92,7 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
     if broker is None or broker.incarnation != command.incarnation:
         raise MetadataConflict(f"broker {command.broker_id} is not registered with incarnation {command.incarnation}")
 
-    def transition(partition: PartitionState, min_insync: int, entry: LedPartition) -> PartitionState:
+    def transition(partition: PartitionState, min_insync: int, entry: PartitionAtEpoch) -> PartitionState:
         if command.broker_id not in partition.replicas or partition.leader_epoch != entry.leader_epoch:
             return partition
         isr = [member for member in partition.isr if member != command.broker_id]
@@ -109,7 +109,7 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
 def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -> Decision:
     """Elect each partition's first replica if it is in the ISR, unfenced and not impaired (M8)."""
 
-    def transition(partition: PartitionState, min_insync: int, entry: LedPartition) -> PartitionState:
+    def transition(partition: PartitionState, min_insync: int, entry: PartitionAtEpoch) -> PartitionState:
         preferred = partition.replicas[0]
         if (
             partition.leader_epoch != entry.leader_epoch

@@ -29,7 +29,7 @@ def place(brokers: Sequence[BrokerState], first: int, count: int, replication_fa
     return assignment
 
 
-def place_behind(brokers: Sequence[BrokerState], leader: int, at_least: int) -> int:
+def position_after_leader(brokers: Sequence[BrokerState], leader: int, at_least: int) -> int:
     """Return the lowest `first >= at_least` with which `place` starts at the broker after `leader` on the ring.
 
     The new partitions of a topic then continue its round-robin order.
@@ -53,7 +53,7 @@ def place_on_usable(
     if not 0 < len(usable) < len(brokers) or not 1 <= replication_factor <= len(brokers):
         return []
     if last_leader is not None:
-        first = place_behind(usable, last_leader, first)
+        first = position_after_leader(usable, last_leader, first)
     avoided = _ring([broker for broker in brokers if broker not in usable])
     assignment = []
     for number, replicas in enumerate(place(usable, first, count, min(replication_factor, len(usable))), first):

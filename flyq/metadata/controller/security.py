@@ -54,7 +54,7 @@ from flyq.model.security import (
 )
 
 TOO_MANY_ACLS = f"a cluster can have at most {MAX_ACLS} ACLs; combine them with prefixes or *"
-EXPIRED_FOR_MS = 30 * 24 * 60 * 60 * 1000
+EXPIRED_TOKEN_RETENTION_MS = 30 * 24 * 60 * 60 * 1000
 """How long an expired token is still listed. After that, creating any token removes it."""
 
 
@@ -127,7 +127,7 @@ def create_token(image: MetadataImage, index: int, command: CreateToken) -> Deci
     principal = user_principal(_require_user(view, command.user).name)
     if view.token(command.token_id) is not None:
         raise MetadataConflict(f"token {command.token_id} already exists; use another id")
-    cutoff_ms = command.time_ms - EXPIRED_FOR_MS
+    cutoff_ms = command.time_ms - EXPIRED_TOKEN_RETENTION_MS
     tokens = {key: token for key, token in view.tokens.items() if not 0 < token.expires_ms < cutoff_ms}
     _check_limit(tokens, MAX_TOKENS, "tokens")
     tokens[command.token_id] = Token(
@@ -297,6 +297,6 @@ def _credential(scram: Scram | ScramSha512 | None) -> ScramCredential | None:
 
 
 def _acl(entry: AclEntry) -> Acl:
-    check_principal(entry.principal, every=True)
+    check_principal(entry.principal, allow_wildcard=True)
     check_pattern(entry.resource_kind, entry.pattern, entry.prefix)
     return Acl(entry.principal, entry.operation, entry.resource_kind, entry.pattern, entry.prefix, entry.allow)

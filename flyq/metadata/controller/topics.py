@@ -11,7 +11,7 @@ from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.configs import altered_configs, checked_configs
 from flyq.metadata.controller.decision import Decision, apply_min_insync, change_isr
 from flyq.metadata.controller.group_topics import partitions_added, topic_created, topic_deleted
-from flyq.metadata.controller.placement import place, place_behind
+from flyq.metadata.controller.placement import place, position_after_leader
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState, min_insync_of
 from flyq.metadata.image.records import ConfigsChanged, PartitionsAdded, Record, TopicCreated, TopicDeleted
@@ -110,7 +110,7 @@ def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> 
         raise InvalidReplicationFactor(
             f"topic {topic.name!r} needs {topic.replication_factor} brokers, but only {len(brokers)} are not draining"
         )
-    first = place_behind(brokers, topic.partitions[-1].replicas[0], image.partition_count)
+    first = position_after_leader(brokers, topic.partitions[-1].replicas[0], image.partition_count)
     replicas = place(brokers, first, command.count_total - count, topic.replication_factor)
     if command.replicas is not msgspec.UNSET:
         replicas = _checked_assignment(image, command.replicas, command.count_total - count, topic.replication_factor)

@@ -10,14 +10,14 @@ from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.metadata.image.records import GroupsChanged, Record, TopicCreated, TopicRecord
 
 
-class Placed(NamedTuple):
+class TopicAndPartition(NamedTuple):
     """A partition and its topic."""
 
     topic: TopicState
     partition: PartitionState
 
 
-class Moved(NamedTuple):
+class PartitionChange(NamedTuple):
     """A partition whose replicas, leader, ISR, ELR or epochs changed."""
 
     topic: TopicState
@@ -28,22 +28,22 @@ class Moved(NamedTuple):
 class Delta(NamedTuple):
     """The changes between two images, ordered by topic id and partition number.
 
-    `vanished` holds the last state of deleted partitions, `reconfigured` the new state of existing topics whose
+    `deleted` holds the last state of deleted partitions, `reconfigured` the new state of existing topics whose
     effective configuration changed, and `brokers` the ids of the brokers whose state changed.
     """
 
-    appeared: tuple[Placed, ...]
-    vanished: tuple[Placed, ...]
-    moved: tuple[Moved, ...]
+    created: tuple[TopicAndPartition, ...]
+    deleted: tuple[TopicAndPartition, ...]
+    changed: tuple[PartitionChange, ...]
     reconfigured: tuple[TopicState, ...]
     brokers: tuple[int, ...]
 
     def on_broker(self, broker_id: int) -> Delta:
         """Return only the changes to partitions of which this broker has or had a replica. `brokers` is kept."""
         return Delta(
-            tuple(p for p in self.appeared if broker_id in p.partition.replicas),
-            tuple(p for p in self.vanished if broker_id in p.partition.replicas),
-            tuple(m for m in self.moved if broker_id in m.before.replicas or broker_id in m.after.replicas),
+            tuple(p for p in self.created if broker_id in p.partition.replicas),
+            tuple(p for p in self.deleted if broker_id in p.partition.replicas),
+            tuple(m for m in self.changed if broker_id in m.before.replicas or broker_id in m.after.replicas),
             tuple(t for t in self.reconfigured if any(broker_id in p.replicas for p in t.partitions)),
             self.brokers,
         )
@@ -57,9 +57,9 @@ def delta_between(before: MetadataImage, after: MetadataImage, records: Iterable
     """
     compare_all = records is None or before.configs != after.configs
     topic_ids = {*before.topics_by_id, *after.topics_by_id} if compare_all else _affected_topic_ids(records or ())
-    appeared: list[Placed] = []
-    vanished: list[Placed] = []
-    moved: list[Moved] = []
+    created: list[TopicAndPartition] = []
+    deleted: list[TopicAndPartition] = []
+    changed: list[PartitionChange] = []
     reconfigured: list[TopicState] = []
     for topic_id in sorted(topic_ids):
         old, new = before.topics_by_id.get(topic_id), after.topics_by_id.get(topic_id)
@@ -67,47 +67,49 @@ def delta_between(before: MetadataImage, after: MetadataImage, records: Iterable
             reconfigured.append(new)
         if old is new:
             continue
-        _compare(old, new, appeared, vanished, moved)
+        _compare(old, new, created, deleted, changed)
     brokers = [
         broker_id
         for broker_id in sorted({*before.brokers, *after.brokers})
         if (old_broker := before.brokers.get(broker_id)) is not (new_broker := after.brokers.get(broker_id))
         and old_broker != new_broker
     ]
-    return Delta(tuple(appeared), tuple(vanished), tuple(moved), tuple(reconfigured), tuple(brokers))
+    return Delta(tuple(created), tuple(deleted), tuple(changed), tuple(reconfigured), tuple(brokers))
 
 
 def _compare(
     old: TopicState | None,
     new: TopicState | None,
-    appeared: list[Placed],
-    vanished: list[Placed],
-    moved: list[Moved],
+    created: list[TopicAndPartition],
+    deleted: list[TopicAndPartition],
+    changed: list[PartitionChange],
 ) -> None:
     """Compare two states of a topic by position, which works because a topic never loses partitions."""
     old_partitions = old.partitions if old is not None else ()
     new_partitions = new.partitions if new is not None else ()
     if new is not None:
-        moved += [
-            Moved(new, a, b) for a, b in zip(old_partitions, new_partitions, strict=False) if a is not b and a != b
+        changed += [
+            PartitionChange(new, a, b)
+            for a, b in zip(old_partitions, new_partitions, strict=False)
+            if a is not b and a != b
         ]
-        appeared += [Placed(new, partition) for partition in new_partitions[len(old_partitions) :]]
+        created += [TopicAndPartition(new, partition) for partition in new_partitions[len(old_partitions) :]]
     if old is not None:
-        vanished += [Placed(old, partition) for partition in old_partitions[len(new_partitions) :]]
+        deleted += [TopicAndPartition(old, partition) for partition in old_partitions[len(new_partitions) :]]
 
 
-def joined(deltas: Iterable[Delta], max_created: int) -> list[Delta]:
+def merge_deltas(deltas: Iterable[Delta], max_created: int) -> list[Delta]:
     """Merge consecutive deltas that delete no partitions, until a merged delta creates at least `max_created`."""
     merged: list[Delta] = []
     for delta in deltas:
         last = merged[-1] if merged else None
-        if last is None or last.vanished or delta.vanished or len(last.appeared) >= max_created:
+        if last is None or last.deleted or delta.deleted or len(last.created) >= max_created:
             merged.append(delta)
         else:
             merged[-1] = Delta(
-                last.appeared + delta.appeared,
+                last.created + delta.created,
                 (),
-                last.moved + delta.moved,
+                last.changed + delta.changed,
                 last.reconfigured + delta.reconfigured,
                 tuple(sorted({*last.brokers, *delta.brokers})),
             )

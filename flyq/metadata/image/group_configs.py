@@ -16,7 +16,7 @@ HEARTBEAT_MS = "heartbeat.interval.ms"
 RETENTION_MS = "offsets.retention.ms"
 MAX_MEMBERS = "max.members"
 
-NUMBERS: Mapping[str, tuple[int, int, int]] = MappingProxyType(
+NUMERIC_CONFIGS: Mapping[str, tuple[int, int, int]] = MappingProxyType(
     {
         SESSION_MS: (45_000, 1_000, 1_800_000),
         HEARTBEAT_MS: (3_000, 100, 60_000),
@@ -25,7 +25,7 @@ NUMBERS: Mapping[str, tuple[int, int, int]] = MappingProxyType(
     }
 )
 """Key -> (default, minimum, maximum)."""
-GROUP_CONFIG_KEYS = (ASSIGNOR, *NUMBERS)
+GROUP_CONFIG_KEYS = (ASSIGNOR, *NUMERIC_CONFIGS)
 DEFAULT_ASSIGNOR = "sticky"
 
 _NUMBER = re.compile(r"[0-9]{1,15}\Z")
@@ -44,16 +44,16 @@ def checked_group_configs(configs: Mapping[str, str]) -> dict[str, str]:
                 raise InvalidConfig(f"invalid assignor name {value[:100]!r}")
             checked[key] = value
             continue
-        if key not in NUMBERS:
+        if key not in NUMERIC_CONFIGS:
             raise InvalidConfig(f"unknown group configuration {key[:100]!r}{did_you_mean(key, GROUP_CONFIG_KEYS)}")
-        _, minimum, maximum = NUMBERS[key]
+        _, minimum, maximum = NUMERIC_CONFIGS[key]
         if not _NUMBER.match(value) or not minimum <= int(value) <= maximum:
             raise InvalidConfig(f"{key} must be a number from {minimum} to {maximum}, not {value[:100]!r}")
         checked[key] = str(int(value))
     return checked
 
 
-def number_of(configs: Mapping[str, str], key: str) -> int:
+def numeric_config(configs: Mapping[str, str], key: str) -> int:
     """Return the value of a numeric key, or its default."""
     value = configs.get(key)
-    return NUMBERS[key][0] if value is None else int(value)
+    return NUMERIC_CONFIGS[key][0] if value is None else int(value)

@@ -14,7 +14,7 @@ import msgspec
 
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import NO_TOMBSTONES, Tombstones
-from flyq.model.messages.group import SHORT_EPOCHS, Generation, Subscription, short_epoch
+from flyq.model.messages.group import MAX_SHORT_EPOCH, Generation, Subscription, short_epoch
 
 OFFSETS_TOPIC = "__consumer_offsets"
 
@@ -89,7 +89,7 @@ class MemberState(msgspec.Struct, frozen=True):
 
         Returns None if `short` is not positive, the epoch predates the join, or this is not a KIP-848 member.
         """
-        epoch = self.epoch - (short_epoch(self.epoch) - short) % SHORT_EPOCHS
+        epoch = self.epoch - (short_epoch(self.epoch) - short) % MAX_SHORT_EPOCH
         return epoch if short > 0 and self.kafka is not None and epoch >= self.kafka.joined else None
 
 
@@ -149,7 +149,7 @@ class OffsetsPartition(msgspec.Struct, frozen=True):
     """A partition of `__consumer_offsets`.
 
     `epochs` holds (leader epoch, first log offset) in increasing order. `size` is the estimated memory use of the
-    groups in bytes, the sum of their `whole_cost`.
+    groups in bytes, the sum of their `total_group_cost`.
     """
 
     number: int
@@ -204,7 +204,7 @@ def group_cost(group_id: bytes, group: GroupState) -> int:
     return 800 + 2 * len(group_id) + sum(120 + len(key) + len(value) for key, value in group.configs.items())
 
 
-def whole_cost(group_id: bytes, group: GroupState) -> int:
+def total_group_cost(group_id: bytes, group: GroupState) -> int:
     """Estimate the total memory use of a group in bytes."""
     members = sum(member_cost(member) for member in group.members.values())
     offsets = sum(entry_cost(entry) for entry in group.offsets.values())

@@ -12,14 +12,14 @@ def why_leaderless(image: MetadataImage, state: PartitionState) -> str:
     electable = [broker for broker in state.replicas if broker in state.isr or broker in state.elr]
     prefix = "it has no leader and cannot be read or written: "
     if electable:
-        states = " and ".join(state_of(image, broker) for broker in electable)
+        states = " and ".join(describe_broker(image, broker) for broker in electable)
         subject = "it" if len(electable) == 1 else "one of them"
         return f"{prefix}{states}; when {subject} returns, a leader is elected and no acknowledged record is lost"
     live = unfenced(image, state.replicas)
     unavailable = [broker for broker in state.replicas if broker not in live]
     parts = ["no replica is known to hold every acknowledged record"]
     if unavailable:
-        parts.append(" and ".join(state_of(image, broker) for broker in unavailable))
+        parts.append(" and ".join(describe_broker(image, broker) for broker in unavailable))
     if live:
         verb = "has" if len(live) == 1 else "have"
         parts.append(
@@ -34,7 +34,7 @@ def unfenced(image: MetadataImage, brokers: Collection[int]) -> list[int]:
     return [broker for broker in brokers if broker in image.brokers and broker not in image.fenced]
 
 
-def state_of(image: MetadataImage, broker: int) -> str:
+def describe_broker(image: MetadataImage, broker: int) -> str:
     """Describe a broker's state for use in a message."""
     if broker not in image.brokers:
         return f"broker {broker} is not registered"

@@ -14,7 +14,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 D = TypeVar("D")
 
-MOST = 48
+MAX_KEYS_PER_SLOT = 48
 """The maximum average number of keys per slot. Above it, the number of slots is multiplied by `GROWTH_FACTOR`."""
 GROWTH_FACTOR = 8
 
@@ -92,7 +92,7 @@ class PersistentMap(Generic[K, V]):
                     slot.pop(key, None)
                 else:
                     slot[key] = value
-            if len(slot) <= MOST:
+            if len(slot) <= MAX_KEYS_PER_SLOT:
                 return PersistentMap._from_slots((slot,), len(slot))
             return PersistentMap(slot.items())
         return self._copy_affected_slots(changes)
@@ -129,9 +129,9 @@ class PersistentMap(Generic[K, V]):
 
 def _slot_count(count: int, width: int) -> int:
     """Return the number of dictionaries for `count` keys, given the current `width`. Hysteresis prevents thrashing."""
-    while count > MOST * width:
+    while count > MAX_KEYS_PER_SLOT * width:
         width *= GROWTH_FACTOR
-    while width > 1 and count * GROWTH_FACTOR * 2 < MOST * width:
+    while width > 1 and count * GROWTH_FACTOR * 2 < MAX_KEYS_PER_SLOT * width:
         width //= GROWTH_FACTOR
     return width
 

@@ -125,7 +125,7 @@ def _changed_offsets_partition(partition: OffsetsPartition, record: GroupsChange
             for log_offset, w in enumerate(record.written, record.base_offset)
             if w.entry is None
         ]
-        tombstones = tombstones.with_more(new_tombstones)
+        tombstones = tombstones.with_appended(new_tombstones)
         if not epochs or epochs[-1][0] != record.leader_epoch:
             epochs = _trim_epochs((*epochs, (record.leader_epoch, record.base_offset)))
     return OffsetsPartition(

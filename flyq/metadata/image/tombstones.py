@@ -56,7 +56,7 @@ class Tombstones:
         instance._chunks, instance._count = chunks, count
         return instance
 
-    def with_more(self, newer: Sequence[Tombstone]) -> Tombstones:
+    def with_appended(self, newer: Sequence[Tombstone]) -> Tombstones:
         """Return a copy with `newer` appended. The oldest chunks beyond `MAX_OFFSETS_TOMBSTONES` are dropped."""
         if not newer:
             return self

@@ -42,7 +42,7 @@ from flyq.metadata.image.group_image import (
     OffsetEntry,
     OffsetsPartition,
     PartitionKey,
-    whole_cost,
+    total_group_cost,
 )
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
@@ -181,7 +181,7 @@ def _partition(number: int, row: OffsetsPartitionRow) -> OffsetsPartition:
         or any(a.log_offset >= b.log_offset for a, b in pairwise(tombstones))
     ):
         raise CorruptState(f"the metadata snapshot is inconsistent for partition {number} of __consumer_offsets")
-    size = sum(whole_cost(group_id, group) for group_id, group in groups.items())
+    size = sum(total_group_cost(group_id, group) for group_id, group in groups.items())
     return OffsetsPartition(
         number, row.coordinator, row.leader_epoch, row.next_offset, epochs, groups, tombstones, size
     )

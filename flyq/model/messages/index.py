@@ -11,7 +11,7 @@ from flyq.model.limits import GIB, MAX_PARTITIONS_PER_REQUEST, MIB
 from flyq.model.messages.core import Id, Message, Number, PartitionRef, PartitionResult
 
 MAX_GAPS = 100
-MAX_GAPS_OF_ALL = 2_000
+MAX_GAPS_PER_RESPONSE = 2_000
 """The most gaps listed per index (`MAX_GAPS`) and per response. `gap_count` still counts all of them."""
 MAX_INDEXES = 5_000
 """The approximate limit of indexes per response, at about 400 bytes each."""

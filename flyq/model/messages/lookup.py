@@ -9,9 +9,9 @@ from msgspec import Meta, field
 from flyq.model.limits import MAX_LOOKUP_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
 from flyq.model.messages.core import NO_EPOCH, Epoch, Formats, Message, Name, PartitionRef, PartitionResult
 
-FROM_EDGE = -1
+DEFAULT_START = -1
 """A value of `start`: begin at the log start offset or, with `newest_first`, at the high watermark."""
-ALL_FOUND = -1
+SEARCH_COMPLETE = -1
 """A value of `next`: the search is complete."""
 
 
@@ -21,7 +21,7 @@ class LookupPartition(PartitionRef):
     To continue a search, set it to the previous result's `next`.
     """
 
-    start: Annotated[int, Meta(ge=FROM_EDGE, le=2**63 - 1)] = FROM_EDGE
+    start: Annotated[int, Meta(ge=DEFAULT_START, le=2**63 - 1)] = DEFAULT_START
     leader_epoch: Epoch = NO_EPOCH
 
 
@@ -47,14 +47,14 @@ class LookupResult(PartitionResult):
     Attributes:
         size: Bytes of the payload. It holds the batches that contain matches, each once, in the order of `offsets`.
         offsets: The offsets of the matches, in the requested order.
-        next: The `start` with which to continue, or `ALL_FOUND`.
+        next: The `start` with which to continue, or `SEARCH_COMPLETE`.
         indexed_to: All offsets below this are indexed.
         scanned: Bytes that were read to find the matches.
     """
 
     size: int = 0
     offsets: list[int] = field(default_factory=list)
-    next: int = ALL_FOUND
+    next: int = SEARCH_COMPLETE
     high_watermark: int = -1
     log_start_offset: int = -1
     indexed_to: int = -1

@@ -73,7 +73,7 @@ class FrameReader:
         if start and (capacity - end) * 2 < capacity:
             self._move_to(self._view)
         elif end == capacity:
-            self.make_room(2 * capacity)
+            self.grow_buffer(2 * capacity)
         return self._view[self._end :]
 
     def received(self, size: int) -> None:
@@ -92,7 +92,7 @@ class FrameReader:
             self.received(size)
             position += size
 
-    def make_room(self, capacity: int) -> None:
+    def grow_buffer(self, capacity: int) -> None:
         """Grow the buffer for small frames to at least `capacity` bytes."""
         if capacity > len(self._view):
             self._move_to(memoryview(bytearray(capacity)))

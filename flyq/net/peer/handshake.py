@@ -59,7 +59,7 @@ async def verify_hello(link: Link, local: Identity, members: Collection[int], pe
     The hello must name this cluster and `peer`. If `peer` is None (no TLS), any other member is accepted.
     """
     try:
-        hello = await link.hear_hello()
+        hello = await link.receive_hello()
     except DuplicateNode as error:
         # Retried soon: the other process may be about to exit.
         raise RefusedError(Refusal.DUPLICATE, error.message, transient=True) from None

@@ -26,7 +26,7 @@ from flyq.net.peer.frame import (
     encode_frame,
     frame_head,
 )
-from flyq.net.peer.send_queue import Outgoing
+from flyq.net.peer.send_queue import SendQueue
 from flyq.net.peer.transport import Hello, LinkSettings, decode_hello, encode_hello
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.peer_tls import TlsPipe
@@ -51,7 +51,7 @@ class Link(asyncio.BufferedProtocol):
         self._secured: asyncio.Future[None] = self._loop.create_future()
         self._transport: asyncio.Transport | None = None
         self._reader = FrameReader(MAX_RAFT_HELLO)
-        self._send_queue = Outgoing(self._loop, self._pipe)
+        self._send_queue = SendQueue(self._loop, self._pipe)
         self._trusted = False
         self._closing = False
         self._hello: asyncio.Future[Hello] = self._loop.create_future()
@@ -142,7 +142,7 @@ class Link(asyncio.BufferedProtocol):
     def send_hello(self, hello: Hello) -> None:
         self._write(encode_frame(KIND_HELLO, encode_hello(hello, self._settings.protocol)))
 
-    async def hear_hello(self) -> Hello:
+    async def receive_hello(self) -> Hello:
         """Wait for the peer's hello. Raises `OSError`, or a `FlyqError` if the hello is invalid."""
         return await self._within_handshake_time(self._hello)
 
@@ -158,7 +158,7 @@ class Link(asyncio.BufferedProtocol):
     def open(self, on_message: Callable[[Any], None], on_protocol_error: Callable[[FlyqError], None]) -> None:
         """Start delivering messages. Call this only after accepting the peer's hello."""
         self._reader.limit = self._settings.max_frame
-        self._reader.make_room(self._settings.room)
+        self._reader.grow_buffer(self._settings.receive_buffer)
         self._on_message, self._on_protocol_error = on_message, on_protocol_error
         self._set_reading(True)
         self._process_buffered()
@@ -190,9 +190,9 @@ class Link(asyncio.BufferedProtocol):
         arrived but not been read yet (RF10).
         """
         now = self._loop.time()
-        if check_timeout and now - self._last_received >= self._settings.dead:
+        if check_timeout and now - self._last_received >= self._settings.dead_timeout:
             self.abort()
-        elif now - self._last_sent >= self._settings.idle:
+        elif now - self._last_sent >= self._settings.heartbeat_interval:
             self._write(encode_frame(KIND_PONG))
 
     async def is_alive(self, timeout: float) -> bool:
@@ -277,7 +277,7 @@ class Link(asyncio.BufferedProtocol):
             self._hello.set_result(self.hello)
             self._set_reading(False)  # until the owner has validated the hello
         elif frame.kind == KIND_MESSAGE:
-            self._on_message(frame.body if self._settings.views else bytes(frame.body))
+            self._on_message(frame.body if self._settings.zero_copy else bytes(frame.body))
         elif frame.kind == KIND_PING:
             self._write(encode_frame(KIND_PONG))
         elif frame.kind == KIND_HELLO:

@@ -22,7 +22,7 @@ _MAX_FLUSH_BYTES = 1024 * 1024
 """The bytes written before yielding to the event loop."""
 
 
-class Outgoing:
+class SendQueue:
     """The send queue of one connection. `pipe`, if given, encrypts the data."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, pipe: TlsPipe | None) -> None:

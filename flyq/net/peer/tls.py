@@ -121,7 +121,7 @@ class TlsTransport:
         return self._refusals.counts
 
     @property
-    def strangers(self) -> int:
+    def unauthenticated(self) -> int:
         """The number of accepted connections that are not yet authenticated."""
         return len(self._unauthenticated)
 
@@ -349,7 +349,7 @@ class TlsTransport:
     async def _resolve_duplicate(self, peer: int, hello: Hello) -> None:
         """Resolve two processes with one node id: the connected one keeps its link if it still responds."""
         existing = self._links.get(peer)
-        if existing is None or existing.hello is None or existing.hello.life == hello.life:
+        if existing is None or existing.hello is None or existing.hello.process_id == hello.process_id:
             return
         if await existing.is_alive(CHALLENGE_TIMEOUT):
             raise RefusedError(
@@ -388,7 +388,7 @@ class TlsTransport:
 
     def _schedule_tick(self) -> None:
         loop = asyncio.get_running_loop()
-        self._tick_due = loop.time() + self._settings.idle / 2
+        self._tick_due = loop.time() + self._settings.heartbeat_interval / 2
         self._ticker = loop.call_at(self._tick_due, self._tick)
 
     def _tick(self) -> None:

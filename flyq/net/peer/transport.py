@@ -25,17 +25,17 @@ from flyq.model.limits import (
 
 PROTOCOL_VERSION = 1
 """The version of Raft's messages. Increment it for a change that older nodes cannot understand."""
-LIFE_SIZE = 16
+PROCESS_ID_SIZE = 16
 _DUPLICATE = "duplicate"
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """The first frame in each direction of a link (RF19). `life` is a random process id, new at every start."""
+    """The first frame in each direction of a link (RF19). `process_id` is random, and new at every start."""
 
     cluster_id: str
     node_id: int
     incarnation: int
-    life: bytes
+    process_id: bytes
     rejoin: bool = False
     voters: tuple[int, ...] = ()
     """The Raft voter ids, or empty if the cluster has never been grown. Both sides must send the same value (RF21)."""
@@ -107,7 +107,7 @@ class Transport(Protocol):
 def encode_hello(hello: Hello, protocol: int = PROTOCOL_VERSION) -> bytes:
     if hello.duplicate:
         return encode([protocol, _DUPLICATE])
-    fields = [protocol, hello.cluster_id, hello.node_id, hello.incarnation, hello.life, hello.rejoin]
+    fields = [protocol, hello.cluster_id, hello.node_id, hello.incarnation, hello.process_id, hello.rejoin]
     return encode([*fields, list(hello.voters)] if hello.voters else fields)
 
 
@@ -142,7 +142,7 @@ def decode_hello(body: bytes | memoryview, protocol: int = PROTOCOL_VERSION) -> 
     hello = msgspec.structs.replace(Hello(*fields[1:]), voters=tuple(voters))
     if len(hello.cluster_id.encode()) > MAX_CLUSTER_ID or not 0 <= hello.node_id <= MAX_NODE_ID:
         raise InvalidRequest("a hello's cluster id or node id is out of range")
-    if not 0 <= hello.incarnation < 2**63 or len(hello.life) != LIFE_SIZE:
+    if not 0 <= hello.incarnation < 2**63 or len(hello.process_id) != PROCESS_ID_SIZE:
         raise InvalidRequest("a hello's incarnation or process id is out of range")
     return hello
 
@@ -162,15 +162,15 @@ class LinkSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Extra send queue room for messages of at most 16 KiB."""
     handshake: float = RAFT_HANDSHAKE_TIMEOUT_MS / 1000
     """The timeout for the TLS handshake, and then again for the hello."""
-    idle: float = RAFT_LINK_IDLE_MS / 1000
+    heartbeat_interval: float = RAFT_LINK_IDLE_MS / 1000
     """A side that has sent nothing for this long sends a heartbeat."""
-    dead: float = RAFT_LINK_TIMEOUT_MS / 1000
+    dead_timeout: float = RAFT_LINK_TIMEOUT_MS / 1000
     """A link that has received nothing for this long is closed."""
     max_backoff: float = 0.5
     """The longest backoff between attempts to connect to an unresponsive peer, before jitter."""
-    room: int = 64 * 1024
+    receive_buffer: int = 64 * 1024
     """The size of a link's receive buffer for small frames."""
-    views: bool = False
+    zero_copy: bool = False
     """Whether large messages are delivered as memoryviews of their own buffer instead of being copied to bytes."""
 
 

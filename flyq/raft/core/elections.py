@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flyq.raft.core.founding import Founding
+from flyq.raft.core.first_election import FirstElectionGuard
 from flyq.raft.core.library import Library
 from flyq.raft.core.peers import Peers
 from flyq.raft.core.persistent_state import PersistentState
@@ -20,7 +20,7 @@ class Election:
     ) -> None:
         self._config, self._state, self._peers, self._library = state.config, state, peers, library
         self._random = random
-        self.first_election = Founding(state)
+        self.first_election = FirstElectionGuard(state)
         self.role = Role.FOLLOWER
         self.leader: int | None = None
         self.round = 0

@@ -33,9 +33,9 @@ class Engine:
             self.machine.propose(queued)
         self.handle(Tick())
 
-    def receive(self, peer: int, life: bytes, message: Message) -> None:
+    def receive(self, peer: int, process_id: bytes, message: Message) -> None:
         """Deliver a message from an authenticated peer."""
-        self.handle(Received(peer, life, message))
+        self.handle(Received(peer, process_id, message))
 
     def handle(self, event: Event) -> None:
         """Deliver an event with the current time."""

@@ -61,7 +61,7 @@ class Machine:
         self._rejoin = None if loaded.full or config.observer else self._new_rejoin(loss_accepted=loaded.loss_accepted)
         if config.observer and not loaded.full:  # an observer needs no rejoin: it never votes or counts for commits
             state.set_marker(True)
-        self.log, self.peers, self.others = state.log, self._peers.by_id, tuple(self._peers.by_id)
+        self.log, self.peers, self.other_voters = state.log, self._peers.by_id, tuple(self._peers.by_id)
         self._outcomes: list[Outcome] = []
         self._restore: SnapshotData | None = None
         self._reported = self.role, self.term, self.leader
@@ -72,7 +72,7 @@ class Machine:
         if isinstance(event, events.Tick):
             self._on_tick(now)
         elif isinstance(event, events.Received):
-            if self._peers.life(event.peer) == event.life and self._accepts(event.peer, event.message):
+            if self._peers.process_id(event.peer) == event.process_id and self._accepts(event.peer, event.message):
                 self._on_message(event.peer, event.message, now)
         elif isinstance(event, events.StepDone):
             self._on_step_done(event, now)
@@ -240,7 +240,7 @@ class Machine:
 
     def _on_observer_changed(self, event: events.PeerUp | events.PeerDown) -> None:
         if isinstance(event, events.PeerUp):
-            self._peers.observers[event.peer] = event.life
+            self._peers.observers[event.peer] = event.process_id
             self._library.add_observer(event.peer)
         elif self._peers.observers.pop(event.peer, None) is not None:
             self._library.remove_observer(event.peer)

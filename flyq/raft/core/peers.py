@@ -10,10 +10,10 @@ from flyq.raft.messages import Message, RejoinDemand
 
 
 class Peer(msgspec.Struct):
-    """Another voter. `life` is the random id of one run of its process, or None while it is disconnected."""
+    """Another voter. `process_id` is the random id of one run of its process, or None while it is disconnected."""
 
-    life: bytes | None = None
-    last_life: bytes | None = None
+    process_id: bytes | None = None
+    last_process_id: bytes | None = None
     incarnation: int = 0
     incarnation_process_id: bytes | None = None
     rejoined_process_id: bytes | None = None
@@ -27,19 +27,19 @@ class Peers:
         self._state = state
         self.by_id = {node: Peer() for node in state.config.voters if node != state.config.node_id}
         self.observers: dict[int, bytes] = {}
-        """The `life` of each connected observer."""
+        """The `process_id` of each connected observer."""
         self.majority = len(state.config.voters) // 2 + 1
         self._outgoing: list[tuple[int, Message]] = []
         self._held: dict[tuple[int, type[Message]], tuple[int, Message]] = {}
 
-    def life(self, node: int) -> bytes | None:
+    def process_id(self, node: int) -> bytes | None:
         """Return the process id of a voter or observer, or None if it is not connected."""
         peer = self.by_id.get(node)
-        return self.observers.get(node) if peer is None else peer.life
+        return self.observers.get(node) if peer is None else peer.process_id
 
     def connected(self) -> list[int]:
         """The ids of the connected voters."""
-        return [node for node, peer in self.by_id.items() if peer.life is not None]
+        return [node for node, peer in self.by_id.items() if peer.process_id is not None]
 
     def connect(self, event: PeerUp) -> bool:
         """Record a connection, and return whether the peer has restarted or is rejoining.
@@ -47,23 +47,23 @@ class Peers:
         A peer that runs on an older copy of its data directory is sent a `RejoinDemand` (RF19).
         """
         peer = self.by_id[event.peer]
-        restarted = event.rejoin or event.life != peer.last_life
+        restarted = event.rejoin or event.process_id != peer.last_process_id
         if restarted:
             self._held = {key: held for key, held in self._held.items() if key[0] != event.peer}
-        peer.life = peer.last_life = event.life
+        peer.process_id = peer.last_process_id = event.process_id
         if event.rejoin:
-            peer.rejoined_process_id = event.life
-        reused = event.incarnation == peer.incarnation and peer.incarnation_process_id not in (None, event.life)
-        if event.life != peer.rejoined_process_id and (reused or event.incarnation < peer.incarnation):
+            peer.rejoined_process_id = event.process_id
+        reused = event.incarnation == peer.incarnation and peer.incarnation_process_id not in (None, event.process_id)
+        if event.process_id != peer.rejoined_process_id and (reused or event.incarnation < peer.incarnation):
             if not self._state.config.observer:
                 self.send(event.peer, RejoinDemand(self._state.term, event.incarnation))
         elif event.incarnation >= peer.incarnation:
-            peer.incarnation, peer.incarnation_process_id = event.incarnation, event.life
+            peer.incarnation, peer.incarnation_process_id = event.incarnation, event.process_id
         return restarted
 
     def disconnect(self, node: int) -> None:
         """Messages to the peer are dropped until it connects again."""
-        self.by_id[node].life = None
+        self.by_id[node].process_id = None
 
     def note_incarnation(self, node: int, incarnation: int) -> None:
         """Record an incarnation found in the metadata."""
@@ -73,14 +73,14 @@ class Peers:
 
     def note_rejoining(self, node: int) -> None:
         """Record that the connected process has begun to rejoin."""
-        self.by_id[node].rejoined_process_id = self.by_id[node].life
+        self.by_id[node].rejoined_process_id = self.by_id[node].process_id
 
     def send(self, node: int, message: Message, after: int = 0) -> None:
         """Send a message once the current term and write step number `after` are durable.
 
         Until then, only the newest message of each type is held for the peer (RF1b).
         """
-        if self.life(node) is None:
+        if self.process_id(node) is None:
             return
         after = max(after, self._state.term_seq)
         if after > self._state.done_seq:

@@ -8,9 +8,9 @@ from flyq.raft.core.persistent_state import PersistentState
 from flyq.raft.machine_types import MS
 from flyq.raft.messages import TermQuery, TermReply
 
-ALONE_MS = 30_000
+FORCED_REJOIN_DELAY_MS = 30_000
 """How long a rejoin waits for all peers even though the operator has accepted data loss."""
-UNSEEN_TERMS = 1_000
+FORCED_REJOIN_SKIPPED_TERMS = 1_000
 """Terms skipped by a forced rejoin: the node may have voted in terms that only the missing peers saw."""
 
 
@@ -28,7 +28,7 @@ class Rejoin:
         self, state: PersistentState, peers: Peers, election: Election, nonce: int, now: int, *, loss_accepted: bool
     ) -> None:
         self._state, self._peers, self._election, self._nonce = state, peers, election, nonce
-        self._force_at = now + ALONE_MS * MS if loss_accepted else None
+        self._force_at = now + FORCED_REJOIN_DELAY_MS * MS if loss_accepted else None
         self._query_at = now
         self._responses: dict[int, TermReply] = {}
         self._vote_seq: int | None = None
@@ -45,7 +45,7 @@ class Rejoin:
         if self._force_at is not None and now >= self._force_at and self.marker_seq is None:
             self._force(now)
         if self._vote_seq is None and now >= self._query_at:
-            self._query_at = now + self._state.config.rejoin_ask_ms * MS
+            self._query_at = now + self._state.config.rejoin_query_ms * MS
             for peer in self._peers.by_id:
                 if peer not in self._responses or self._responses[peer].rejoin:
                     self._peers.send(peer, TermQuery(self._state.term, self._nonce))
@@ -89,7 +89,7 @@ class Rejoin:
         if len(responses) + 1 < self._peers.majority or all(response.rejoin for response in responses):
             return
         if not self._election.has_recent_leader_contact(now):
-            self._store_vote(now, UNSEEN_TERMS)
+            self._store_vote(now, FORCED_REJOIN_SKIPPED_TERMS)
             self.marker_seq = self._state.set_marker(True)
         elif self._vote_seq is None:
             self._store_vote(now)

@@ -13,13 +13,13 @@ from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeAlias
 
-from flyq.host.filesystem import NO_ROOM, FileSystem, NothingReplaced, write_durably
+from flyq.host.filesystem import DISK_FULL_ERRNOS, FileSystem, NothingReplaced, write_durably
 from flyq.model.errors import CorruptState, StorageFull
 from flyq.model.limits import MAX_JOURNAL_BYTES, RAFT_DISK_MARGIN
 from flyq.model.units import format_size
 from flyq.raft.journal_format import (
     RECORD_HEAD,
-    RESTORE,
+    RESTORE_ADVICE,
     Entry,
     JournalHeader,
     encode_group,
@@ -222,7 +222,7 @@ class Journal:
         decoded = [record_at(data, position - positions[0], self._header.salt) for position in positions]
         entries = [entry for entry in decoded if entry is not None]
         if [entry.index for entry in entries] != list(range(start, stop)):
-            raise CorruptState(f"{self._path} was damaged while the broker was running; {RESTORE}")
+            raise CorruptState(f"{self._path} was damaged while the broker was running; {RESTORE_ADVICE}")
         return entries
 
     def _write(self, data: bytes) -> None:
@@ -239,7 +239,7 @@ class Journal:
         try:
             return self._file.append([data]) == len(data)
         except OSError as error:
-            if error.errno not in NO_ROOM:
+            if error.errno not in DISK_FULL_ERRNOS:
                 raise
             return False
 

@@ -14,7 +14,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.model.errors import CorruptState
 from flyq.model.limits import MAX_CLUSTER_ID
-from flyq.raft.journal_format import RESTORE
+from flyq.raft.journal_format import RESTORE_ADVICE
 
 MAGIC = b"FLYQMARK"
 VERSION = 1
@@ -41,11 +41,11 @@ def encode_marker(marker: Marker) -> bytes:
 def decode_marker(data: bytes, path: str) -> Marker:
     """Decode a marker file. Raises `CorruptState`, which names `path`."""
     if len(data) < _HEADER.size + _CRC.size or not data.startswith(MAGIC):
-        raise CorruptState(f"{path} is not a FlyQ marker, or its first bytes are damaged; {RESTORE}")
+        raise CorruptState(f"{path} is not a FlyQ marker, or its first bytes are damaged; {RESTORE_ADVICE}")
     _, version, size, node_id = _HEADER.unpack_from(data)
     end = _HEADER.size + size
     if len(data) != end + _CRC.size or crc32c(data[:end]) != _CRC.unpack_from(data, end)[0]:
-        raise CorruptState(f"{path} is damaged: checksum mismatch; {RESTORE}")
+        raise CorruptState(f"{path} is damaged: checksum mismatch; {RESTORE_ADVICE}")
     if version != VERSION:
         raise CorruptState(
             f"{path} has format version {version}, but this FlyQ reads {VERSION}; start the version that wrote it"

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState, InvalidRequest
-from flyq.raft.journal_format import RESTORE
+from flyq.raft.journal_format import RESTORE_ADVICE
 from flyq.raft.machine_types import (
     AppendGroup,
     InstallSnapshot,
@@ -167,4 +167,4 @@ class MemberStore(RaftStore):
         except CorruptState as error:
             if not self._has_peers:
                 raise
-            raise CorruptState(error.message.replace(RESTORE, rejoin_advice(self._directory))) from error
+            raise CorruptState(error.message.replace(RESTORE_ADVICE, rejoin_advice(self._directory))) from error

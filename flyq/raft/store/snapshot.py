@@ -14,7 +14,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.model.errors import CorruptState
 from flyq.model.limits import MAX_CLUSTER_ID
-from flyq.raft.journal_format import RESTORE
+from flyq.raft.journal_format import RESTORE_ADVICE
 
 MAGIC = b"FLYQSNAP"
 VERSION = 1
@@ -44,19 +44,21 @@ def encode_snapshot(snapshot: Snapshot) -> bytes:
 def decode_snapshot(data: bytes, path: str) -> Snapshot:
     """Verify and decode a whole snapshot file. Raises `CorruptState`, which names `path`."""
     if len(data) < _HEADER.size or not data.startswith(MAGIC):
-        raise CorruptState(f"{path} is not a FlyQ snapshot, or its first bytes are damaged; {RESTORE}")
+        raise CorruptState(f"{path} is not a FlyQ snapshot, or its first bytes are damaged; {RESTORE_ADVICE}")
     _, version, cluster_size, index, term, size, body_crc = _HEADER.unpack_from(data)
     end = _HEADER.size + cluster_size
     start = end + _CRC.size
     if cluster_size > MAX_CLUSTER_ID or len(data) < start or crc32c(data[:end]) != _CRC.unpack_from(data, end)[0]:
-        raise CorruptState(f"{path} is damaged: header checksum mismatch; {RESTORE}")
+        raise CorruptState(f"{path} is damaged: header checksum mismatch; {RESTORE_ADVICE}")
     if version != VERSION:
         raise CorruptState(
             f"{path} has format version {version}, but this FlyQ reads {VERSION}; start the version that wrote it"
         )
     if len(data) - start != size:
-        raise CorruptState(f"{path} is damaged: expected {size} bytes of state, found {len(data) - start}; {RESTORE}")
+        raise CorruptState(
+            f"{path} is damaged: expected {size} bytes of state, found {len(data) - start}; {RESTORE_ADVICE}"
+        )
     body = data[start:]
     if crc32c(body) != body_crc:
-        raise CorruptState(f"{path} is damaged: state checksum mismatch; {RESTORE}")
+        raise CorruptState(f"{path} is damaged: state checksum mismatch; {RESTORE_ADVICE}")
     return Snapshot(data[_HEADER.size : end].decode("utf-8", "replace"), index, term, body)

@@ -12,11 +12,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from functools import partial
 
-from flyq.host.filesystem import NO_ROOM, FileSystem
+from flyq.host.filesystem import DISK_FULL_ERRNOS, FileSystem
 from flyq.model.errors import ConfigError, CorruptState, ForeignFolder, ReadOnlyFolder, StorageFailed
 from flyq.model.limits import MAX_CLUSTER_ID, MAX_JOURNAL_BYTES, MAX_SNAPSHOT_BYTES
 from flyq.raft.hints import Hints
-from flyq.raft.journal_format import RESTORE, SALT_SIZE, Entry, JournalHeader, scan
+from flyq.raft.journal_format import RESTORE_ADVICE, SALT_SIZE, Entry, JournalHeader, scan
 from flyq.raft.machine_types import AppendGroup, LoadedState, NoteCommit, SaveSnapshot, SnapshotData, Step
 from flyq.raft.store.journal import Journal, RandomBytes, check_free_space, replace
 from flyq.raft.store.marker import MAX_MARKER_BYTES, Marker, decode_marker, encode_marker
@@ -38,7 +38,7 @@ def mark_standalone(fs: FileSystem, data_dir: str) -> None:
             fs.open_append(path).close()
             fs.sync_dir(data_dir)
     except OSError as error:
-        if error.errno not in NO_ROOM:
+        if error.errno not in DISK_FULL_ERRNOS:
             raise
 
 
@@ -169,7 +169,7 @@ class RaftStore(ABC):
 
     def _require(self, path: str) -> None:
         if not self._fs.exists(path):
-            raise CorruptState(f"{path} is missing from an initialized Raft directory; {RESTORE}")
+            raise CorruptState(f"{path} is missing from an initialized Raft directory; {RESTORE_ADVICE}")
 
     def _create_journal(self) -> None:
         self._fs.make_dirs(self._directory)
@@ -213,12 +213,12 @@ class RaftStore(ABC):
         if header.base_index > snapshot_index:
             problem = f"covers index {snapshot_index} only" if snapshot_index else "is missing"
             raise CorruptState(
-                f"{self._snapshot_path} {problem}: the journal starts after index {header.base_index}; {RESTORE}"
+                f"{self._snapshot_path} {problem}: the journal starts after index {header.base_index}; {RESTORE_ADVICE}"
             )
         if max(end, snapshot_index) < hint:
             raise CorruptState(
                 f"{self._journal_path} ends at index {end}, but index {hint} was committed: the last entries are "
-                f"lost or damaged; {RESTORE}"
+                f"lost or damaged; {RESTORE_ADVICE}"
             )
 
     def _load_snapshot(self) -> SnapshotData | None:
@@ -261,7 +261,7 @@ class RaftStore(ABC):
                     f"{path} cannot be written: {error.strerror}; check its owner and mount"
                 ) from error
             if error.errno == errno.EFBIG:
-                raise CorruptState(f"{path} exceeds its size limit: {error}; {RESTORE}") from error
+                raise CorruptState(f"{path} exceeds its size limit: {error}; {RESTORE_ADVICE}") from error
             raise StorageFailed(f"{path}: {error.strerror or error}; metadata cannot be made durable") from error
 
 
@@ -282,7 +282,7 @@ class StandaloneStore(RaftStore):
                 if not create:
                     raise CorruptState(
                         f"{self._directory} is empty although this broker has run before. If it is a member of a "
-                        f"cluster, start it with the cluster's configuration; otherwise {RESTORE}"
+                        f"cluster, start it with the cluster's configuration; otherwise {RESTORE_ADVICE}"
                     )
                 self._create_journal()
                 replace(self._fs, self._marker_path, encode_marker(self._identity))

@@ -15,7 +15,7 @@ from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.model.errors import CorruptState, ForeignFolder
 from flyq.model.limits import MAX_CLUSTER_ID
-from flyq.raft.journal_format import RESTORE
+from flyq.raft.journal_format import RESTORE_ADVICE
 
 MAGIC = b"FLYQTERM"
 VERSION = 1
@@ -43,11 +43,11 @@ def encode_term(cluster_id: str, node_id: int, state: TermVote) -> bytes:
 def decode_term(data: bytes, path: str, cluster_id: str, node_id: int) -> TermVote:
     """Decode a term file. Raises `CorruptState`, or `ForeignFolder` if it belongs to another node or cluster."""
     if len(data) < _HEADER.size + _CRC.size or not data.startswith(MAGIC):
-        raise CorruptState(f"{path} is not a FlyQ term file, or its first bytes are damaged; {RESTORE}")
+        raise CorruptState(f"{path} is not a FlyQ term file, or its first bytes are damaged; {RESTORE_ADVICE}")
     _, version, size, owner, term, vote = _HEADER.unpack_from(data)
     end = _HEADER.size + size
     if len(data) != end + _CRC.size or crc32c(data[:end]) != _CRC.unpack_from(data, end)[0]:
-        raise CorruptState(f"{path} is damaged: checksum mismatch; {RESTORE}")
+        raise CorruptState(f"{path} is damaged: checksum mismatch; {RESTORE_ADVICE}")
     if version != VERSION:
         raise CorruptState(
             f"{path} has format version {version}, but this FlyQ reads {VERSION}; start the version that wrote it"

@@ -30,7 +30,7 @@ from flyq.replica.core.store import FOREVER, ReplicaLog
 MAX_PARTITIONS_PER_COMMAND = 1_000
 SWEEP_SECONDS = 5.0
 """The interval at which every replica's deadlines are checked, even without input."""
-MAX_EARLY = 10_000
+MAX_EARLY_PUSHES = 10_000
 """The most pushes kept for logs that are not open yet."""
 _IMMEDIATELY = float("-inf")
 
@@ -41,7 +41,7 @@ class Outputs(msgspec.Struct, frozen=True):
     frames: list[tuple[int, PeerFrame]]
     steps: list[tuple[PartitionId, Step]]
     commands: list[Command]
-    answers: list[WriteOutcome]
+    outcomes: list[WriteOutcome]
     advanced: list[PartitionId]
     fatal: FlyqError | None
 
@@ -74,9 +74,9 @@ class ReplicationEngine:
             self._update_links(now)
             for broker in delta.brokers:
                 if broker in self._links:
-                    self._links[broker].noted(now.seconds)
+                    self._links[broker].restart_timeout(now.seconds)
         updated = set()
-        for moved in delta.moved:
+        for moved in delta.changed:
             replica = self.replicas.get(moved.after.id)
             if self.shared.me not in moved.after.replicas:
                 self.remove(moved.after.id)
@@ -158,7 +158,7 @@ class ReplicationEngine:
         if link is None:
             return
         is_new_incarnation = frame.incarnation > link.peer_incarnation
-        if not link.heard(frame):
+        if not link.record_frame(frame):
             return
         if is_new_incarnation:
             self.peer_lost(frame.sender, now)  # the peer dropped the frames sent before it registered (B1)
@@ -166,7 +166,7 @@ class ReplicationEngine:
             replica = self._mark_due(push.id)
             if replica is not None:
                 replica.pushed(frame.sender, push, now)
-            elif (len(self._early_pushes) < MAX_EARLY or push.id in self._early_pushes) and (
+            elif (len(self._early_pushes) < MAX_EARLY_PUSHES or push.id in self._early_pushes) and (
                 early := copy_if_empty(push)
             ) is not None:
                 self._early_pushes[push.id] = frame.sender, early
@@ -212,7 +212,7 @@ class ReplicationEngine:
         """Resign partitions with too few reachable followers, if the lease shows the controller is reachable (L8)."""
         if not self.shared.lease.held(now.seconds):
             return
-        reachable = {peer for peer, link in self._links.items() if link.is_reached(now.seconds)}
+        reachable = {peer for peer, link in self._links.items() if link.is_reachable(now.seconds)}
         live = set(self._links) - self.shared.image.fenced
         if live <= reachable:
             return
@@ -224,7 +224,7 @@ class ReplicationEngine:
                     replica.role.resign(now)
 
     @property
-    def at_rest(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether no replica has a pending deadline."""
         return not self._due_at
 
@@ -233,19 +233,19 @@ class ReplicationEngine:
         out, frames = self.shared.out, []
         if not out and now.seconds < self._heartbeats_at:
             return _NO_OUTPUTS
-        while out.pumps:
-            pumps, out.pumps = out.pumps, {}
-            for partition in pumps:
+        while out.partitions_to_push:
+            partitions_to_push, out.partitions_to_push = out.partitions_to_push, {}
+            for partition in partitions_to_push:
                 replica = self.replicas.get(partition)
                 if replica is not None:
-                    replica.pump(now)
+                    replica.push_pending(now)
         for peer, link in self._links.items():
             pushes, acks = out.pushes.get(peer, []), out.acks.get(peer, [])
             if pushes or acks or link.heartbeat_due(now.seconds):
                 frames += [(peer, frame) for frame in link.frames(pushes, acks, now.seconds)]
         if frames or now.seconds >= self._heartbeats_at:
             self._heartbeats_at = min((link.heartbeat_at for link in self._links.values()), default=FOREVER)
-        outputs = Outputs(frames, out.steps, self._commands(out), out.answers, out.advanced, out.fatal)
+        outputs = Outputs(frames, out.steps, self._commands(out), out.outcomes, out.advanced, out.fatal)
         out.reset()
         return outputs
 

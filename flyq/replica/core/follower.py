@@ -145,7 +145,7 @@ class Follower:
         Every record at or after the leader epoch start offset must have the leader's epoch.
         """
         log = self._store.log
-        offset = max(push.first_own, log.log_start_offset)
+        offset = max(push.epoch_start, log.log_start_offset)
         is_stale = log.log_end_offset > offset and self._store.epoch_of(offset) < push.leader_epoch
         return offset if is_stale else NONE
 
@@ -348,9 +348,9 @@ class Follower:
             push.leader_epoch,
             push.round,
             code,
-            at=hint,
+            hint=hint,
             epoch=epoch,
-            asked=push.prev_offset,
+            rejected_offset=push.prev_offset,
         )
         self._store.out.ack(sender, ack)
         return True

@@ -119,7 +119,7 @@ class IsrProposer:
 
 
 def may_join(
-    progress: Progress, position: int, *, fenced: bool, high_watermark: int, first_own: int, log_start: int
+    progress: Progress, position: int, *, fenced: bool, high_watermark: int, epoch_start: int, log_start: int
 ) -> bool:
     """Return whether a follower may join the ISR (L7, A3).
 
@@ -128,7 +128,7 @@ def may_join(
     """
     if fenced or position == NONE or progress.must_flush:
         return False
-    return position >= high_watermark and position >= first_own and progress.log_start >= log_start
+    return position >= high_watermark and position >= epoch_start and progress.log_start >= log_start
 
 
 def without_impaired(isr: Collection[int], me: int, impaired: Collection[int], min_insync: int) -> set[int]:

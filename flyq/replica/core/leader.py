@@ -1,14 +1,14 @@
 """The leader state machine for one partition and leader epoch (L1, L2, L5 to L10, C1 to C3).
 
 Invariants: the high watermark never exceeds what every quorum member has acknowledged in this epoch (L5), and only the
-leader advances it. `first_own` is the leader epoch start offset: the log end offset when the epoch began.
+leader advances it. `epoch_start` is the leader epoch start offset: the log end offset when the epoch began.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from flyq.metadata.commands.commands import LedPartition
+from flyq.metadata.commands.commands import PartitionAtEpoch
 from flyq.metadata.controller.reassignments import can_complete
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import (
@@ -43,7 +43,7 @@ from flyq.replica.core.store import FOREVER, Store
 from flyq.storage.files.log_types import ReadResult
 from flyq.storage.producers.snapshot import Rows
 
-FULL_SECONDS = 5.0
+DISK_FULL_BACKOFF_SECONDS = 5.0
 """How long appends are rejected after one found the disk full (L2)."""
 
 
@@ -56,10 +56,10 @@ class Leader:
         self.leader_epoch = state.leader_epoch
         self.state = state
         self.min_insync = min_insync
-        self.first_own = store.log.log_end_offset
+        self.epoch_start = store.log.log_end_offset
         self.serving = False
         self.isr_proposer = IsrProposer()
-        self.pusher = Pusher(shared, store, state, self.first_own, now)
+        self.pusher = Pusher(shared, store, state, self.epoch_start, now)
         self.produce_queue = ProduceQueue(shared, store, state.leader_epoch, self.pusher.appended)
         self._shared = shared
         self._store = store
@@ -99,7 +99,7 @@ class Leader:
         self.pusher.tail.clear()
         self.produce_queue.fail()
         for _, request in self._pending_deletes:
-            self._store.out.answers.append(WriteOutcome(request, error=_not_leader(self._store)))
+            self._store.out.outcomes.append(WriteOutcome(request, error=_not_leader(self._store)))
         self._pending_deletes.clear()
 
     # -- produce ----------------------------------------------------------------------------------------------
@@ -122,12 +122,12 @@ class Leader:
         if acks == ACKS_LEADER and not self._shared.lease.held(now.seconds):
             raise LeaseExpired
         full_since = self.produce_queue.full_since
-        if full_since is not None and now.seconds - full_since < FULL_SECONDS:
+        if full_since is not None and now.seconds - full_since < DISK_FULL_BACKOFF_SECONDS:
             raise StorageFull
         if self.produce_queue.offer(request, data, batches, acks, now):
             self._appended(now)
         else:  # a duplicate may be acknowledged at once (P3)
-            self.produce_queue.reached(self._acks_leader_offset(self._store.position), self._acks_all_offset())
+            self.produce_queue.complete_up_to(self._acks_leader_offset(self._store.position), self._acks_all_offset())
         if self.produce_queue.full_since != full_since:
             self.resign(now)
 
@@ -148,16 +148,16 @@ class Leader:
             if len(self._members) == 1:
                 self.reevaluate(now)
             else:  # the followers' positions are unchanged, so only acks=1 can complete
-                self.produce_queue.reached(self._acks_leader_offset(self._store.position), NONE)
+                self.produce_queue.complete_up_to(self._acks_leader_offset(self._store.position), NONE)
 
     def _schedule_push(self) -> None:
         if self.pusher.followers:
-            self._store.out.pumps[self._store.id] = None
+            self._store.out.partitions_to_push[self._store.id] = None
 
-    def pump(self, now: Now) -> None:
+    def push_pending(self, now: Now) -> None:
         """Send the followers their pending pushes, after a group of inputs. Raises `CorruptLog` (S5)."""
         if self.serving:
-            self.pusher.pump(now)
+            self.pusher.push_pending(now)
 
     # -- high watermark, acknowledgements, ISR ------------------------------------------------------------------
 
@@ -175,7 +175,7 @@ class Leader:
         if advanced:
             log.raise_high_watermark(target, self.leader_epoch)
             self._store.out.advanced.append(self._store.id)
-        self.produce_queue.reached(self._acks_leader_offset(position), self._acks_all_offset())
+        self.produce_queue.complete_up_to(self._acks_leader_offset(position), self._acks_all_offset())
         if self._pending_deletes:
             self._complete_deletes()
         if pusher.followers:
@@ -215,7 +215,7 @@ class Leader:
             self.pusher.position(broker),
             fenced=self._shared.is_fenced(broker),
             high_watermark=high_watermark,
-            first_own=self.first_own,
+            epoch_start=self.epoch_start,
             log_start=self._store.log.log_start_offset,
         )
 
@@ -226,7 +226,7 @@ class Leader:
         """
         progress = self.pusher.followers[broker]
         return (
-            progress.copy is not None
+            progress.new_replica is not None
             and now.seconds - progress.caught_up_at <= NEARLY_CAUGHT_UP_SECONDS
             and now.seconds - self.isr_proposer.withdrawn_at > LAG_SECONDS
             and self._may_join(broker, 0)
@@ -324,7 +324,7 @@ class Leader:
             deletes, self._pending_deletes = self._pending_deletes, []
             self._target_log_start = NONE
             for _, request in deletes:
-                self._store.out.answers.append(WriteOutcome(request, error=error))
+                self._store.out.outcomes.append(WriteOutcome(request, error=error))
             return
         self.produce_queue.reject_first(error)
         self.produce_queue.full_since = now.seconds
@@ -354,7 +354,7 @@ class Leader:
         """Ask the controller to elect another leader if it can, at most once a second (M4, L2, L8)."""
         if now.seconds - self._resigned_at >= 1.0:
             self._resigned_at = now.seconds
-            self._store.out.resigns.append(LedPartition(*self._store.id, self.leader_epoch))
+            self._store.out.resigns.append(PartitionAtEpoch(*self._store.id, self.leader_epoch))
 
     # -- log start ----------------------------------------------------------------------------------------------
 
@@ -400,7 +400,7 @@ class Leader:
         stored_start = min_position(start, self._shared.me, eligible, lambda b: self.pusher.followers[b].log_start)
         for entry in [entry for entry in self._pending_deletes if entry[0] <= stored_start]:
             self._pending_deletes.remove(entry)
-            self._store.out.answers.append(WriteOutcome(entry[1], start, start))
+            self._store.out.outcomes.append(WriteOutcome(entry[1], start, start))
 
     # -- reads --------------------------------------------------------------------------------------------------
 
@@ -435,7 +435,7 @@ class Leader:
         self.check_epoch(leader_epoch)
         if not self._shared.lease.held(now.seconds):
             raise LeaseExpired
-        if self._store.log.high_watermark < self.first_own:
+        if self._store.log.high_watermark < self.epoch_start:
             raise NotAvailable
         return self._store.log.high_watermark
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-BEAT_SECONDS = 0.3
+BROKER_HEARTBEAT_SECONDS = 0.3
 LEASE_SECONDS = 1.0
 """Shorter than a session (1.5 s), so that a broker loses its lease before its session expires."""
 MAX_UNACKNOWLEDGED = 16
@@ -33,18 +33,18 @@ class Lease:
         self._last_acknowledged_sent_at = float("-inf")
         self._next_heartbeat_at = float("-inf")
 
-    def beat(self, now: float, applied_index: int) -> BrokerHeartbeat | None:
+    def next_heartbeat(self, now: float, applied_index: int) -> BrokerHeartbeat | None:
         """Return a heartbeat if one is due."""
         if now < self._next_heartbeat_at:
             return None
-        self._next_heartbeat_at = now + BEAT_SECONDS
+        self._next_heartbeat_at = now + BROKER_HEARTBEAT_SECONDS
         self._number += 1
         self._sent_at[self._number] = now
         if len(self._sent_at) > MAX_UNACKNOWLEDGED:
             del self._sent_at[next(iter(self._sent_at))]
         return BrokerHeartbeat(self._number, self._incarnation, applied_index)
 
-    def answered(self, number: int) -> None:
+    def acknowledged(self, number: int) -> None:
         """Renew the lease after the Raft leader has acknowledged heartbeat `number`."""
         sent = self._sent_at.pop(number, None)
         if sent is not None:

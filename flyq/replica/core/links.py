@@ -14,16 +14,16 @@ from flyq.model.limits import MIB
 from flyq.replica.core.messages import MAX_ENTRIES, PartitionAck, PartitionPush, PeerFrame
 
 HEARTBEAT_SECONDS = 0.1
-UNREACHED_SECONDS = 3.0
+UNREACHABLE_SECONDS = 3.0
 """A peer is unreachable if it has confirmed no frame that was sent within this time (L8)."""
 FRAME_BYTES = MIB
 """Limits the pushes that share a frame. A peer processes a frame without yielding, and 1 MiB can be 10,000 batches."""
 CATCH_UP_BYTES = 8 * MIB
 """Limits in-flight catch-up pushes, those to replicas outside the quorum, per peer and across partitions. Pushes to
 quorum members do not count, or busy partitions would starve the replicas that are catching up."""
-ROOM_SECONDS = 0.02
+BACKLOG_RETRY_SECONDS = 0.02
 """The minimum wait before a partition tries again to push to a backlogged peer."""
-TURN_SECONDS = 0.0005
+RETRY_SPACING_SECONDS = 0.0005
 """Spaces the retries of partitions that wait for one peer: there may be thousands, and it may never respond."""
 _MAX_TRACKED_FRAMES = 4_096
 """The most in-flight frames tracked per peer. Covers 3 s (L8) at a thousand frames a second."""
@@ -94,7 +94,7 @@ class Link:
         self._sent.append(_SentFrame(self._seq, sent_at, self._framed_bytes))
         return PeerFrame(self._me, self._incarnation, self._seq, self._received_seq, pushes, acks)
 
-    def heard(self, frame: PeerFrame) -> bool:
+    def record_frame(self, frame: PeerFrame) -> bool:
         """Record a received frame. Returns False if it is from an outdated incarnation and must be dropped."""
         if frame.incarnation < self.peer_incarnation:
             return False
@@ -111,7 +111,7 @@ class Link:
                 self._confirmed_bytes = sent.catch_up_bytes
         return True
 
-    def pushed(self, size: int) -> None:
+    def add_catch_up_bytes(self, size: int) -> None:
         """Account for a catch-up push of `size` bytes that is queued for the next frames."""
         self._queued_bytes += size
 
@@ -119,9 +119,9 @@ class Link:
         """Return whether another catch-up push may be sent."""
         return self._queued_bytes - self._confirmed_bytes < CATCH_UP_BYTES
 
-    def next_turn(self, now: float) -> float:
+    def next_retry_at(self, now: float) -> float:
         """Return a retry time for a partition that is waiting for the peer, staggered after the previous one."""
-        self._last_retry_at = max(now + ROOM_SECONDS, self._last_retry_at + TURN_SECONDS)
+        self._last_retry_at = max(now + BACKLOG_RETRY_SECONDS, self._last_retry_at + RETRY_SPACING_SECONDS)
         return self._last_retry_at
 
     def has_seen(self, sent_at: float) -> bool:
@@ -134,10 +134,10 @@ class Link:
         self._confirmed_bytes = self._queued_bytes
         self._last_retry_at = float("-inf")
 
-    def noted(self, now: float) -> None:
+    def restart_timeout(self, now: float) -> None:
         """Restart the reachability timeout, because the peer's metadata has changed."""
         self.reached_at = max(self.reached_at, now)
 
-    def is_reached(self, now: float) -> bool:
+    def is_reachable(self, now: float) -> bool:
         """Return whether the peer counts as reachable (L8)."""
-        return now - self.reached_at < UNREACHED_SECONDS
+        return now - self.reached_at < UNREACHABLE_SECONDS

@@ -37,7 +37,7 @@ OK, GAP, DIVERGED, FENCED, NOT_READY = range(5)
 class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Batches and offsets that a leader sends to a follower (L3).
 
-    `first_own` is the leader epoch start offset. `data` holds whole batches, starting at `prev_offset` + 1.
+    `epoch_start` is the leader epoch start offset. `data` holds whole batches, starting at `prev_offset` + 1.
     `prev_epoch` is the epoch of `prev_offset`, or -1 if it is unknown (below the leader's log start). `horizon` and
     `generation` are the leader's tombstone horizon and compaction generation (S8). `round` counts the leader's rewinds,
     and the ack echoes it. In a push from the leader's log start, `producers` is the producer snapshot at that offset,
@@ -47,7 +47,7 @@ class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
     topic_id: int
     partition: int
     leader_epoch: int
-    first_own: int
+    epoch_start: int
     prev_offset: int
     prev_epoch: int
     high_watermark: int
@@ -72,10 +72,10 @@ class PartitionAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A follower's acknowledgement (F6) or rejection of a push.
 
     An ack carries the follower's `matched`, `flushed` (<= `matched`), `log_start` and `high_watermark`.
-    A rejection carries the push's `prev_offset` in `asked`. The meaning of `at` depends on the code:
+    A rejection carries the push's `prev_offset` in `rejected_offset`. The meaning of `hint` depends on the code:
 
     - `GAP`: the follower's log end offset, or 0 to resume from the leader's log start.
-    - `DIVERGED`: the first offset of `epoch`, which is the epoch of `asked` in the follower's log.
+    - `DIVERGED`: the first offset of `epoch`, which is the epoch of `rejected_offset` in the follower's log.
     - `FENCED`, `NOT_READY`: the follower's leader epoch.
     """
 
@@ -88,9 +88,9 @@ class PartitionAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     flushed: int = NONE
     log_start: int = NONE
     high_watermark: int = NONE
-    at: int = NONE
+    hint: int = NONE
     epoch: int = NONE
-    asked: int = NONE
+    rejected_offset: int = NONE
 
     @property
     def id(self) -> PartitionId:
@@ -152,7 +152,7 @@ _PUSH = _Layout(
     "replication push",
     *_PARTITION,
     _Range("leader_epoch", 0, _EPOCH_MAX),
-    _Range("first_own", 0, _MAX_VALUE),
+    _Range("epoch_start", 0, _MAX_VALUE),
     _Range("prev_offset", NONE, _MAX_VALUE),
     _Range("prev_epoch", NONE, _EPOCH_MAX),
     _Range("high_watermark", 0, _MAX_VALUE),
@@ -173,9 +173,9 @@ _ACK = _Layout(
     _Range("flushed", NONE, _MAX_VALUE),
     _Range("log_start", NONE, _MAX_VALUE),
     _Range("high_watermark", NONE, _MAX_VALUE),
-    _Range("at", NONE, _MAX_VALUE),
+    _Range("hint", NONE, _MAX_VALUE),
     _Range("epoch", NONE, _EPOCH_MAX),
-    _Range("asked", NONE, _MAX_VALUE),
+    _Range("rejected_offset", NONE, _MAX_VALUE),
 )
 _FIXED = struct.Struct(">BiqqqHH")
 _HEAD = _Layout(
@@ -267,10 +267,10 @@ def pushed_batches(push: PartitionPush) -> list[tuple[int, BatchHeader]]:
             raise InvalidBatch(f"a pushed batch has base offset {header.base_offset}; expected {expected}")
         if header.leader_epoch < max(epoch, 0):
             raise InvalidBatch(f"a pushed batch of leader epoch {header.leader_epoch} follows epoch {epoch}")
-        in_leader_epoch = header.base_offset >= push.first_own
+        in_leader_epoch = header.base_offset >= push.epoch_start
         if in_leader_epoch != (header.leader_epoch == push.leader_epoch) or header.leader_epoch > push.leader_epoch:
             raise InvalidBatch(
-                f"a leader whose epoch {push.leader_epoch} starts at offset {push.first_own} cannot push a batch of "
+                f"a leader whose epoch {push.leader_epoch} starts at offset {push.epoch_start} cannot push a batch of "
                 f"epoch {header.leader_epoch} at offset {header.base_offset}"
             )
         if len(batches) >= MAX_BATCHES_PER_PUSH:

@@ -10,12 +10,12 @@ from typing import Any
 
 import msgspec
 
-from flyq.metadata.commands.commands import IsrProposal, LedPartition
+from flyq.metadata.commands.commands import IsrProposal, PartitionAtEpoch
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.core.messages import NONE, OK, PartitionAck, PartitionPush
-from flyq.storage.compaction.cleaner import Prepared
+from flyq.storage.compaction.cleaner import PreparedSwap
 from flyq.storage.producers.snapshot import Rows
 
 
@@ -122,7 +122,7 @@ class Swap(Step, frozen=True):
     Result: whether they were replaced. They are not if they have changed since compaction or the disk is full.
     """
 
-    prepared: Prepared
+    prepared: PreparedSwap
 
 
 class ApplyConfig(Step, frozen=True):
@@ -169,14 +169,14 @@ class Outbox:
         """Start new collections. The old ones are not cleared, because they were handed to the driver."""
         self.pushes: dict[int, list[PartitionPush]] = {}
         self.acks: dict[int, list[PartitionAck]] = {}
-        self.pumps: dict[PartitionId, None] = {}
+        self.partitions_to_push: dict[PartitionId, None] = {}
         """Led partitions that may have something to push. Pushes are built when the outputs are taken, so that several
         appends and offset updates share one push."""
         self.steps: list[tuple[PartitionId, Step]] = []
-        self.answers: list[WriteOutcome] = []
+        self.outcomes: list[WriteOutcome] = []
         self.isr_proposals: list[IsrProposal] = []
-        self.resigns: list[LedPartition] = []
-        self.drops: list[LedPartition] = []
+        self.resigns: list[PartitionAtEpoch] = []
+        self.drops: list[PartitionAtEpoch] = []
         self.advanced: list[PartitionId] = []
         """Partitions whose high watermark advanced. Fetches may be waiting for them."""
         self.fatal: FlyqError | None = None
@@ -185,10 +185,10 @@ class Outbox:
     def __bool__(self) -> bool:
         return bool(
             self.pushes
-            or self.pumps
+            or self.partitions_to_push
             or self.acks
             or self.steps
-            or self.answers
+            or self.outcomes
             or self.isr_proposals
             or self.resigns
             or self.drops

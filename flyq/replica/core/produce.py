@@ -103,7 +103,7 @@ class ProduceQueue:
             elif not store.log.ready_to_append(size, now.wall_ms):
                 store.exclusive(Prepare(size))
             elif store.flush.must_wait(size):
-                store.flush.hurry()
+                store.flush.request_immediate_flush()
                 store.flush_if_due(now)
                 break
             else:
@@ -160,7 +160,7 @@ class ProduceQueue:
         return True
 
     def _reject(self, queued: _QueuedRequest, error: FlyqError) -> None:
-        self._store.out.answers.append(WriteOutcome(queued.request, error=error))
+        self._store.out.outcomes.append(WriteOutcome(queued.request, error=error))
 
     def _await_acks(
         self,
@@ -175,18 +175,18 @@ class ProduceQueue:
         """Respond once all offsets below `end` are acknowledged, or at once for acks=0."""
         outcome = WriteOutcome(queued.request, base, next_offset, None, offsets, duplicates)
         if queued.acks == ACKS_NONE:
-            self._store.out.answers.append(outcome)
+            self._store.out.outcomes.append(outcome)
             return
         self._sequence += 1
         entry = (end, self._sequence, outcome)
         heapq.heappush(self._awaiting_leader if queued.acks == ACKS_LEADER else self._awaiting_quorum, entry)
 
-    def reached(self, leader_offset: int, quorum_offset: int) -> None:
+    def complete_up_to(self, leader_offset: int, quorum_offset: int) -> None:
         """Complete the acks=1 requests up to `leader_offset` and the acks=all requests up to `quorum_offset` (L6)."""
         while self._awaiting_leader and self._awaiting_leader[0][0] <= leader_offset:
-            self._store.out.answers.append(heapq.heappop(self._awaiting_leader)[2])
+            self._store.out.outcomes.append(heapq.heappop(self._awaiting_leader)[2])
         while self._awaiting_quorum and self._awaiting_quorum[0][0] <= quorum_offset:
-            self._store.out.answers.append(heapq.heappop(self._awaiting_quorum)[2])
+            self._store.out.outcomes.append(heapq.heappop(self._awaiting_quorum)[2])
 
     def fail(self) -> None:
         """Fail all requests as the leader epoch ends (L1). Appended ones may still commit: their outcome is unknown."""
@@ -195,7 +195,7 @@ class ProduceQueue:
             self._reject(queued, NotLeader(message))
         unknown = NotLeader(f"{message}; the outcome of the write is unknown", {"outcome": "unknown"})
         for _, _, outcome in (*self._awaiting_leader, *self._awaiting_quorum):
-            self._store.out.answers.append(WriteOutcome(outcome.request, error=unknown))
+            self._store.out.outcomes.append(WriteOutcome(outcome.request, error=unknown))
         self._queue.clear()
         self._awaiting_leader.clear()
         self._awaiting_quorum.clear()

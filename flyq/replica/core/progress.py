@@ -34,7 +34,6 @@ class Progress:
         "catch_up_target",
         "catch_up_target_at",
         "caught_up_at",
-        "copy",
         "flushed",
         "high_watermark",
         "in_flight",
@@ -45,6 +44,7 @@ class Progress:
         "log_start",
         "matched",
         "matched_changed_at",
+        "new_replica",
         "next",
         "next_watermark_push_at",
         "not_before",
@@ -84,13 +84,13 @@ class Progress:
         """The leader's log end offset at the time `catch_up_target_at`."""
         self.last_matched, self.matched_changed_at = NONE, now
         """The follower's latest reported `matched`, which a reset lowers, and when that last changed."""
-        self.copy: NewReplica | None = None
+        self.new_replica: NewReplica | None = None
         """Set while a reassignment is adding this follower."""
 
     @property
     def must_flush(self) -> bool:
         """Whether this is a new replica that has yet to flush the records that it has received (A3)."""
-        return self.copy is not None and self.flushed < self.copy.flush_target
+        return self.new_replica is not None and self.flushed < self.new_replica.flush_target
 
     def may_send(self, now: float) -> bool:
         """Return whether the window and the backoff allow another push."""

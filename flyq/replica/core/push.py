@@ -32,14 +32,16 @@ class Pusher:
     `generation` counts the compaction swaps in this epoch that removed tombstones (S8).
     """
 
-    def __init__(self, shared: ReplicationState, store: Store, state: PartitionState, first_own: int, now: Now) -> None:
+    def __init__(
+        self, shared: ReplicationState, store: Store, state: PartitionState, epoch_start: int, now: Now
+    ) -> None:
         self.followers: dict[int, Progress] = {}
         self.tail = shared.tails.new()
         self.generation = 0
         self._shared = shared
         self._store = store
         self._state = state
-        self._first_own = first_own
+        self._first_own = epoch_start
         self._members = quorum(state.isr, None)
         self.update(state, self._members, now)
 
@@ -65,15 +67,17 @@ class Pusher:
     def _update_new_replica(self, broker: int, progress: Progress, now: Now) -> None:
         reassignment, copying = self._state.reassignment, self._shared.copying
         if reassignment is None or broker in reassignment.original:
-            progress.copy, rate = None, 0
+            progress.new_replica, rate = None, 0
         else:
-            progress.copy = progress.copy or NewReplica(copying, self._store.log.log_end_offset, now.seconds)
+            progress.new_replica = progress.new_replica or NewReplica(
+                copying, self._store.log.log_end_offset, now.seconds
+            )
             rate = reassignment.throttle
         throttles = copying.throttles(self._state.id, broker, rate)
         if throttles != progress.throttles:
             progress.throttles, progress.not_before = throttles, now.seconds
-        if progress.copy is not None:
-            progress.copy.throttled = bool(throttles)
+        if progress.new_replica is not None:
+            progress.new_replica.throttled = bool(throttles)
 
     def _throttles(self, progress: Progress) -> tuple[Throttle, ...]:
         """Return the follower's own throttles or, if it has none, the broker's catch-up throttle (A8)."""
@@ -91,8 +95,8 @@ class Pusher:
         progress = self.followers.get(peer)
         if not self._state.is_sole_replica(self._shared.me):
             return False
-        if progress is not None and progress.copy is not None:
-            progress.copy.error = f"the only complete replica is corrupt: {error.message}"
+        if progress is not None and progress.new_replica is not None:
+            progress.new_replica.error = f"the only complete replica is corrupt: {error.message}"
             progress.rewind(progress.next, now.seconds + STALLED_SECONDS)
         return True
 
@@ -124,7 +128,7 @@ class Pusher:
 
     # -- sending --------------------------------------------------------------------------------------------
 
-    def pump(self, now: Now) -> None:
+    def push_pending(self, now: Now) -> None:
         """Push pending records and offsets to each follower, as its window allows. Raises `CorruptLog` (S5)."""
         for peer, progress in self.followers.items():
             self.push_to_follower(peer, progress, now)
@@ -132,7 +136,7 @@ class Pusher:
             self.tail.drop_below(min(map(_NEXT_OFFSET, self.followers.values())))
 
     def push_to_follower(self, peer: int, progress: Progress, now: Now) -> None:
-        """Like `pump`, for one follower."""
+        """Like `push_pending`, for one follower."""
         log = self._store.log
         while max(progress.next, log.log_start_offset) < log.log_end_offset and progress.may_send(now.seconds):
             try:
@@ -183,7 +187,7 @@ class Pusher:
         link = self._shared.links.get(peer)
         if link is None or (resume_at <= now.seconds and link.has_room()):
             return resume_at
-        return max(resume_at, link.next_turn(now.seconds))
+        return max(resume_at, link.next_retry_at(now.seconds))
 
     def _needs_producer_state(self, start: int) -> bool:
         """Return whether a follower may reset to a push from `start`, which must then carry producer state (F6)."""
@@ -221,8 +225,8 @@ class Pusher:
     def _push_batches(
         self, peer: int, progress: Progress, batches: ReadResult | BatchRange, producer_state: Rows, now: Now
     ) -> None:
-        if progress.copy is not None:
-            progress.copy.error = ""
+        if progress.new_replica is not None:
+            progress.new_replica.error = ""
         offset_count = batches.next_offset - batches.start_offset
         self._push(peer, progress, batches.start_offset, batches.data, offset_count, now, producer_state)
 
@@ -266,7 +270,7 @@ class Pusher:
         self._store.out.push(peer, push)
         link = self._shared.links.get(peer)
         if link is not None and peer not in self._members:
-            link.pushed(push.size)
+            link.add_catch_up_bytes(push.size)
 
     # -- acknowledgements -----------------------------------------------------------------------------------
 
@@ -286,8 +290,8 @@ class Pusher:
             progress.last_matched, progress.matched_changed_at = ack.matched, now.seconds
         progress.acknowledged(ack.matched, min(ack.flushed, ack.matched), ack.log_start, ack.high_watermark)
         progress.note_caught_up(end, now.seconds)
-        if progress.copy is not None and sender not in self._members:
-            progress.copy.acknowledged(end - progress.matched, now.seconds)
+        if progress.new_replica is not None and sender not in self._members:
+            progress.new_replica.acknowledged(end - progress.matched, now.seconds)
         # The probe may have been resent in a new round, so an older round's ack that reaches its offset also ends it.
         if ack.round == progress.round or progress.matched >= progress.probe_offset:
             if progress.probing:
@@ -299,11 +303,11 @@ class Pusher:
         """Rewind after a rejection (F3). This never lowers the follower's position."""
         log = self._store.log
         if ack.code == GAP:
-            progress.rewind(min(max(ack.at, log.log_start_offset), log.log_end_offset))
+            progress.rewind(min(max(ack.hint, log.log_start_offset), log.log_end_offset))
         elif ack.code == DIVERGED:
             epoch, end = log.leader_epochs.end_of(ack.epoch, log.log_end_offset)
             # Logs that share an epoch have the same records up to the lower of its two end offsets.
-            offset = end if epoch == ack.epoch and end <= ack.asked else ack.at
+            offset = end if epoch == ack.epoch and end <= ack.rejected_offset else ack.hint
             progress.rewind(min(max(offset, log.log_start_offset), log.log_end_offset))
         elif ack.code == NOT_READY:
             progress.rewind(progress.probe_offset, now.seconds + NOT_READY_SECONDS)
@@ -317,7 +321,7 @@ class Pusher:
 
     # -- time -----------------------------------------------------------------------------------------------
 
-    def is_settled(self, progress: Progress) -> bool:
+    def is_fully_acknowledged(self, progress: Progress) -> bool:
         """Return whether the follower has acknowledged all records, the high watermark and the log start offset."""
         log = self._store.log
         return (
@@ -339,7 +343,7 @@ class Pusher:
         end = self._store.log.log_end_offset
         for peer, progress in self.followers.items():
             progress.note_caught_up(end, now.seconds)
-            if not self.is_settled(progress) and self._is_ack_overdue(peer, progress, now):
+            if not self.is_fully_acknowledged(progress) and self._is_ack_overdue(peer, progress, now):
                 if progress.probing and progress.probe_in_flight:
                     progress.rewind(progress.probe_offset)
                 elif not progress.probing and not progress.reading:
@@ -358,14 +362,14 @@ class Pusher:
         link = self._shared.links.get(peer)
         if link is None or link.has_seen(progress.sent_at):
             return True
-        progress.recheck_at = link.next_turn(now.seconds) + RESEND_SECONDS
+        progress.recheck_at = link.next_retry_at(now.seconds) + RESEND_SECONDS
         return False
 
     def next_due(self) -> float:
         """Return when `tick` must next be called."""
         due = FOREVER
         for progress in self.followers.values():
-            if not self.is_settled(progress):
+            if not self.is_fully_acknowledged(progress):
                 resend_at = max(progress.sent_at + RESEND_SECONDS, progress.recheck_at)
                 due = min(due, progress.not_before if progress.not_before > progress.sent_at else resend_at)
                 if progress.last_sent_offsets[0] != self._store.log.high_watermark and progress.may_send(

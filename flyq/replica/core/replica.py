@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flyq.metadata.commands.commands import LedPartition
+from flyq.metadata.commands.commands import PartitionAtEpoch
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import CorruptLog, FlyqError, NotLeader, OffsetOutOfRange, PartitionOffline, StorageFull
 from flyq.model.topic_config import TopicConfig
@@ -30,7 +30,7 @@ from flyq.replica.core.outputs import (
 from flyq.replica.core.produce import Batches
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, ReplicaLog, Store
-from flyq.storage.compaction.cleaner import Prepared
+from flyq.storage.compaction.cleaner import PreparedSwap
 
 RETRY_SECONDS = 1.0
 """The retry interval for a step that found the disk full, and for a request to drop a damaged replica."""
@@ -145,11 +145,11 @@ class Replica:
         except CorruptLog as error:
             self.damaged(error, now)
 
-    def pump(self, now: Now) -> None:
+    def push_pending(self, now: Now) -> None:
         """Send the followers their pending pushes, if this replica is the leader."""
         if isinstance(self.role, Leader):
             try:
-                self.role.pump(now)
+                self.role.push_pending(now)
             except CorruptLog as error:
                 self.damaged(error, now)
 
@@ -158,7 +158,7 @@ class Replica:
         if self.store.busy is None and self.damage is None:
             self.store.exclusive(Roll())
 
-    def swap(self, prepared: Prepared) -> bool:
+    def swap(self, prepared: PreparedSwap) -> bool:
         """Request that a compacted segment be swapped in (S8). Returns False if the log is busy or damaged.
 
         The compaction generation is incremented first, so that a follower learns of removed tombstones no later than it
@@ -195,7 +195,7 @@ class Replica:
 
     def _request_drop(self, now: Now) -> None:
         self._drop_requested_at = now.seconds
-        self._shared.out.drops.append(LedPartition(*self.id, self.state.leader_epoch))
+        self._shared.out.drops.append(PartitionAtEpoch(*self.id, self.state.leader_epoch))
 
     def _may_set_aside(self) -> bool:
         """Whether a damaged log may be set aside: it has left the ISR and ELR, and is not the sole replica (S5, A9)."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flyq.metadata.commands.commands import ElectPreferred, LedPartition
+from flyq.metadata.commands.commands import ElectPreferred, PartitionAtEpoch
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.ids import PartitionId
 
@@ -13,7 +13,7 @@ MAX_ELECTIONS_PER_COMMAND = 100
 """The most elections in one command, so that leadership moves gradually."""
 
 
-class Preferred:
+class PreferredLeaderElection:
     """Tracks how long each partition has been able to return to its preferred leader, the first replica."""
 
     def __init__(self, *, settled_seconds: float = SETTLED_SECONDS) -> None:
@@ -38,7 +38,7 @@ class Preferred:
         ]
         if not due:
             return None
-        return ElectPreferred([LedPartition(*partition, movable[partition].leader_epoch) for partition in due])
+        return ElectPreferred([PartitionAtEpoch(*partition, movable[partition].leader_epoch) for partition in due])
 
 
 def may_move(image: MetadataImage, state: PartitionState) -> bool:

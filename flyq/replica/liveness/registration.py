@@ -12,7 +12,7 @@ from flyq.metadata.commands.commands import BrokerEndpoint, RegisterBroker
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.ids import PartitionId
 
-AGAIN_SECONDS = 1.0
+RETRY_SECONDS = 1.0
 
 
 class Stage(Enum):
@@ -20,8 +20,8 @@ class Stage(Enum):
 
     PROPOSE = "propose"
     """Send `command()`."""
-    RAISE = "raise"
-    """Durably store an incarnation greater than `above`, then call `raised`."""
+    INCREASE_INCARNATION = "raise"
+    """Durably store an incarnation greater than `registered_incarnation`, then call `set_incarnation`."""
     DONE = "done"
     """This broker has applied the registration of its current incarnation."""
     WAIT = "wait"
@@ -50,9 +50,9 @@ class Registration:
         self._nonce = b""
         self._tried: Sequence[tuple[int, bytes]] = ()
         self._proposed_at = float("-inf")
-        self.above = 0
+        self.registered_incarnation = 0
 
-    def raised(self, incarnation: int, nonce: bytes, tried: Sequence[tuple[int, bytes]]) -> None:
+    def set_incarnation(self, incarnation: int, nonce: bytes, tried: Sequence[tuple[int, bytes]]) -> None:
         """Use a new incarnation and nonce.
 
         `tried` lists the (incarnation, nonce) pairs that this broker may have registered. The caller must have stored
@@ -67,9 +67,9 @@ class Registration:
         if registered is not None and (registered.incarnation, registered.nonce) == (self._incarnation, self._nonce):
             return Stage.DONE
         if registered is not None and registered.incarnation >= self._incarnation:
-            self.above = registered.incarnation
-            return Stage.RAISE
-        if now - self._proposed_at < AGAIN_SECONDS:
+            self.registered_incarnation = registered.incarnation
+            return Stage.INCREASE_INCARNATION
+        if now - self._proposed_at < RETRY_SECONDS:
             return Stage.WAIT
         self._proposed_at = now
         return Stage.PROPOSE

@@ -58,7 +58,7 @@ class Sessions:
         self._sessions: dict[int, _Session] = {}
         self._fenced_index: dict[int, int] = {}
 
-    def heard(self, broker: int, heartbeat: BrokerHeartbeat, now: float) -> bool:
+    def record_heartbeat(self, broker: int, heartbeat: BrokerHeartbeat, now: float) -> bool:
         """Record a heartbeat, and return whether to respond. Its incarnation is not checked against the metadata."""
         session = self._session(broker)
         if heartbeat.incarnation < session.incarnation:

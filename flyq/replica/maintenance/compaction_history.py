@@ -22,10 +22,10 @@ class Pass(NamedTuple):
 class LogHistory(msgspec.Struct):
     """The statistics of one log.
 
-    `ended` counts all attempts, whatever their outcome. `failed` is the latest error; a successful pass clears it.
+    `attempts` counts all attempts, whatever their outcome. `failed` is the latest error; a successful pass clears it.
     """
 
-    ended: int = 0
+    attempts: int = 0
     passes: int = 0
     failures: int = 0
     reclaimed_bytes: int = 0
@@ -57,7 +57,7 @@ class CompactionHistory:
         history.last, history.failed = completed, ""
 
     def failed(self, partition_id: PartitionId, reason: str, now_ms: int, *, attempt: bool = True) -> None:
-        """Record a failure. One outside an `attempt` does not count in `ended`, on which requested passes wait."""
+        """Record a failure. One outside an `attempt` does not count in `attempts`, on which requested passes wait."""
         history = self._count_attempt(partition_id) if attempt else self._logs.setdefault(partition_id, LogHistory())
         history.failures += 1
         self.total.failures += 1
@@ -73,5 +73,5 @@ class CompactionHistory:
 
     def _count_attempt(self, partition_id: PartitionId) -> LogHistory:
         history = self._logs.setdefault(partition_id, LogHistory())
-        history.ended += 1
+        history.attempts += 1
         return history

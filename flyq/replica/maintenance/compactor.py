@@ -24,7 +24,7 @@ from flyq.replica.context import ReplicaContext
 from flyq.replica.maintenance.compaction_history import CompactionHistory, Pass
 from flyq.replica.partition import Partition
 from flyq.storage.compaction.backlog import CompactionBacklog
-from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, PassReport
+from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PassReport
 from flyq.storage.compaction.key_map import SALT_SIZE
 from flyq.storage.compaction.strategy import CompactionView, segments_on_demand, segments_to_compact
 from flyq.storage.log.log import Log
@@ -57,23 +57,23 @@ class CompactionSettings(NamedTuple):
     memory: int = 128 * MIB
 
 
-DEFAULTS = CompactionSettings()
+COMPACTION_DEFAULTS = CompactionSettings()
 
 
 class _Candidate(NamedTuple):
     ratio: float
     partition: Partition
     segments: int
-    ended: int
+    attempts: int
     """The log's attempt count when it was selected."""
 
 
 class RunningPass(NamedTuple):
-    """The pass in progress. `began` is monotonic time."""
+    """The pass in progress. `started_at` is monotonic time."""
 
     partition_id: PartitionId
     report: PassReport
-    began: float
+    started_at: float
 
 
 class Compactor:
@@ -106,7 +106,7 @@ class Compactor:
         """The resource limits for all passes."""
         return self._settings
 
-    async def outlooks(self, partitions: Sequence[Partition]) -> list[CompactionBacklog | FlyqError]:
+    async def backlogs(self, partitions: Sequence[Partition]) -> list[CompactionBacklog | FlyqError]:
         """Return each log's compaction backlog, or the error that prevented computing it."""
         now_ms = self._context.clock.wall_ms()
 
@@ -125,9 +125,9 @@ class Compactor:
         """Return the remaining retry delay after a failed compaction, or 0.0."""
         return max(0.0, self._not_before.get(partition_id, 0.0) - self._loop.time())
 
-    def seconds_since(self, began: float) -> float:
-        """Return the seconds elapsed since a `RunningPass.began` time."""
-        return self._context.clock.monotonic() - began
+    def seconds_since(self, started_at: float) -> float:
+        """Return the seconds elapsed since a `RunningPass.started_at` time."""
+        return self._context.clock.monotonic() - started_at
 
     def bandwidth_is_used_up(self) -> bool:
         """Return whether passes are currently waiting for the bandwidth limit."""
@@ -137,14 +137,14 @@ class Compactor:
         """Request compaction of all eligible segments of a log, regardless of its strategy.
 
         The request goes before scheduled passes, but obeys the bandwidth limit. Return the value that the log's
-        `LogHistory.ended` will have when it is done. Raises `BrokerShuttingDown`.
+        `LogHistory.attempts` will have when it is done. Raises `BrokerShuttingDown`.
         """
         if self._stopping.is_set():
             raise BrokerShuttingDown
         self._requested[partition.id] = partition
         if self._task is None or self._task.done():
             self._task = self._loop.create_task(self._round(()), name="flyq-compaction")
-        return self.history.of(partition.id).ended + 1 + (self._current_partition == partition.id)
+        return self.history.of(partition.id).attempts + 1 + (self._current_partition == partition.id)
 
     def maybe_start_round(self, partitions: Collection[Partition]) -> None:
         """Start a round for the logs that may need compacting or trimming, unless one is running."""
@@ -184,16 +184,16 @@ class Compactor:
         await self._run_requested()
         candidates: list[_Candidate] = []
         for partition in partitions:
-            ended = self.history.of(partition.id).ended
-            ratio, segments = await self._catch_errors(partition, self._look(partition)) or (0.0, 0)
+            attempts = self.history.of(partition.id).attempts
+            ratio, segments = await self._catch_errors(partition, self._measure_backlog(partition)) or (0.0, 0)
             if segments:
-                candidates.append(_Candidate(ratio, partition, segments, ended))
+                candidates.append(_Candidate(ratio, partition, segments, attempts))
         self._planned = {candidate.partition.id for candidate in candidates}
         try:
-            for _, partition, segments, ended in sorted(candidates, key=lambda w: -w.ratio):
+            for _, partition, segments, attempts in sorted(candidates, key=lambda w: -w.ratio):
                 await self._run_requested()
                 self._planned.discard(partition.id)
-                if ended == self.history.of(partition.id).ended:  # otherwise a requested pass came first
+                if attempts == self.history.of(partition.id).attempts:  # otherwise a requested pass came first
                     await self._attempt(partition, self._compact(partition, segments))
             await self._run_requested()
         finally:
@@ -224,7 +224,7 @@ class Compactor:
         name = f"{partition.topic}-{partition.id.partition}"
         try:
             return await work
-        except (Abandoned, LogClosed):
+        except (CompactionAborted, LogClosed):
             self._failed(partition, _ABANDONED_MESSAGE)
             return None
         except StorageFailed as error:
@@ -263,13 +263,13 @@ class Compactor:
         prepared = await (context.run_freeing(job, self._run) if context.disk_full else self._run(job))
         if prepared is not None and not await partition.swap(prepared):
             self._not_before[partition.id] = self._loop.time() + RETRY_SECONDS
-            raise Abandoned
+            raise CompactionAborted
 
     async def _view(self, partition: Partition, now_ms: int) -> CompactionView:
         view = await self._run(partition.log.compaction_view, now_ms)
         return view._replace(tombstones_due=False) if partition.keeps_tombstones else view
 
-    async def _look(self, partition: Partition) -> tuple[float, int]:
+    async def _measure_backlog(self, partition: Partition) -> tuple[float, int]:
         """Return a log's dirty ratio and the number of segments to compact now."""
         log, now_ms = partition.log, self._context.clock.wall_ms()
         view = await self._view(partition, now_ms)
@@ -277,7 +277,7 @@ class Compactor:
 
     async def _compact(self, partition: Partition, segments: int) -> None:
         log, clock = partition.log, self._context.clock
-        began = clock.monotonic()
+        started_at = clock.monotonic()
         compaction = await self._run(
             log.begin_compaction,
             segments,
@@ -287,15 +287,15 @@ class Compactor:
             pace=self._pace(log),
             keep_tombstones=partition.keeps_tombstones,
         )
-        self.running = RunningPass(partition.id, compaction.report, began)
-        await self._run(compaction.learn)
+        self.running = RunningPass(partition.id, compaction.report, started_at)
+        await self._run(compaction.build_key_map)
         rewritten = compaction.rewrite()
         while (prepared := await self._run(next, rewritten, None)) is not None:
             if not await partition.swap(prepared):
-                raise Abandoned
+                raise CompactionAborted
         await self._run(log.compacted, compaction, clock.wall_ms())
         self.passes += 1
-        seconds = clock.monotonic() - began
+        seconds = clock.monotonic() - started_at
         self.history.finished(partition.id, Pass(clock.wall_ms(), seconds, compaction.report))
         _log_pass(partition, compaction, seconds)
 
@@ -307,14 +307,14 @@ class Compactor:
         def pace(size: int) -> None:
             nonlocal last_slept_at
             if stopping.is_set() or log.closed:
-                raise Abandoned
+                raise CompactionAborted
             now = clock.monotonic()
             worked = min(now - last_slept_at, MAX_SLEEP_SECONDS)
             wait = max(throttle.wait_until(now) - now, worked if worked >= SLICE_SECONDS else 0.0)
             throttle.take(size)
             if wait > 0:
                 if stopping.wait(wait):
-                    raise Abandoned
+                    raise CompactionAborted
                 last_slept_at = clock.monotonic()
 
         return pace

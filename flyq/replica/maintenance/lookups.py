@@ -15,7 +15,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField
 from flyq.model.token_bucket import Throttle
 from flyq.secondary.partition_index import PartitionIndex
-from flyq.secondary.search import Found, Query, search
+from flyq.secondary.search import Query, SearchResult, search
 from flyq.secondary.verification import check_field
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import IndexGap
@@ -110,7 +110,7 @@ class Lookups:
         """Bytes that all indexes hold in memory."""
         return sum(index.memory for index in list(self.indexes.values()))
 
-    async def look_up(self, log: Log, query: Query) -> Found:
+    async def look_up(self, log: Log, query: Query) -> SearchResult:
         """See `search`. Raises `BrokerBusy`, `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
         if self._in_flight >= MAX_QUEUED_LOOKUPS + LOOKUP_THREADS:
             raise BrokerBusy(f"too many lookups are in flight ({self._in_flight}); retry with backoff")

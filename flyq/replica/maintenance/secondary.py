@@ -11,7 +11,7 @@ from flyq.replica.directory import PartitionDirectory
 from flyq.replica.maintenance.lookups import Lookups
 from flyq.replica.partition import Partition
 from flyq.secondary.description import FieldDescription
-from flyq.secondary.search import Found, Query
+from flyq.secondary.search import Query, SearchResult
 from flyq.storage.files.log_types import IndexGap
 
 
@@ -35,7 +35,7 @@ class SecondaryIndexes:
     def _describe(self, partition: Partition) -> list[FieldDescription]:
         return self._lookups.index_of(partition.log).describe(index_fields(partition.config.index_secondary))
 
-    async def look_up(self, partition_id: PartitionId, query: Query) -> Found:
+    async def look_up(self, partition_id: PartitionId, query: Query) -> SearchResult:
         """Search a partition that this broker leads. Raises the errors of `Lookups.look_up`."""
         partition = self._partitions.get(partition_id)
         try:

@@ -21,7 +21,7 @@ Response: TypeAlias = tuple[bytes, memoryview]
 class Method(IntEnum):
     """Inter-broker methods. The numbers are part of the wire format and must not change meaning."""
 
-    BEAT = 1
+    HEARTBEAT = 1
     """Send a broker heartbeat to the Raft leader (B5)."""
     PROPOSE = 2
     """Propose a metadata command to the Raft leader."""
@@ -52,7 +52,7 @@ class Quota:
         self.size += size
         return True
 
-    def give(self, size: int) -> None:
+    def release(self, size: int) -> None:
         """Release the quota of a finished call."""
         self.count -= 1
         self.size -= size
@@ -90,12 +90,12 @@ class InFlightCalls:
     def end(self, correlation: int) -> None:
         """Forget a call. A later response to it is dropped."""
         call = self._calls.pop(correlation)
-        self._quotas[call.peer].give(call.size)
+        self._quotas[call.peer].release(call.size)
         if call.future.done() and not call.future.cancelled():
             call.future.exception()  # if the caller was cancelled, asyncio would log it as never retrieved
         call.future.cancel()
 
-    def answered(self, peer: int, correlation: int, outcome: Response | FlyqError) -> None:
+    def complete(self, peer: int, correlation: int, outcome: Response | FlyqError) -> None:
         """Complete a call. A response that matches no call in flight to `peer` is ignored."""
         call = self._calls.get(correlation)
         if call is None or call.peer != peer or call.future.done():

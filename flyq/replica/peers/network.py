@@ -28,7 +28,7 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MAX_PEER_UNSENT
 from flyq.net.peer.tls import Address, TlsTransport
-from flyq.net.peer.transport import LIFE_SIZE, Hello, LinkSettings, Receiver, Refusal
+from flyq.net.peer.transport import PROCESS_ID_SIZE, Hello, LinkSettings, Receiver, Refusal
 from flyq.protocol.codec import decode_error, encode_error
 from flyq.replica.core.messages import PeerFrame, decode_frame, encode_frame
 from flyq.replica.peers.calls import InFlightCalls, Quota, Response
@@ -47,8 +47,8 @@ PEER = LinkSettings(
     max_unsent=MAX_PEER_UNSENT,
     reserve=4 * 1024 * 1024,
     max_backoff=0.25,
-    room=256 * 1024,
-    views=True,
+    receive_buffer=256 * 1024,
+    zero_copy=True,
 )
 STOP_SECONDS = 0.5
 """How long `stop` waits for cancelled calls to respond."""
@@ -127,7 +127,7 @@ class PeerNetwork:
         rng: random.Random | None = None,
     ) -> None:
         self.me = me
-        self._hello = Hello(cluster_id, me, incarnation, random_bytes(LIFE_SIZE))
+        self._hello = Hello(cluster_id, me, incarnation, random_bytes(PROCESS_ID_SIZE))
         self._tls_transport: TlsTransport | None = None
         if transport is None:
             transport = self._tls_transport = TlsTransport(
@@ -269,10 +269,10 @@ class PeerNetwork:
             self._started_receiver.peer_frame(peer, frame)
         elif message.kind is PeerKind.CALL:
             self._serve(peer, message)
-        elif message.kind is PeerKind.ANSWER:
-            self._calls.answered(peer, message.correlation, (message.head, message.payload))
+        elif message.kind is PeerKind.RESPONSE:
+            self._calls.complete(peer, message.correlation, (message.head, message.payload))
         else:
-            self._calls.answered(peer, message.correlation, decode_error(message.head))
+            self._calls.complete(peer, message.correlation, decode_error(message.head))
 
     @property
     def _started_receiver(self) -> PeerReceiver:
@@ -298,7 +298,7 @@ class PeerNetwork:
         try:
             call = self._started_receiver.peer_call(peer, message.method, message.head, message.payload)
         except Exception as error:
-            quota.give(size)
+            quota.release(size)
             self._respond(peer, connection_id, message, error)
             return
         task = asyncio.ensure_future(call)
@@ -311,7 +311,7 @@ class PeerNetwork:
         self, peer: int, connection_id: int, message: PeerMessage, quota: Quota, size: int, task: asyncio.Future[Any]
     ) -> None:
         self._tasks.discard(task)
-        quota.give(size)
+        quota.release(size)
         if task.cancelled():
             self._respond(peer, connection_id, message, BrokerShuttingDown())
         elif (error := task.exception()) is not None:
@@ -332,7 +332,7 @@ class PeerNetwork:
             return
         if not isinstance(result, BaseException):
             try:
-                parts = encode_message(PeerKind.ANSWER, correlation, method, *result)
+                parts = encode_message(PeerKind.RESPONSE, correlation, method, *result)
             except FlyqError as error:
                 result = error
             else:

@@ -23,11 +23,11 @@ MAX_PEER_MESSAGE: Final = _FIXED.size + MAX_PEER_HEAD + MAX_PEER_PAYLOAD
 
 
 class PeerKind(IntEnum):
-    """The kind of an inter-broker message. `ANSWER` is a successful response to a call."""
+    """The kind of an inter-broker message. `RESPONSE` is a successful response to a call."""
 
     FRAME = 1
     CALL = 2
-    ANSWER = 3
+    RESPONSE = 3
     ERROR = 4
 
 

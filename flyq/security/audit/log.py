@@ -22,11 +22,11 @@ INITIAL_HASH = "0" * 64
 """The `prev` value of line 1."""
 MAX_TEXT = 1_000
 """Fields are truncated to this many characters. Only a deliberately long name exceeds it."""
-TOGETHER_MS = 60_000
+DEDUPLICATION_MS = 60_000
 """Repeats of an event within this window are logged as one count."""
 MAX_REPEATED = 5_000
 """The most events tracked for repeats. Beyond that, the count of the oldest is logged early."""
-MOST_REFUSED = 100
+MAX_DISTINCT_REFUSALS = 100
 """The most distinct refusals per minute that get their own lines, counted per address for failed logins and per address
 and principal for denials. Further ones are merged. Otherwise an attacker could try new names until file rotation
 removes the record of earlier actions."""
@@ -35,7 +35,7 @@ LOGIN, DENIED, CHANGE, DAMAGE, STARTED, STOPPED, LOST = (
     "login", "denied", "change", "damage", "started", "stopped", "lost"
 )  # fmt: skip
 EVENTS = (LOGIN, DENIED, CHANGE, DAMAGE, STARTED, STOPPED, LOST)
-_MERGED_OUTCOME = f"refused, as more than {MOST_REFUSED} different ones within a minute"
+_MERGED_OUTCOME = f"refused, as more than {MAX_DISTINCT_REFUSALS} different ones within a minute"
 
 
 class Event(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -104,7 +104,7 @@ class EventDeduplicator:
         key = msgspec.structs.replace(event, remote=source_network(event.remote))
         if event.outcome and key not in self._seen:
             source = _refusal_source(key)
-            if self._refused[source] >= MOST_REFUSED:
+            if self._refused[source] >= MAX_DISTINCT_REFUSALS:
                 event = key = Event(event.event, source[1], key.remote, outcome=_MERGED_OUTCOME)
             else:
                 self._refused[source] += 1
@@ -118,7 +118,7 @@ class EventDeduplicator:
     def due(self, now_ms: int | None = None) -> Iterator[Event]:
         """Yield the repeat counts of events whose minute has passed, or of all events if `now_ms` is None."""
         for key in list(self._seen):
-            if now_ms is not None and 0 <= now_ms - self._seen[key][0] < TOGETHER_MS:
+            if now_ms is not None and 0 <= now_ms - self._seen[key][0] < DEDUPLICATION_MS:
                 break  # the keys are in time order
             yield from self._flush_repeats(key)
 

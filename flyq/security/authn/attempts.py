@@ -4,7 +4,7 @@ Failures are counted per address and per (address, user), so guessing a password
 Addresses can be shared, so the per-address limit does not apply to a user who has already logged in from that address.
 
 Each failure adds `INTERVAL` seconds of debt, which drains in real time. Attempts are refused while another failure
-would raise the debt above `FREE * INTERVAL`. Delaying failure responses by `penalty` keeps a client that retries a
+would raise the debt above `BURST * INTERVAL`. Delaying failure responses by `penalty` keeps a client that retries a
 wrong password below that limit, so other instances of the same application with the right password can still log in.
 """
 
@@ -13,10 +13,10 @@ from __future__ import annotations
 import ipaddress
 from typing import NamedTuple
 
-FREE = 5
+BURST = 5
 """Failures allowed in quick succession for one user name from one address, to tolerate typing mistakes."""
-FREE_OF_ALL = 50
-"""Failures allowed in quick succession from one address, over all user names. Only the first `FREE` failures of each
+ADDRESS_BURST = 50
+"""Failures allowed in quick succession from one address, over all user names. Only the first `BURST` failures of each
 name count, so a client that keeps retrying a wrong password cannot lock out others at the same address."""
 INTERVAL = 10.0
 """Seconds between further attempts for one user name from one address."""
@@ -26,7 +26,7 @@ PENALTY = 25.0
 """Seconds by which a failure response is delayed. Shorter than the 30 s after which clients abandon a login."""
 RESET_SECONDS = 600.0
 """The failure count is reset this many seconds after the debt is repaid."""
-MAX_REMEMBERED = 10_000
+MAX_ENTRIES = 10_000
 """Entries per table; the oldest is evicted first. An attacker with this many addresses evades the limits anyway."""
 
 
@@ -40,43 +40,43 @@ class LoginBackoff:
     """Tracks failed logins and the lockouts that they cause. All times are seconds on one monotonic clock."""
 
     def __init__(self) -> None:
-        self._known: dict[tuple[str, str | None], _Failures] = {}  # None stands for all names
-        self._welcome: dict[tuple[str, str], None] = {}
+        self._failures: dict[tuple[str, str | None], _Failures] = {}  # None stands for all names
+        self._logged_in: dict[tuple[str, str], None] = {}
 
     def wait(self, remote: str, name: str, now: float) -> float:
         """Return the seconds until the next attempt is allowed, or 0 if it is allowed now."""
         network = source_network(remote)
-        keys = ((network, name),) if (network, name) in self._welcome else ((network, name), (network, None))
-        until = max((self._known[key].until for key in keys if key in self._known), default=now)
+        keys = ((network, name),) if (network, name) in self._logged_in else ((network, name), (network, None))
+        until = max((self._failures[key].until for key in keys if key in self._failures), default=now)
         return max(0.0, until - now)
 
     def failed(self, remote: str, name: str, now: float) -> None:
         network = source_network(remote)
-        if self._add((network, name), FREE, INTERVAL, now) <= FREE:
-            self._add((network, None), FREE_OF_ALL, ADDRESS_INTERVAL, now)
-        while len(self._known) > MAX_REMEMBERED:
-            del self._known[next(iter(self._known))]
+        if self._add((network, name), BURST, INTERVAL, now) <= BURST:
+            self._add((network, None), ADDRESS_BURST, ADDRESS_INTERVAL, now)
+        while len(self._failures) > MAX_ENTRIES:
+            del self._failures[next(iter(self._failures))]
 
     def penalty(self, remote: str, name: str, now: float) -> float:
         """Return the seconds by which to delay a failure response, to slow down a client that retries at once."""
-        failures = self._known.get((source_network(remote), name))
+        failures = self._failures.get((source_network(remote), name))
         return PENALTY if failures is not None and failures.repaid - now > 2 * INTERVAL else 0.0
 
     def _add(self, key: tuple[str, str | None], burst: int, interval: float, now: float) -> int:
-        before = self._known.pop(key, None)
+        before = self._failures.pop(key, None)
         times = 1 if before is None or now - before.repaid > RESET_SECONDS else before.times + 1
         repaid = max(now, now if before is None else before.repaid) + interval
-        self._known[key] = _Failures(times, repaid - (burst - 1) * interval, repaid)
+        self._failures[key] = _Failures(times, repaid - (burst - 1) * interval, repaid)
         return times
 
     def succeeded(self, remote: str, name: str) -> None:
         """Clear the user's failures from this address, and exempt the user from the address-wide limit."""
         key = source_network(remote), name
-        self._known.pop(key, None)
-        self._welcome.pop(key, None)
-        self._welcome[key] = None
-        if len(self._welcome) > MAX_REMEMBERED:
-            del self._welcome[next(iter(self._welcome))]
+        self._failures.pop(key, None)
+        self._logged_in.pop(key, None)
+        self._logged_in[key] = None
+        if len(self._logged_in) > MAX_ENTRIES:
+            del self._logged_in[next(iter(self._logged_in))]
 
 
 def source_network(remote: str) -> str:

@@ -34,7 +34,7 @@ from flyq.security.authn.scram import ChannelBinding, ScramServer, verify_passwo
 from flyq.security.authn.tokens import check_token, is_expired
 from flyq.security.authz.authorizer import covers, decide
 
-PAGE_SECONDS = 12 * 3600
+COOKIE_SECONDS = 12 * 3600
 """The lifetime of a browser's login cookie."""
 
 
@@ -48,7 +48,7 @@ class Logins:
         nonce: Returns a fresh random string at each call.
         rules: Map client certificates to users.
         session_ms: How long a password login lasts before the connection must reauthenticate.
-        told: Called with the outcome, remote address and name of each login. The outcome is `ok` (password), `token`,
+        observer: Called with each login's outcome, remote address and name. The outcome is `ok` (password), `token`,
             `certificate`, `refused` or `paused` (rate-limited); `metrics` reports a denied request for metrics.
         starting: Returns whether the security metadata may not be loaded yet.
         private: Hide metrics and health details from all clients while the broker is starting and has no ACLs yet.
@@ -63,7 +63,7 @@ class Logins:
         nonce: Callable[[], str] = lambda: secrets.token_urlsafe(24),
         rules: Sequence[PrincipalRule] = (),
         session_ms: int = 3_600_000,
-        told: Callable[[str, str, str], None] = lambda outcome, remote, name: None,
+        observer: Callable[[str, str, str], None] = lambda outcome, remote, name: None,
         starting: Callable[[], bool] = lambda: False,
         private: bool = False,
     ) -> None:
@@ -72,7 +72,7 @@ class Logins:
         self._now = now
         self._nonce = nonce
         self._rules = rules
-        self._observer = told
+        self._observer = observer
         self._starting = starting
         self._private = private
         self._attempts = LoginBackoff()
@@ -82,7 +82,7 @@ class Logins:
 
     # -- anonymous access ---------------------------------------------------------------------------------
 
-    def asks(self) -> bool:
+    def requires_login(self) -> bool:
         """Return whether clients must log in: access control is enabled and no ACL allows anonymous access."""
         view = self._view()
         if view is not self._checked_view:
@@ -90,7 +90,7 @@ class Logins:
             self._requires_login, self._checked_view = view.enabled and not allows_anonymous, view
         return self._requires_login
 
-    def sees_cluster(self, session: Session | None) -> bool:
+    def can_describe_cluster(self, session: Session | None) -> bool:
         """Return whether the session has Describe permission on the cluster, for HTTP metrics and health details."""
         if self._private and self._starting() and not self._view().enabled:
             return False  # access control may only appear disabled because the metadata is not loaded yet
@@ -99,7 +99,7 @@ class Logins:
             return False
         return decide(self._view(), principal, Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER).allowed
 
-    def kept_out(self, remote: str, session: Session | None) -> None:
+    def report_metrics_denied(self, remote: str, session: Session | None) -> None:
         """Report a denied request for metrics."""
         self._observer("metrics", remote, session.principal if session is not None else ANONYMOUS)
 
@@ -131,20 +131,20 @@ class Logins:
         self._observer("refused", remote, name)
         return self._attempts.penalty(remote, name, self._now())
 
-    def by_password(self, remote: str, name: str, shown: ScramCredential | None) -> Session:
-        """Create a session for a client that has proved its password against the stored `shown`.
+    def by_password(self, remote: str, name: str, matched_credential: ScramCredential | None) -> Session:
+        """Create a session for a client that has proved its password against the stored `matched_credential`.
 
         Raises `AuthenticationFailed` if the user was deleted or the password changed during the login.
         """
         user = self._view().user(name)
-        if user is None or shown is None or shown not in (user.scram, user.scram_sha512):
+        if user is None or matched_credential is None or matched_credential not in (user.scram, user.scram_sha512):
             raise AuthenticationFailed("the user was deleted or the password changed during login")
         self._attempts.succeeded(remote, name)
         self._observer("ok", remote, name)
         ends_ms = self._wall_ms() + self.session_ms
         return Session(user_principal(name), Credential.PASSWORD, name, user.changed_index, ends_ms=ends_ms)
 
-    def fitting(self, name: str, password: str) -> ScramCredential | None:
+    def check_password(self, name: str, password: str) -> ScramCredential | None:
         """Verify a plaintext password, from a login form or SASL/PLAIN. Return the user's credential, or None.
 
         The password should have arrived over TLS or from this host. Takes milliseconds of CPU.
@@ -185,7 +185,7 @@ class Logins:
 
     def cookie(self, session: Session) -> str:
         """Create a signed cookie that a browser sends instead of a password or token. Every broker accepts it."""
-        text = f"{session.credential}:{session.name}:{self._wall_ms() + PAGE_SECONDS * 1000}"
+        text = f"{session.credential}:{session.name}:{self._wall_ms() + COOKIE_SECONDS * 1000}"
         return f"{text}:{self._sign(text, session)}"
 
     def by_cookie(self, value: str) -> Session | None:
@@ -203,7 +203,7 @@ class Logins:
         if not view.secret or not hmac.compare_digest(_bytes(signature), _bytes(self._sign(text, session))):
             return None
         session = msgspec.structs.replace(session, ends_ms=int(ends_ms))
-        return None if self.over(session) else session
+        return None if self.end_reason(session) else session
 
     def _sign(self, text: str, session: Session) -> str:
         """Sign a cookie with the cluster secret. A change of the credential invalidates the signature."""
@@ -215,9 +215,9 @@ class Logins:
         """Return whether a session has expired although its password is still valid."""
         if session.credential is not Credential.PASSWORD or not 0 < session.ends_ms <= self._wall_ms():
             return False
-        return not self.over(msgspec.structs.replace(session, ends_ms=0))
+        return not self.end_reason(msgspec.structs.replace(session, ends_ms=0))
 
-    def over(self, session: Session) -> str:
+    def end_reason(self, session: Session) -> str:
         """Return the reason why a session has ended, or an empty string if it is still valid."""
         view = self._view()
         if session.ends_ms and session.ends_ms <= self._wall_ms():

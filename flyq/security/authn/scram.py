@@ -164,7 +164,7 @@ class ScramServer:
         self._user_exists = False
         self.user = ""
         """The user name: claimed after `first`, and authenticated only once `final` has returned."""
-        self.shown: ScramCredential | None = None
+        self.matched_credential: ScramCredential | None = None
         """The credential that the client's proof matched, after `final`."""
 
     def first(self, client_first: bytes) -> bytes:
@@ -225,7 +225,7 @@ class ScramServer:
         is_valid = hmac.compare_digest(hashlib.new(self._algorithm, key).digest(), stored_credential.stored_key)
         if not is_valid or not self._user_exists:
             raise AuthenticationFailed(_REFUSED[self._algorithm])
-        self.shown = stored_credential
+        self.matched_credential = stored_credential
         return f"v={_encoded(_mac(stored_credential.server_key, auth_message, self._algorithm))}".encode()
 
 

@@ -14,7 +14,7 @@ from flyq.model.errors import InvalidRequest
 from flyq.model.security import ANONYMOUS, CLUSTER, Acl, Operation, ResourceKind, SecurityView
 from flyq.security.authz.permissions import ACL_OPERATIONS, KAFKA_ACL_OPERATIONS
 
-MAX_REMEMBERED = 50_000
+MAX_CACHED_DECISIONS = 50_000
 """The limit on cached decisions, of about 150 bytes each. It is needed because clients choose the resource names."""
 
 _DESCRIBE = (Operation.DESCRIBE,)
@@ -58,7 +58,7 @@ def decide(view: SecurityView, principal: str, operation: Operation, kind: Resou
     return Decision(False, None, f"no ACL allows {principal} {operation} on {kind} {name}")
 
 
-def may_somewhere(view: SecurityView, principal: str, operation: Operation, kind: ResourceKind) -> bool:
+def allows_on_any_resource(view: SecurityView, principal: str, operation: Operation, kind: ResourceKind) -> bool:
     """Return whether the ACLs allow the operation on at least one resource of this kind.
 
     A deny ACL counts only if its pattern is `*`.
@@ -89,7 +89,7 @@ class Authorizer:
 
     def __init__(self, view: Callable[[], SecurityView]) -> None:
         self._view = view
-        self._known: dict[tuple[str, Operation, ResourceKind, str], bool] = {}
+        self._cache: dict[tuple[str, Operation, ResourceKind, str], bool] = {}
         self._cached_view: SecurityView | None = None
 
     @property
@@ -103,20 +103,20 @@ class Authorizer:
         if not view.enabled:
             return True
         if view is not self._cached_view:
-            self._known, self._cached_view = {}, view
+            self._cache, self._cached_view = {}, view
         key = (principal, operation, kind, name)
-        found = self._known.get(key)
+        found = self._cache.get(key)
         if found is None:
-            if len(self._known) >= MAX_REMEMBERED:
-                self._known.clear()
-            found = self._known[key] = decide(view, principal, operation, kind, name).allowed
+            if len(self._cache) >= MAX_CACHED_DECISIONS:
+                self._cache.clear()
+            found = self._cache[key] = decide(view, principal, operation, kind, name).allowed
         return found
 
-    def somewhere(self, principal: str, operation: Operation, kind: ResourceKind) -> bool:
-        """See `may_somewhere`."""
-        return may_somewhere(self._view(), principal, operation, kind)
+    def on_any_resource(self, principal: str, operation: Operation, kind: ResourceKind) -> bool:
+        """See `allows_on_any_resource`."""
+        return allows_on_any_resource(self._view(), principal, operation, kind)
 
-    def knows_anonymous(self) -> bool:
+    def allows_anonymous(self) -> bool:
         """Return whether any ACL allows something to unauthenticated clients."""
         return any(rule.allow for kind in ResourceKind for rule in self._view().rules(ANONYMOUS, kind))
 

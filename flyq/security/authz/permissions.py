@@ -28,13 +28,13 @@ class PerItem(NamedTuple):
 
     Attributes:
         items: The request field that lists the items.
-        answers: The response field with one result per item, in the same order.
+        results: The response field with one result per item, in the same order.
         refused: Builds the result of a denied item from the item and the error fields.
         by_topic: Whether all items with the same `topic_id` require the same permissions.
     """
 
     items: str
-    answers: str
+    results: str
     needs: Needs
     refused: Callable[[Any, dict[str, Any]], m.Result]
     by_topic: bool = False
@@ -56,15 +56,15 @@ class Permission(NamedTuple):
     Attributes:
         whole: Permissions that are all required; otherwise the whole request is denied.
         each: A separate check for each item of the request.
-        somewhere: An operation that must be allowed on at least one resource of the kind.
-        operators: A field of a listing's response that is emptied for principals without DESCRIBE on the cluster.
+        on_any_resource: An operation that must be allowed on at least one resource of the kind.
+        operator_field: A field of a listing's response, emptied for principals without DESCRIBE on the cluster.
     """
 
     whole: Needs | None = None
     each: PerItem | None = None
     listing: Listing | None = None
-    somewhere: tuple[Operation, ResourceKind] | None = None
-    operators: str = ""
+    on_any_resource: tuple[Operation, ResourceKind] | None = None
+    operator_field: str = ""
 
 
 def on_cluster(operation: Operation) -> Permission:
@@ -179,7 +179,7 @@ def _describe_configs_needs(resource: ConfigResource) -> Iterable[Need]:
 
 FILTERED_BY_HANDLER = Permission()
 """For listings whose handler omits what `RequestAuthorizer.can_describe` denies."""
-WRITE_ANY_TOPIC = Permission(somewhere=(Operation.WRITE, ResourceKind.TOPIC))
+WRITE_ANY_TOPIC = Permission(on_any_resource=(Operation.WRITE, ResourceKind.TOPIC))
 DESCRIBE_TOPIC = Permission(_by_id(Operation.DESCRIBE))
 CREATE_TOPICS = per_topic(lambda topic: ((Operation.CREATE, ResourceKind.TOPIC, topic.name),), lambda topic: topic.name)
 DELETE_TOPICS = per_topic(lambda name: ((Operation.DELETE, ResourceKind.TOPIC, name),), str)

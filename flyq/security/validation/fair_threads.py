@@ -24,11 +24,11 @@ class FairThreads:
         self._pool = ThreadPoolExecutor(threads, thread_name_prefix=name)
         self._max_per_owner = threads - 1
         self._lock = threading.Lock()
-        self._lines: dict[str, deque[_Work]] = {}
+        self._queues: dict[str, deque[_Work]] = {}
         """The non-empty queues by owner, in the order in which they are served."""
         self._busy: Counter[str] = Counter()
 
-    def of(self, owner: str) -> Executor:
+    def executor_for(self, owner: str) -> Executor:
         return _OwnerExecutor(self, owner)
 
     def add(self, owner: str, call: Callable[[], _T]) -> Future[_T]:
@@ -36,13 +36,13 @@ class FairThreads:
         future: Future[_T] = Future()
         with self._lock:
             self._pool.submit(self._work)
-            self._lines.setdefault(owner, deque()).append(_Work(future, call))
+            self._queues.setdefault(owner, deque()).append(_Work(future, call))
         return future
 
     def close(self) -> None:
         """Cancel the queued calls, without waiting for the running ones."""
         with self._lock:
-            queues, self._lines = self._lines, {}
+            queues, self._queues = self._queues, {}
         for work in (work for queue in queues.values() for work in queue):
             work.future.cancel()
         self._pool.shutdown(wait=False, cancel_futures=True)
@@ -72,13 +72,13 @@ class FairThreads:
 
     def _next(self) -> tuple[str, _Work] | None:
         with self._lock:
-            for owner, queue in self._lines.items():
+            for owner, queue in self._queues.items():
                 if self._busy[owner] < self._max_per_owner:
                     self._busy[owner] += 1
                     work = queue.popleft()
-                    del self._lines[owner]
+                    del self._queues[owner]
                     if queue:
-                        self._lines[owner] = queue
+                        self._queues[owner] = queue
                     return owner, work
         return None
 

@@ -44,7 +44,7 @@ class Isolation:
 
     def threads(self, topic: str) -> Executor:
         """Return the executor on which to call `check` for this topic. Topics are served in round-robin order."""
-        return self._threads.of(topic)
+        return self._threads.executor_for(topic)
 
     def check(self, topic: str, rules: Sequence[str], data: Buffer) -> None:
         """Validate batches in a worker process. Blocks. Raises `RejectedByValidator`."""
@@ -57,7 +57,7 @@ class Isolation:
             if helper is None:
                 helper = self._start()
                 seconds += START_SECONDS
-            response = msgspec.msgpack.decode(helper.ask(request, seconds), type=ValidationResponse)
+            response = msgspec.msgpack.decode(helper.call(request, seconds), type=ValidationResponse)
         except TimeoutError:
             self._terminate(helper)
             raise _rejection(rules, f"took longer than {self._settings.timeout_ms} ms") from None

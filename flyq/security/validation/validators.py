@@ -22,7 +22,7 @@ from flyq.records.header import BatchHeader
 from flyq.records.layout import is_utf8
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records, stored_records
-from flyq.records.slices import LazyHeaders, open_slices, whole
+from flyq.records.slices import LazyHeaders, full_bytes, open_slices
 
 
 class ProducedBatch:
@@ -70,7 +70,7 @@ def require_keys(topic: str, batch: ProducedBatch) -> None:
 def require_utf8_keys(topic: str, batch: ProducedBatch) -> None:
     """`utf8-keys`: keys, where there are any, are UTF-8 text."""
     for record in batch.records:
-        if record.key is not None and not is_utf8(whole(record.key)):
+        if record.key is not None and not is_utf8(full_bytes(record.key)):
             raise rejected("utf8-keys", topic, record.offset, "has a key that is not UTF-8")
 
 
@@ -105,7 +105,7 @@ def limit_records(size: str) -> Validator:
 
     def check(topic: str, batch: ProducedBatch) -> None:
         for record in batch.records:
-            found = len(whole(record.key or b"")) + len(whole(record.value or b""))
+            found = len(full_bytes(record.key or b"")) + len(full_bytes(record.value or b""))
             if isinstance(headers := cast(object, record.headers), LazyHeaders):
                 found += sum(len(name) + len(value or b"") for name, value in headers.raw())
             else:

@@ -10,9 +10,9 @@ from flyq.storage.compaction.strategy import CompactionView, segments_to_compact
 from flyq.storage.files.log_types import SegmentInfo
 
 ACTIVE = "active-segment"
-ABOVE = "above-high-watermark"
-YOUNG = "min-compaction-lag"
-TOO_LITTLE = "too-little-dirty"
+ABOVE_HIGH_WATERMARK = "above-high-watermark"
+WITHIN_MIN_LAG = "min-compaction-lag"
+BELOW_DIRTY_RATIO = "too-little-dirty"
 NOT_COMPACTED = "not-compacted"
 CLEAN = "clean"
 DUE = "due"
@@ -111,13 +111,13 @@ def _reasons(
         if not segment.sealed:
             reason = ACTIVE
         elif segment.next_offset > high_watermark:
-            reason = ABOVE
+            reason = ABOVE_HIGH_WATERMARK
         elif _is_too_recent(segment, config, now_ms):
-            reason = YOUNG
+            reason = WITHIN_MIN_LAG
         yield reason, segment
 
 
-def verdict(backlog: CompactionBacklog, config: TopicConfig) -> tuple[str, str]:
+def compaction_status(backlog: CompactionBacklog, config: TopicConfig) -> tuple[str, str]:
     """Return the compaction state of a log and an explanation, assuming that nothing else blocks compaction."""
     if not config.compacts:
         return NOT_COMPACTED, f"cleanup.policy is {config.cleanup_policy}"
@@ -126,15 +126,18 @@ def verdict(backlog: CompactionBacklog, config: TopicConfig) -> tuple[str, str]:
             ": tombstones have expired" if backlog.tombstones_due and not backlog.cleanable else ""
         )
     if backlog.cleanable:
-        return TOO_LITTLE, (
+        return BELOW_DIRTY_RATIO, (
             f"the dirty ratio is {backlog.ratio:.2f}; min.cleanable.dirty.ratio is {config.min_cleanable_dirty_ratio:g}"
         )
     reasons = [held.reason for held in backlog.held]
-    if ABOVE in reasons:
-        return ABOVE, "uncompacted records are above the high watermark; waiting for replicas to catch up"
-    if YOUNG in reasons:
+    if ABOVE_HIGH_WATERMARK in reasons:
         return (
-            YOUNG,
+            ABOVE_HIGH_WATERMARK,
+            "uncompacted records are above the high watermark; waiting for replicas to catch up",
+        )
+    if WITHIN_MIN_LAG in reasons:
+        return (
+            WITHIN_MIN_LAG,
             "uncompacted records are newer than min.compaction.lag.ms; some become eligible in "
             f"{backlog.free_in_ms / 1000:,.0f} s",
         )

@@ -19,7 +19,7 @@ from flyq.records.reader import record_offsets
 from flyq.records.rewrite import emptied_batch
 from flyq.records.slices import Slice, open_slices
 from flyq.storage.compaction.key_map import MAX_KEY_MAP_OFFSETS, KeyMap, slots_for
-from flyq.storage.compaction.record_filter import CompactionFilter, Written
+from flyq.storage.compaction.record_filter import CompactionFilter, OutputBatch
 from flyq.storage.compaction.strategy import fits
 from flyq.storage.compaction.swap_writer import SwapWriter
 from flyq.storage.files.failures import storage_error
@@ -31,7 +31,7 @@ _MAX_SEGMENT_OFFSETS = 2**31
 """The most offsets in one segment, so that relative offsets fit in 32 bits."""
 
 
-class Abandoned(Exception):
+class CompactionAborted(Exception):
     """The pass was cancelled, because its segments are no longer part of the log or the broker is stopping."""
 
 
@@ -60,7 +60,7 @@ class PassSource(msgspec.Struct, frozen=True):
     new_segment: Callable[[int], Segment]
 
 
-class Prepared(msgspec.Struct, eq=False):
+class PreparedSwap(msgspec.Struct, eq=False):
     """A segment that is durable under `.swap` names and ready to replace its `sources`.
 
     `horizon` is the offset after the last expired tombstone that was removed, or 0 if there was none. `swapped` is None
@@ -93,13 +93,13 @@ class PassReport(msgspec.Struct):
 class CompactionPass:
     """One pass over a log.
 
-    Call `learn`, then swap in each result of `rewrite` before requesting the next, then call `Log.compacted`.
+    Call `build_key_map`, then swap in each result of `rewrite` before requesting the next, then call `Log.compacted`.
 
     `budget` limits the key map's size in bytes. If the keys do not fit, the pass covers part of the dirty section and
     the next pass continues from there. `pace` is called with the bytes read or written, and may block or raise
-    `Abandoned`.
+    `CompactionAborted`.
 
-    Methods raise `Abandoned`, `CorruptLog`, `StorageFull`, `StorageFailed`, `RecordTooLarge`.
+    Methods raise `CompactionAborted`, `CorruptLog`, `StorageFull`, `StorageFailed`, `RecordTooLarge`.
     """
 
     def __init__(self, source: PassSource, budget: int, salt: bytes, pace: Callable[[int], None]) -> None:
@@ -108,7 +108,7 @@ class CompactionPass:
         self.last_tombstone = -1
         """The offset of the last tombstone that was kept."""
         self.below = max(source.compacted_to, source.segments[0].base_offset)
-        """The end of the range that this pass compacts. `learn` advances it."""
+        """The end of the range that this pass compacts. `build_key_map` advances it."""
         self._pace = pace
         span = min(max(source.segments[-1].next_offset - self.below, 0), MAX_KEY_MAP_OFFSETS - 1)
         self._map = KeyMap(self.below, slots_for(budget, span), salt)
@@ -125,7 +125,7 @@ class CompactionPass:
 
     # -- the keys -------------------------------------------------------------------------------------------
 
-    def learn(self) -> None:
+    def build_key_map(self) -> None:
         """Map the keys of the dirty section until the key map is full, and advance `below` accordingly."""
         start = self.below
         for segment in self.source.segments:
@@ -159,7 +159,7 @@ class CompactionPass:
 
     # -- the segments ---------------------------------------------------------------------------------------
 
-    def rewrite(self) -> Iterator[Prepared]:
+    def rewrite(self) -> Iterator[PreparedSwap]:
         """Yield the replacement segments in order.
 
         Small adjacent segments are merged. An unchanged segment is rewritten only as part of a merge.
@@ -171,7 +171,7 @@ class CompactionPass:
             if prepared is not None:
                 yield prepared
 
-    def _prepare(self, remaining: list[Segment]) -> tuple[list[Segment], Prepared | None]:
+    def _prepare(self, remaining: list[Segment]) -> tuple[list[Segment], PreparedSwap | None]:
         """Compact as many of the oldest segments as fit into one. Return them and their replacement, if any."""
         source, sources = self.source, remaining[:1]
         record_filter = CompactionFilter(
@@ -182,7 +182,7 @@ class CompactionPass:
         )
         with self._abandon_on_error(writer, remaining[0]):
             while True:
-                self._check_room(sources[-1].size)
+                self._check_disk_space(sources[-1].size)
                 for header, batch in self._batches(sources[-1], sources[-1].base_offset):
                     for written in record_filter.feed(header, batch):
                         writer.add(written)
@@ -200,15 +200,15 @@ class CompactionPass:
         self._update_report(sources, record_filter, replacement)
         if replacement is None:
             return sources, None
-        return sources, Prepared(tuple(sources), replacement, source.generation, record_filter.horizon)
+        return sources, PreparedSwap(tuple(sources), replacement, source.generation, record_filter.horizon)
 
-    def trim(self, kept_bytes: int) -> Prepared | None:
+    def trim(self, kept_bytes: int) -> PreparedSwap | None:
         """Empty the batches of the oldest segment that are below the log start offset, without compacting (S7).
 
         The batch headers are kept, because producer state is derived from them. `kept_bytes` is the disk space needed.
         """
         source, segment = self.source, self.source.segments[0]
-        self._check_room(kept_bytes)
+        self._check_disk_space(kept_bytes)
         writer = SwapWriter(
             source.fs, source.directory, segment, source.new_segment(segment.base_offset), self._on_write
         )
@@ -216,11 +216,11 @@ class CompactionPass:
             for header, batch in self._batches(segment, segment.base_offset):
                 keep = header.next_offset > source.log_start or not header.record_count
                 data = batch if keep else emptied_batch(header)
-                writer.add(Written(header.base_offset, header.next_offset, header.max_timestamp, data, keep))
+                writer.add(OutputBatch(header.base_offset, header.next_offset, header.max_timestamp, data, keep))
             replacement = writer.finish()
         if replacement is None:
             return None
-        return Prepared((segment,), replacement, source.generation, 0, trimmed_to=source.log_start)
+        return PreparedSwap((segment,), replacement, source.generation, 0, trimmed_to=source.log_start)
 
     @contextlib.contextmanager
     def _abandon_on_error(self, writer: SwapWriter, first: Segment) -> Iterator[None]:
@@ -231,13 +231,13 @@ class CompactionPass:
             with contextlib.suppress(OSError):
                 writer.abandon()
             if first.retired:  # the partition and its directory may have been deleted
-                raise Abandoned from None
+                raise CompactionAborted from None
             raise storage_error(error, f"compacting {self.source.directory}") from error
         except BaseException:
             writer.abandon()
             raise
 
-    def _check_room(self, needed_bytes: int) -> None:
+    def _check_disk_space(self, needed_bytes: int) -> None:
         """Raise `StorageFull` unless the new segment fits. The old segments use their space until the swap."""
         free = self.source.fs.disk_usage(self.source.directory).free
         if free < needed_bytes + self.source.free_bytes:
@@ -277,16 +277,16 @@ class CompactionPass:
                 self.report.read_bytes += len(batch)
                 self._pace(len(batch))
                 if segment.retired:
-                    raise Abandoned
+                    raise CompactionAborted
                 if header.base_offset >= start:
                     yield header, batch
         except Damage as damage:
             if segment.retired:
-                raise Abandoned from None
+                raise CompactionAborted from None
             raise corrupt(segment, damage.offset, str(damage)) from None
         except FileNotFoundError:
             if segment.retired:
-                raise Abandoned from None
+                raise CompactionAborted from None
             raise corrupt(segment, segment.base_offset, "the file is missing") from None
         except OSError as error:
             if error.errno == errno.EIO:

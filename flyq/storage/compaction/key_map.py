@@ -13,8 +13,8 @@ import hashlib
 from array import array
 from collections.abc import Iterable, Mapping, Sequence
 
-from flyq.model.limits import LEAST_COMPACTION_KEY_BYTES, MAX_RECORDS_PER_BATCH
-from flyq.records.slices import whole
+from flyq.model.limits import MAX_RECORDS_PER_BATCH, MIN_COMPACTION_KEY_BYTES
+from flyq.records.slices import full_bytes
 
 DIGEST_SIZE = 12
 SLOT_SIZE = DIGEST_SIZE + 4
@@ -24,7 +24,7 @@ MAX_KEY_MAP_OFFSETS = 2**31
 _MAX_UNHASHED_KEY = DIGEST_SIZE - 1
 _LENGTH_BYTES = [bytes([length]) for length in range(DIGEST_SIZE)]
 _HALF_SALT = SALT_SIZE // 2
-assert LEAST_COMPACTION_KEY_BYTES // SLOT_SIZE * 3 // 4 >= MAX_RECORDS_PER_BATCH
+assert MIN_COMPACTION_KEY_BYTES // SLOT_SIZE * 3 // 4 >= MAX_RECORDS_PER_BATCH
 
 
 def slots_for(budget: int, offsets: int) -> int:
@@ -103,6 +103,6 @@ class KeyMap:
                 result.append(key.ljust(_MAX_UNHASHED_KEY, b"\0") + length_bytes[len(key)])
             else:
                 hasher = new_hasher()
-                hasher.update(whole(key))
+                hasher.update(full_bytes(key))
                 result.append(hasher.digest())
         return result

@@ -20,14 +20,14 @@ from flyq.records.builder import hole_batch
 from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader
 from flyq.records.reader import record_offsets
 from flyq.records.rewrite import emptied_batch
+from flyq.records.slice_filter import filter_slices
 from flyq.records.slices import Slice, open_slices
-from flyq.records.thinning import thin_slices
 from flyq.storage.compaction.key_map import KeyMap
 
 _MAX_HOLE_OFFSETS = 2**31 - 1
 
 
-class Written(NamedTuple):
+class OutputBatch(NamedTuple):
     """A batch of the compacted log. `unchanged` means that it is byte-identical to the source batch."""
 
     base_offset: int
@@ -75,23 +75,23 @@ class CompactionFilter:
         self._original_hole: Buffer | None = None
         """The original bytes of the pending hole, if it is unchanged from the source."""
 
-    def feed(self, header: BatchHeader, batch: memoryview) -> list[Written]:
+    def feed(self, header: BatchHeader, batch: memoryview) -> list[OutputBatch]:
         """Filter the next batch, whose checksum the caller has verified. Raises `RecordTooLarge`."""
         if header.base_offset >= self._below:
             return self._emit(header, batch, unchanged=True)
         if header.is_hole:
-            return self._dig(header, bytes(batch))
+            return self._extend_hole(header, bytes(batch))
         if header.record_count == 0:
             if self._keeps_header(header):
                 return self._emit(header, batch, unchanged=True)
-            return self._dig(header)
+            return self._extend_hole(header)
         self.records_before += header.record_count
         if header.attributes & (CONTROL | TRANSACTIONAL):
             self.records_after += header.record_count
             return self._emit(header, batch, unchanged=True)
         return self._filter_records(header, batch)
 
-    def _filter_records(self, header: BatchHeader, batch: memoryview) -> list[Written]:
+    def _filter_records(self, header: BatchHeader, batch: memoryview) -> list[OutputBatch]:
         with ExitStack() as stack:
             try:
                 slices = stack.enter_context(open_slices(batch, header))
@@ -106,11 +106,11 @@ class CompactionFilter:
             if len(kept) == header.record_count:
                 return self._emit(header, batch, unchanged=True)
             if kept:
-                filtered = thin_slices(batch, header, slices, kept)
+                filtered = filter_slices(batch, header, slices, kept)
                 return self._emit(header, filtered, max_timestamp=int.from_bytes(filtered[35:43], "big"))
         if self._keeps_header(header):
             return self._emit(header, emptied_batch(header))
-        return self._dig(header)
+        return self._extend_hole(header)
 
     def _kept_records(self, batch_slice: Slice) -> Sequence[int]:
         keys, values = batch_slice.columns.keys, batch_slice.columns.values
@@ -143,11 +143,11 @@ class CompactionFilter:
 
     def _emit(
         self, header: BatchHeader, data: Buffer, *, unchanged: bool = False, max_timestamp: int = -1
-    ) -> list[Written]:
+    ) -> list[OutputBatch]:
         timestamp = header.max_timestamp if max_timestamp < 0 else max_timestamp
-        return [*self.end(), Written(header.base_offset, header.next_offset, timestamp, data, unchanged)]
+        return [*self.end(), OutputBatch(header.base_offset, header.next_offset, timestamp, data, unchanged)]
 
-    def _dig(self, header: BatchHeader, original: bytes | None = None) -> list[Written]:
+    def _extend_hole(self, header: BatchHeader, original: bytes | None = None) -> list[OutputBatch]:
         """Add a batch's offsets to the pending hole, or start one. `original` is the batch, if it is already a hole."""
         hole, out = self._hole, []
         if hole is not None and (
@@ -162,11 +162,11 @@ class CompactionFilter:
         self._original_hole = original if hole is None else None
         return out
 
-    def end(self) -> list[Written]:
+    def end(self) -> list[OutputBatch]:
         """Finish and return the pending hole, if any."""
         if self._hole is None:
             return []
         first, next_offset, epoch = self._hole
         self._hole = None
         data = self._original_hole or hole_batch(first, next_offset - 1, epoch)
-        return [Written(first, next_offset, 0, data, self._original_hole is not None)]
+        return [OutputBatch(first, next_offset, 0, data, self._original_hole is not None)]

@@ -147,6 +147,6 @@ def marks_after(marks: Marks, removed_below: int, cleaned_to: int, now_ms: int, 
     return tuple(remaining)
 
 
-def is_rising(marks: Marks) -> bool:
+def marks_are_ordered(marks: Marks) -> bool:
     """Return whether the marks are in order, as `marks_after` produces them."""
     return all(a[0] < b[0] and a[1] <= b[1] for a, b in pairwise(marks))

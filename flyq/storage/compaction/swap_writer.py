@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from flyq.host.filesystem import Buffer, File, FileSystem
 from flyq.model.limits import MIB
-from flyq.storage.compaction.record_filter import Written
+from flyq.storage.compaction.record_filter import OutputBatch
 from flyq.storage.compaction.swap import SWAP_SUFFIX, drop_swap_files, write_indexes
 from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.segment import LOG_SUFFIX, Segment
@@ -56,7 +56,7 @@ class SwapWriter:
             self._copy(self._source, self._segment.size)
             self._source = None
 
-    def add(self, written: Written) -> None:
+    def add(self, written: OutputBatch) -> None:
         """Add the next batch."""
         segment, size = self._segment, len(written.data)
         if not written.unchanged:
@@ -115,7 +115,7 @@ class SwapWriter:
         self._fs.sync_dir(self._directory)
         segment.suffix = LOG_SUFFIX + SWAP_SUFFIX
         segment.mark_synced()
-        segment.sealed_with(index)
+        segment.mark_sealed(index)
         return segment
 
     def abandon(self) -> None:

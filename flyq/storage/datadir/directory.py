@@ -18,7 +18,7 @@ from flyq.storage.files.checked_file import read_checked, write_checked
 from flyq.storage.files.directory_names import NEW_SUFFIX, PARTITION_NAME, TEMPORARY_NAME, removed_name, with_suffix
 from flyq.storage.files.failures import DISK_FULL_ADVICE, is_full
 from flyq.storage.files.identity import META_FILE as PARTITION_META
-from flyq.storage.segment.torn_tail import CUT_SUFFIX
+from flyq.storage.segment.torn_tail import SAVED_TAIL_SUFFIX
 
 DIRECTORY_META = "flyq.meta"
 SET_ASIDE_DIRECTORY = "set-aside"
@@ -101,13 +101,13 @@ def lock_data_directory(fs: FileSystem, data_dir: str) -> DirectoryLock:
 
     Raises `DataFolderLocked`, `ReadOnlyFolder`, `StorageFull`, `StorageFailed`.
     """
-    with translated(f"opening data directory {data_dir}", data_dir):
+    with translate_os_errors(f"opening data directory {data_dir}", data_dir):
         fs.make_dirs(data_dir)
         return fs.lock_directory(data_dir)
 
 
 @contextmanager
-def translated(operation: str, data_dir: str) -> Iterator[None]:
+def translate_os_errors(operation: str, data_dir: str) -> Iterator[None]:
     """Convert `OSError` to `ReadOnlyFolder`, `StorageFull` or `StorageFailed` (S3)."""
     try:
         yield
@@ -157,7 +157,7 @@ def purge_removed(fs: FileSystem, data_dir: str) -> int:
         path = f"{data_dir}/{name}"
         try:
             # The broker never writes records to a `.new` directory, so one that has any is an operator's copy.
-            if fs.is_dir(path) and not (name.endswith(NEW_SUFFIX) and holds_records(fs, path)):
+            if fs.is_dir(path) and not (name.endswith(NEW_SUFFIX) and contains_records(fs, path)):
                 fs.remove_tree(path)
                 count += 1
         except OSError as error:
@@ -167,13 +167,13 @@ def purge_removed(fs: FileSystem, data_dir: str) -> int:
     return count
 
 
-def holds_records(fs: FileSystem, directory: str) -> bool:
+def contains_records(fs: FileSystem, directory: str) -> bool:
     """Return whether a partition directory has a non-empty log file, or a truncated tail that recovery saved."""
-    names = [name for name in fs.list_dir(directory) if name.endswith(".log") or CUT_SUFFIX in name]
+    names = [name for name in fs.list_dir(directory) if name.endswith(".log") or SAVED_TAIL_SUFFIX in name]
     return any(fs.file_size(f"{directory}/{name}") for name in names)
 
 
-def set_directory_aside(fs: FileSystem, data_dir: str, name: str) -> str:
+def move_to_set_aside(fs: FileSystem, data_dir: str, name: str) -> str:
     """Durably move a directory to an unused name in `set-aside/`, and return the new path. Raises `OSError`.
 
     The data is kept for the operator; the broker never opens it.

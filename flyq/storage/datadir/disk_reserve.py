@@ -15,7 +15,7 @@ from flyq.model.limits import MIB, RAFT_DISK_MARGIN
 
 _log = logging.getLogger("flyq.storage")
 
-BALLAST_FILE = "ballast"
+RESERVE_FILE = "ballast"
 _MIN_RESERVE_CAP = 2 * MIB
 _DISK_SIZE_DIVISOR = 50
 """The reserve is capped at 1/50 of the disk or at `_MIN_RESERVE_CAP`, whichever is larger."""
@@ -26,19 +26,19 @@ LOW_SPACE_FRACTION = 0.15
 class DiskReserve:
     """Tracks free space and manages the reserve file.
 
-    Any thread may read `full`, or set it after ENOSPC. `look` and `make_room` block, so call them from a worker.
+    Any thread may read `full`, or set it after ENOSPC. `refresh` and `make_room` block, so call them from a worker.
     """
 
     def __init__(self, fs: FileSystem, data_dir: str, reserve: int) -> None:
         self.full = self.low = False
-        self.borrowers = 0
-        """The number of running jobs that use the reserve file's space. While there are any, `look` does not
+        self.active_users = 0
+        """The number of running jobs that use the reserve file's space. While there are any, `refresh` does not
         recreate the file. Changed only on the event loop."""
         self._credit = 0
         """Bytes that may be appended before the free space is read again."""
         self._fs = fs
         self._data_dir = data_dir
-        self._path = f"{data_dir}/{BALLAST_FILE}"
+        self._path = f"{data_dir}/{RESERVE_FILE}"
         self._reserve = reserve
         self._lock = threading.Lock()
 
@@ -66,7 +66,7 @@ class DiskReserve:
                 return False
         return not self.full
 
-    def look(self) -> DiskUsage:
+    def refresh(self) -> DiskUsage:
         """Return the disk usage, update `full` and `low`, and create the reserve file if there is room.
 
         The disk counts as full without that file or with less than the reserve free, and stays so until twice the
@@ -76,7 +76,7 @@ class DiskReserve:
             usage = self._fs.disk_usage(self._data_dir)
             size, file_size = self._reserve_size(usage), self._reserve_file_size()
             reserved = file_size >= size  # false if the file is missing, or a crash interrupted its creation
-            if not reserved and not self.borrowers and usage.free >= size - file_size + MIB:
+            if not reserved and not self.active_users and usage.free >= size - file_size + MIB:
                 reserved = self._create_reserve_file(size)
                 usage = self._fs.disk_usage(self._data_dir)
             self.low = usage.free < LOW_SPACE_FRACTION * usage.total

@@ -24,7 +24,7 @@ CLEAN_FILE = "clean-shutdown"
 _KIND = b"FQLF"
 
 
-MAX_TRIED = 1000
+MAX_TRIED_INCARNATIONS = 1000
 """The most incarnations kept in `tried`. Dropping the oldest can make registration distrust a valid data directory,
 but never trust an outdated one."""
 
@@ -92,7 +92,7 @@ class IncarnationTracker:
         """Store and return an incarnation number greater than `above` and all earlier ones, with a new nonce (B1)."""
         number = max(self._current.incarnation, above) + 1
         nonce = self._random_bytes(16)
-        tried = (*self._current.tried, (number, nonce))[-MAX_TRIED:]
+        tried = (*self._current.tried, (number, nonce))[-MAX_TRIED_INCARNATIONS:]
         self._replace(Incarnation(number, self._boot, nonce, tried))
         return number
 
@@ -100,7 +100,7 @@ class IncarnationTracker:
         """Record that this incarnation's registration was applied. Earlier ones can no longer be, so forget them."""
         self._replace(msgspec.structs.replace(self._current, tried=((self.incarnation, self.nonce),)))
 
-    def end_cleanly(self) -> None:
+    def record_clean_shutdown(self) -> None:
         """Record a clean shutdown. This must be the last write, after every log is flushed and closed (B4)."""
         self._write(CLEAN_FILE, self._current)
 

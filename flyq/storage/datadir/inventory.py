@@ -10,8 +10,8 @@ from flyq.model.errors import CorruptState, ForeignFolder
 from flyq.model.ids import PartitionId
 from flyq.storage.datadir.directory import (
     check_directory_meta,
+    move_to_set_aside,
     partition_directories,
-    set_directory_aside,
     write_directory_meta,
 )
 from flyq.storage.datadir.manifest import REBUILD_FILE, Manifest
@@ -32,10 +32,10 @@ class Inventory(NamedTuple):
 
     directories: dict[PartitionId, str]
     identities: list[PartitionIdentity]
-    foreign: list[SetAsideDirectory]
+    set_aside: list[SetAsideDirectory]
 
 
-def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
+def scan_partition_directories(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
     """Identify every partition directory. Raises `OSError`, or `CorruptState` if two have the same id.
 
     A directory is moved to `set-aside/` if its `partition.meta` is unreadable, names another cluster, or does not match
@@ -47,8 +47,8 @@ def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
         try:
             identity = _validate_identity(read_identity(fs, directory), name, cluster_id)
         except ForeignFolder as error:
-            moved_to = set_directory_aside(fs, data_dir, name)
-            inventory.foreign.append(SetAsideDirectory(directory, error.message, moved_to))
+            moved_to = move_to_set_aside(fs, data_dir, name)
+            inventory.set_aside.append(SetAsideDirectory(directory, error.message, moved_to))
             continue
         if other := inventory.directories.get(identity.partition_id):
             raise CorruptState(
@@ -60,7 +60,7 @@ def take_inventory(fs: FileSystem, data_dir: str, cluster_id: str) -> Inventory:
     return inventory
 
 
-def own_identities(fs: FileSystem, data_dir: str, cluster_id: str) -> list[PartitionIdentity]:
+def cluster_identities(fs: FileSystem, data_dir: str, cluster_id: str) -> list[PartitionIdentity]:
     """Return the identities of this cluster's partition directories. Read-only. Raises `OSError`."""
     found = []
     for name in partition_directories(fs, data_dir):
@@ -95,7 +95,7 @@ def open_manifest(
     request = f"{data_dir}/{REBUILD_FILE}"
     if not fs.exists(request):
         return Manifest.load(fs, data_dir)
-    found = own_identities(fs, data_dir, cluster_id)
+    found = cluster_identities(fs, data_dir, cluster_id)
     manifest = Manifest.create(fs, data_dir, {i.partition_id: i.topic for i in found})
     fs.unlink(request)
     fs.sync_dir(data_dir)

@@ -69,11 +69,11 @@ class Manifest:
                 "missing, and will not be replaced with an empty one"
             )
 
-    def enter(self, partitions: Mapping[PartitionId, str]) -> None:
+    def add(self, partitions: Mapping[PartitionId, str]) -> None:
         """Durably add partitions, given as id to topic name. Their directories must already be durable."""
         self._write(self._owned | dict(partitions))
 
-    def strike(self, partitions: Iterable[PartitionId]) -> None:
+    def remove(self, partitions: Iterable[PartitionId]) -> None:
         """Durably remove partitions. Call this before removing their directories."""
         removed = set(partitions)
         if removed & self._owned.keys():

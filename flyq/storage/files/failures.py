@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import errno
 
-from flyq.host.filesystem import NO_ROOM
+from flyq.host.filesystem import DISK_FULL_ERRNOS
 from flyq.model.errors import EngineError, StorageFailed, StorageFull
 
 DISK_FULL_ADVICE = "free space by deleting topics or records, or enlarge the disk; do not remove log files by hand"
 
-_NOT_WRITABLE = NO_ROOM | {errno.EROFS, errno.EACCES, errno.EPERM}
+_NOT_WRITABLE = DISK_FULL_ERRNOS | {errno.EROFS, errno.EACCES, errno.EPERM}
 _REJECTED = {
     errno.EACCES, errno.EBUSY, errno.EEXIST, errno.EINVAL, errno.EISDIR, errno.ELOOP, errno.EMFILE, errno.EMLINK,
     errno.ENAMETOOLONG, errno.ENFILE, errno.ENOENT, errno.ENOTDIR, errno.ENOTEMPTY, errno.EPERM, errno.EXDEV,
@@ -19,7 +19,7 @@ _REJECTED = {
 
 def is_full(error: OSError) -> bool:
     """Return whether the disk or quota is full. The disk is not faulty, so a later attempt may succeed."""
-    return error.errno in NO_ROOM
+    return error.errno in DISK_FULL_ERRNOS
 
 
 def cannot_write(error: OSError) -> bool:

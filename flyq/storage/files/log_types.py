@@ -50,9 +50,9 @@ class RecoveryReport(msgspec.Struct):
 
     recovery_offset: int = 0
     scanned_bytes: int = 0
-    cut_bytes: int = 0
-    cut_reason: str = ""
-    cut_kept: str = ""
+    truncated_bytes: int = 0
+    truncation_reason: str = ""
+    saved_tail_path: str = ""
     """The file that holds the truncated tail, saved because intact batches followed the invalid one. Corruption cannot
     be distinguished from a power failure that persisted pages out of order."""
     rebuilt: list[str] = msgspec.field(default_factory=list)
@@ -61,9 +61,9 @@ class RecoveryReport(msgspec.Struct):
     """Files left by operations that a crash interrupted."""
 
     @property
-    def eventful(self) -> bool:
+    def made_repairs(self) -> bool:
         """Whether recovery did anything that an operator should know about."""
-        return bool(self.cut_bytes or self.rebuilt)
+        return bool(self.truncated_bytes or self.rebuilt)
 
 
 class SegmentInfo(NamedTuple):

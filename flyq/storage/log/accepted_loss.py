@@ -18,7 +18,7 @@ from flyq.storage.log.log import Log
 from flyq.storage.log.log_state import LogState, read_state, write_state
 from flyq.storage.log.segments import segment_bases
 from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
-from flyq.storage.segment.torn_tail import CUT_SUFFIX
+from flyq.storage.segment.torn_tail import SAVED_TAIL_SUFFIX
 
 
 def open_intact_prefix(fs: FileSystem, directory: str, open_log: Callable[[], Log]) -> Log:
@@ -37,7 +37,7 @@ def open_intact_prefix(fs: FileSystem, directory: str, open_log: Callable[[], Lo
                 raise
             saved_path = renamed_path or saved_path
         else:
-            log.report.cut_kept = log.report.cut_kept or saved_path
+            log.report.saved_tail_path = log.report.saved_tail_path or saved_path
             return log
 
 
@@ -74,7 +74,7 @@ def _remove_damaged_segments(fs: FileSystem, directory: str, offset: int) -> tup
     else:
         retained = up_to_damage
     removed = [base for base in bases if base not in retained]
-    saved_paths = [f"{stem_of(directory, base)}{CUT_SUFFIX}{base}" for base in removed]
+    saved_paths = [f"{stem_of(directory, base)}{SAVED_TAIL_SUFFIX}{base}" for base in removed]
     for base, path in zip(removed, saved_paths, strict=True):
         fs.rename(stem_of(directory, base) + LOG_SUFFIX, path)
     fs.sync_dir(directory)  # sync the renames first: recovery keeps rejecting the log until the new state is written

@@ -31,7 +31,7 @@ class IndexManager:
     def __init__(
         self, segments: LogSegments, status: LogStatus, lock: threading.RLock, clock: Clock, strategy: tuple[str, Wants]
     ) -> None:
-        self.choice = strategy
+        self.strategy = strategy
         self._segments = segments
         self._status = status
         self._lock = lock
@@ -42,9 +42,9 @@ class IndexManager:
 
     def set_strategy(self, strategy: tuple[str, Wants]) -> None:
         """Switch to `strategy`, an index tag and the predicate that selects batches. The caller holds the lock."""
-        if strategy[0] != self.choice[0]:
+        if strategy[0] != self.strategy[0]:
             self._stale_since_ms = self._clock.wall_ms()
-        self.choice = strategy
+        self.strategy = strategy
 
     def write_journal(self, min_entries: int) -> None:
         """Append pending index entries to the index files, if at least `min_entries` entries are pending.
@@ -75,8 +75,8 @@ class IndexManager:
     def stale_reason(self, segment: Segment) -> str:
         if segment.sealed and (reason := self._to_rebuild.get(segment.base_offset)):
             return reason
-        if segment.index.tag != self.choice[0]:
-            return f"built with {segment.index.tag}, but the topic uses {self.choice[0]}"
+        if segment.index.tag != self.strategy[0]:
+            return f"built with {segment.index.tag}, but the topic uses {self.strategy[0]}"
         if segment.sealed and not isinstance(segment.index, SealedIndex):
             return "the index files could not be written; the index is in memory only"
         return ""
@@ -86,7 +86,7 @@ class IndexManager:
         gaps = tuple(self._gaps())
         to_build = sum([gap.base_offset < self._segments.active.base_offset for gap in gaps])
         since_ms = self._stale_since_ms if gaps else -1
-        return IndexState(self.choice[0], gaps, to_build, since_ms, self._index_built_ms)
+        return IndexState(self.strategy[0], gaps, to_build, since_ms, self._index_built_ms)
 
     def rebuild_indexes(self) -> int:
         """Schedule the indexes of all sealed segments for `reindex_step`, and return the number of segments."""
@@ -109,7 +109,7 @@ class IndexManager:
         """
         with self._lock:
             self._status.check_usable()
-            strategy = self.choice
+            strategy = self.strategy
             stale = [segment for segment in self._segments.all[:-1] if self.stale_reason(segment)]
             stale_bases = {segment.base_offset for segment in stale}
             self._to_rebuild = {base: reason for base, reason in self._to_rebuild.items() if base in stale_bases}
@@ -123,7 +123,7 @@ class IndexManager:
     def _reindex(self, segment: Segment, strategy: tuple[str, Wants]) -> None:
         """Rebuild one index. The slow scan runs without the lock, which flushes also need."""
         try:
-            rebuilt = segment.built_index(strategy)
+            rebuilt = segment.build_index(strategy)
         except (CorruptLog, FileNotFoundError):
             if segment in self._segments.all:
                 raise

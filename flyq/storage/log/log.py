@@ -36,7 +36,7 @@ from flyq.model.limits import MIB, RAFT_DISK_MARGIN
 from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.records.header import BatchHeader, stamp
 from flyq.storage.compaction.backlog import CompactionBacklog, backlog_of
-from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, PassSource, Prepared
+from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PassSource, PreparedSwap
 from flyq.storage.compaction.key_map import SALT_SIZE
 from flyq.storage.compaction.strategy import CompactionView, compactable, expired_below, marks_after
 from flyq.storage.compaction.swap import complete_swap, drop_swap_files
@@ -90,10 +90,10 @@ from flyq.storage.producers.state import ProducerTable, window_base_offsets
 from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.details import SegmentDetails, details_of
 from flyq.storage.segment.index_format import MAX_RELATIVE
-from flyq.storage.segment.index_strategy import choice_of_log
-from flyq.storage.segment.refill import restore_from_file
+from flyq.storage.segment.index_strategy import index_strategy_or_default
+from flyq.storage.segment.restore import restore_from_file
 from flyq.storage.segment.retention import (
-    WORTH_FREEING_BYTES,
+    MIN_RECLAIM_BYTES,
     RetentionLimits,
     roll_for_retention,
     roll_for_space,
@@ -156,7 +156,7 @@ class Log:
         self._status = LogStatus(directory, identity)
         self._segments = LogSegments(fs, recovered.segments)
         self._reader = LogReader(self._segments, self._range, self.leader_epochs, self._status)
-        strategy = choice_of_log(config, identity.partition)
+        strategy = index_strategy_or_default(config, identity.partition)
         self._indexes = IndexManager(self._segments, self._status, self._lock, clock, strategy)
 
     # -- Lifecycle ------------------------------------------------------------------------------------------------
@@ -382,7 +382,7 @@ class Log:
                 found = restore(self._fs, self.directory, self._segments.all, start_offset, now_ms, [])
             except OSError as error:
                 self._status.fail(error, "reading producer snapshots")
-        return self.producers.rows_then(found, now_ms)
+        return self.producers.rows_as_of(found, now_ms)
 
     def subdirectory(self, name: str) -> str:
         """Return the path of a subdirectory for files that are not part of the log, creating it if needed.
@@ -444,7 +444,7 @@ class Log:
         )
 
     def _new_segment(self, base_offset: int) -> Segment:
-        return Segment.new_active(self._fs, self._cache, self.directory, base_offset, self._indexes.choice)
+        return Segment.new_active(self._fs, self._cache, self.directory, base_offset, self._indexes.strategy)
 
     # -- Append, roll and flush -----------------------------------------------------------------------------------
 
@@ -527,7 +527,7 @@ class Log:
         except OSError as error:
             self._status.fail(error, "rolling a segment", fatal=True)
         self._flushed = max(self._flushed, self._range.end)
-        old.sealed_with(index)
+        old.mark_sealed(index)
         self._segments.replace((*self._segments.all, new))
         try:
             self._save(self._current_state())
@@ -1010,7 +1010,7 @@ class Log:
         if offset > self._high_watermark:  # `watermark` may be stale: the event loop can advance it meanwhile (I7)
             self._high_watermark = offset
         try:
-            self.leader_epochs.cut_start(offset)
+            self.leader_epochs.truncate_from_start(offset)
         except OSError as error:
             if not is_full(error):  # on a full disk the old entries stay, and are still correct
                 raise
@@ -1050,15 +1050,15 @@ class Log:
         """Whether `purge_deleted` has files left to unlink."""
         return bool(self._segments.deleted)
 
-    def purge_deleted(self, now_ms: int, *, at_once: bool = False) -> int:
+    def purge_deleted(self, now_ms: int, *, immediately: bool = False) -> int:
         """Unlink segments deleted at least `file.delete.delay.ms` ago, and return the bytes freed.
 
-        With `at_once`, the delay is skipped. Runs in a worker. Raises `StorageFailed`.
+        With `immediately`, the delay is skipped. Runs in a worker. Raises `StorageFailed`.
         """
         with self._lock:
             self._status.check_usable()
             try:
-                return self._segments.purge(sys.maxsize if at_once else now_ms - self.config.file_delete_delay_ms)
+                return self._segments.purge(sys.maxsize if immediately else now_ms - self.config.file_delete_delay_ms)
             except OSError as error:
                 self._status.fail(error, "unlinking deleted segments")
 
@@ -1089,10 +1089,10 @@ class Log:
             oldest is not self._segments.active
             and max(oldest.base_offset, self._trimmed_to, self._trim_declined_at) < start
             and start < oldest.next_offset <= self._high_watermark
-            and oldest.size >= WORTH_FREEING_BYTES
+            and oldest.size >= MIN_RECLAIM_BYTES
         )
 
-    def prepare_trim(self, pace: Callable[[int], None]) -> Prepared | None:
+    def prepare_trim(self, pace: Callable[[int], None]) -> PreparedSwap | None:
         """Write a copy of the oldest segment, with the batches below the log start offset emptied, for `swap` (S7).
 
         Returns None unless the batches deleted since the last trim make up at least half of the segment's size. Runs
@@ -1175,14 +1175,14 @@ class Log:
     ) -> CompactionPass:
         """Create a compaction pass over the oldest `count` segments of a `compaction_view`. Runs in a worker.
 
-        `salt` must be random. Raises `LogClosed`, `CorruptLog`, `StorageFull`, `StorageFailed`, or `Abandoned`
+        `salt` must be random. Raises `LogClosed`, `CorruptLog`, `StorageFull`, `StorageFailed`, or `CompactionAborted`
         if fewer than `count` segments can still be compacted, for example because retention deleted some.
         """
         self._clear_pending_operation()
         segments, state, config = self._segments.all, self._state, self.config
         found = compactable([segment.info_at(now_ms) for segment in segments], config, now_ms, self._high_watermark)
         if not 0 < count <= len(found):
-            raise Abandoned(f"only {len(found)} of the {count} selected segments can be compacted")
+            raise CompactionAborted(f"only {len(found)} of the {count} selected segments can be compacted")
         expired = 0 if keep_tombstones else expired_below(state.marks, config, now_ms)
         source = self._pass_source(
             segments[:count], state, expired, self._protected_batches(segments[:count]), keep_free
@@ -1235,9 +1235,9 @@ class Log:
         except OSError as error:
             self._status.check_usable()  # the partition may have been deleted
             self._status.fail(error, "reading producer snapshots")
-        return window_base_offsets(self.producers.rows_then(table, now_ms))
+        return window_base_offsets(self.producers.rows_as_of(table, now_ms))
 
-    def swap(self, prepared: Prepared) -> bool:
+    def swap(self, prepared: PreparedSwap) -> bool:
         """Durably replace the source segments with the compacted one. Runs in a worker with appends paused.
 
         Reads in flight complete on the old segments. Returns False and leaves the log unchanged if it was truncated or
@@ -1261,14 +1261,14 @@ class Log:
             try:
                 complete_swap(self._fs, self.directory, replacement.base_offset, replacement.next_offset)
                 replacement.use_final_names()
-                self._swap_is_done()
+                self._clear_pending_swap()
             except OSError as error:
                 self._status.fail(error, "swapping in a compacted segment", fatal=True)
             prepared.swapped = True
             self._trimmed_to = max(self._trimmed_to, prepared.trimmed_to)
             return True
 
-    def _source_index(self, prepared: Prepared) -> int:
+    def _source_index(self, prepared: PreparedSwap) -> int:
         """Return the index of the first source segment, or -1 if the swap is no longer valid."""
         sources, segments = prepared.sources, self._segments.all
         if prepared.generation != self._state.generation or sources[-1].next_offset > self._high_watermark:
@@ -1276,7 +1276,7 @@ class Log:
         index = next((i for i, segment in enumerate(segments) if segment is sources[0]), -1)
         return index if index >= 0 and segments[index : index + len(sources)] == sources else -1
 
-    def _commit_swap(self, prepared: Prepared) -> None:
+    def _commit_swap(self, prepared: PreparedSwap) -> None:
         """Record the swap in the state file, after which even a crash cannot undo it. Raises like `swap`.
 
         The same write saves a high watermark that covers the compacted range (S4) and the new tombstone horizon (S8),
@@ -1305,12 +1305,12 @@ class Log:
         except (OSError, CorruptState):
             return True
 
-    def _discard_swap(self, prepared: Prepared) -> None:
+    def _discard_swap(self, prepared: PreparedSwap) -> None:
         """Remove the files of an abandoned swap."""
         with contextlib.suppress(OSError):  # recovery removes any that remain
             drop_swap_files(self._fs, prepared.segment.stem)
 
-    def _swap_is_done(self) -> None:
+    def _clear_pending_swap(self) -> None:
         try:
             self._save(msgspec.structs.replace(self._current_state(), pending=NOTHING, pending_offset=0, swap_base=0))
         except OSError as error:
@@ -1344,7 +1344,7 @@ class Log:
         Limits take effect immediately. A new index strategy applies to new segments immediately, to sealed ones after
         `reindex_step`, and to the active one after `renew_active`.
         """
-        strategy = choice_of_log(config, self.identity.partition)
+        strategy = index_strategy_or_default(config, self.identity.partition)
         with self._lock:
             self._indexes.set_strategy(strategy)
             self.config = config
@@ -1355,10 +1355,10 @@ class Log:
         Runs in a worker with appends paused. Raises `StorageFailed`, `LogClosed`.
         """
         with self._lock:
-            if self._segments.active.index.tag == self._indexes.choice[0]:
+            if self._segments.active.index.tag == self._indexes.strategy[0]:
                 return
             if not self._segments.active.size:
-                self._segments.active.begin_index(self._indexes.choice)
+                self._segments.active.begin_index(self._indexes.strategy)
                 return
             with contextlib.suppress(StorageFull):  # the index stays stale until the next roll
                 self.roll()
@@ -1401,7 +1401,7 @@ class Log:
             segments,
         )
 
-    def numbers(self) -> LogTotals:
+    def totals(self) -> LogTotals:
         """Return the log's totals. Does no I/O."""
         segments = self._segments.all
         indexes = [segment.index for segment in segments]

@@ -25,8 +25,8 @@ from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.epochs import NO_END, EpochEntry, LeaderEpochCache, epoch_check
 from flyq.storage.segment.index_format import OFFSETS
-from flyq.storage.segment.index_strategy import choice_of_log
-from flyq.storage.segment.refill import restore_from_file
+from flyq.storage.segment.index_strategy import index_strategy_or_default
+from flyq.storage.segment.restore import restore_from_file
 from flyq.storage.segment.scan import BASE, EPOCH, Damage, scan
 from flyq.storage.segment.sealed_index import read_footer
 from flyq.storage.segment.segment import DELETED_SUFFIX, LOG_SUFFIX, SEGMENT_SUFFIXES, Segment, corrupt, stem_of
@@ -63,7 +63,7 @@ class Recovery:
         self._clock = clock
         self._cache = cache
         self._point = point
-        self._strategy = choice_of_log(config, partition)
+        self._strategy = index_strategy_or_default(config, partition)
         self._report = RecoveryReport()
         self._state_lost = False
         self._names: list[str] = []
@@ -94,7 +94,7 @@ class Recovery:
         end = active.next_offset
         if end < state.log_start_offset:
             raise self._corrupt(end, f"log end offset {end} is below log start offset {state.log_start_offset}")
-        if epochs.cut_end(end):
+        if epochs.truncate_from_end(end):
             self._report.removed.append(f"leader epochs at or beyond {end}")
         self._remove_leftovers(bases)
         segments = (*sealed, active)
@@ -186,7 +186,7 @@ class Recovery:
         segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._strategy)
         segment.next_offset, segment.size = next_base, size
         segment.mark_synced()
-        segment.sealed_with(segment.index)
+        segment.mark_sealed(segment.index)
         segment.rebuild_index()
         self._report.scanned_bytes += size
         self._report.rebuilt.append(f"index of segment {base}")
@@ -212,10 +212,10 @@ class Recovery:
             reason = str(damage) if damage else f"the segment ends at offset {segment.next_offset}"
             raise corrupt(segment, segment.next_offset, f"{reason}, below the recovery point {point}")
         if segment.size < size:
-            self._report.cut_bytes = size - segment.size
-            self._report.cut_reason = str(damage) if damage else "a truncation was interrupted"
+            self._report.truncated_bytes = size - segment.size
+            self._report.truncation_reason = str(damage) if damage else "a truncation was interrupted"
             if damage is not None and intact_batch_follows(segment, size):
-                self._report.cut_kept = save_tail(self._fs, self._directory, segment, size)
+                self._report.saved_tail_path = save_tail(self._fs, self._directory, segment, size)
             segment.truncate_and_open(segment.size).sync()
         elif segment.next_offset > point or state.pending:
             segment.sync(always=True)  # after a process crash, appends or a truncation may be only in the page cache

@@ -23,7 +23,7 @@ from flyq.storage.producers.state import SEQUENCE_MASK, SEQUENCES, ProducerState
 NEW = -1
 """In the result of `check_sequences`, marks a batch that must be appended."""
 
-_BEHIND = SEQUENCES // 2
+_HALF_SEQUENCE_RANGE = SEQUENCES // 2
 """Sequences wrap around, so a distance of at least this much means behind rather than ahead."""
 _RETRY_MS = 120_000
 """The default delivery timeout: a producer that wrote more recently may still be retrying."""
@@ -141,7 +141,9 @@ def _duplicate_offset(header: BatchHeader, state: ProducerState | None, expected
             return result
         oldest = state.batches[0]
         # The batch is behind the expected sequence and entirely before the window.
-        if (first - expected) & SEQUENCE_MASK >= _BEHIND and (last - oldest.first) & SEQUENCE_MASK >= _BEHIND:
+        if (first - expected) & SEQUENCE_MASK >= _HALF_SEQUENCE_RANGE and (
+            last - oldest.first
+        ) & SEQUENCE_MASK >= _HALF_SEQUENCE_RANGE:
             raise DuplicateSequence(
                 f"sequences {first} to {last} of producer {header.producer_id} are duplicates; their offset is no "
                 "longer cached",

@@ -92,14 +92,14 @@ def restore(
         except (CorruptState, ValueError) as error:
             notes.append(f"producer snapshot {path}: {getattr(error, 'message', error)}")
             continue
-        fold(table, segments, offset, end, now_ms)
+        replay_batches(table, segments, offset, end, now_ms)
         return table
     table = ProducerTable()
-    fold(table, segments, first, end, now_ms)
+    replay_batches(table, segments, first, end, now_ms)
     return table
 
 
-def fold(table: ProducerTable, segments: Sequence[Segment], start: int, end: int, now_ms: int) -> None:
+def replay_batches(table: ProducerTable, segments: Sequence[Segment], start: int, end: int, now_ms: int) -> None:
     """Replay the batches in [start, end) into `table`. Raises `OSError`, `CorruptLog`."""
     for segment in segments:
         if segment.next_offset <= start or segment.base_offset >= end:

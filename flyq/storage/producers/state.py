@@ -153,7 +153,7 @@ class ProducerTable:
         ]
         return self.evicted.rows(now_ms) + rows
 
-    def rows_then(self, earlier: ProducerTable, now_ms: int) -> list[tuple[int, int, int, bytes]]:
+    def rows_as_of(self, earlier: ProducerTable, now_ms: int) -> list[tuple[int, int, int, bytes]]:
         """Return the rows of `earlier`, which is this table as of an earlier offset.
 
         Producers that are no longer in this table are omitted, and idle times are taken from this table (P4).
@@ -186,7 +186,7 @@ class ProducerTable:
             else:
                 self._states[producer_id] = state
 
-    def facts(self) -> dict[int, tuple[int, tuple[SeenBatch, ...]]]:
+    def replicated_state(self) -> dict[int, tuple[int, tuple[SeenBatch, ...]]]:
         """Return the epoch and window of each producer, which must be the same on every replica (I13)."""
         return {producer_id: (state.epoch, tuple(state.batches)) for producer_id, state in self._states.items()}
 

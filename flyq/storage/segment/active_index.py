@@ -197,8 +197,8 @@ class IndexJournal:
         offsets = decode_journal(OFFSETS, offset_data, self._offsets.seed, times.crcs)
         self._offsets.written, self._offsets.crc = offsets.counts[-1], offsets.crcs[-1]
         self._times.written, self._times.crc = times.counts[offsets.link], times.crcs[offsets.link]
-        intact = offsets.good == len(offset_data) and times.good == len(time_data)
-        self._start_new_files = not (intact and offsets.good and offsets.link == len(times.crcs) - 1)
+        intact = offsets.valid_bytes == len(offset_data) and times.valid_bytes == len(time_data)
+        self._start_new_files = not (intact and offsets.valid_bytes and offsets.link == len(times.crcs) - 1)
         return offsets.entries, times.entries[: self._times.written * TIMES.entry.size]
 
     def _bytes(self, kind: IndexKind) -> bytes:

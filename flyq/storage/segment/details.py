@@ -32,10 +32,10 @@ class SegmentDetails(NamedTuple):
     is_mapped: bool = False
 
 
-def details_of(fs: FileSystem, segment: Segment, compacted_to: int, go_on: Callable[[], bool]) -> SegmentDetails:
+def details_of(fs: FileSystem, segment: Segment, compacted_to: int, has_time: Callable[[], bool]) -> SegmentDetails:
     """Read a segment's details. Runs in a worker.
 
-    A compacted segment's records are counted from the batch headers; the count is -1 once `go_on` returns False.
+    A compacted segment's records are counted from the batch headers; the count is -1 once `has_time` returns False.
     In other segments every offset is a record. If the segment is deleted concurrently, values from its file are -1.
     """
     is_open, index = segment.file_if_open() is not None, segment.index
@@ -46,16 +46,16 @@ def details_of(fs: FileSystem, segment: Segment, compacted_to: int, go_on: Calla
         times = fs.file_times(segment.path)
         created, modified = times.created_ms, times.modified_ms
         compacted = segment.base_offset < compacted_to
-        found, first = _walk(segment.file(), size, everything=compacted, go_on=go_on)
+        found, first = _scan_headers(segment.file(), size, count_all=compacted, has_time=has_time)
         records = found if compacted else records
     return SegmentDetails(records, first, created, modified, is_open, is_mapped)
 
 
-def _walk(file: File, size: int, *, everything: bool, go_on: Callable[[], bool]) -> tuple[int, int]:
-    """Return the record count and first timestamp. Stops at the first non-empty batch unless `everything` is set."""
+def _scan_headers(file: File, size: int, *, count_all: bool, has_time: Callable[[], bool]) -> tuple[int, int]:
+    """Return the record count and first timestamp. Stops at the first non-empty batch unless `count_all` is set."""
     records, first, position, headers_read = 0, -1, 0, 0
     while position + HEADER_SIZE <= size:
-        if headers_read % _HEADERS_PER_CHECK == 0 and not go_on():
+        if headers_read % _HEADERS_PER_CHECK == 0 and not has_time():
             return -1, first
         header = file.pread(HEADER_SIZE, position)
         if len(header) < HEADER_SIZE:
@@ -64,7 +64,7 @@ def _walk(file: File, size: int, *, everything: bool, go_on: Callable[[], bool])
         if fields[COUNT]:
             records += fields[COUNT]
             first = fields[_FIRST_TIMESTAMP] if first < 0 else first
-            if not everything:
+            if not count_all:
                 break
         if fields[LENGTH] <= 0:
             return -1, first  # corrupt; a read of the batch will report it

@@ -21,7 +21,7 @@ _KIND = b"FQLE"
 NO_END = 2**63 - 1
 UNKNOWN_EPOCH = -1
 """Epoch of offsets below the first entry."""
-IN_DOUBT = -2
+WRITE_UNCONFIRMED = -2
 
 
 class EpochEntry(NamedTuple):
@@ -72,7 +72,7 @@ class LeaderEpochCache:
         """The newest epoch, -1 if there is none, or -2 while `write_unconfirmed` is set."""
         entries = self._state[2]
         if self.write_unconfirmed:
-            return IN_DOUBT
+            return WRITE_UNCONFIRMED
         return entries[-1].epoch if entries else UNKNOWN_EPOCH
 
     def span(self, offset: int) -> tuple[int, int]:
@@ -122,7 +122,7 @@ class LeaderEpochCache:
         self._write(entries)
         self.write_unconfirmed = False
 
-    def cut_end(self, log_end: int) -> bool:
+    def truncate_from_end(self, log_end: int) -> bool:
         """Drop entries at or beyond `log_end` (S4, F5); True if there were any."""
         return self._keep(tuple(entry for entry in self.entries if entry.start < log_end))
 
@@ -135,7 +135,7 @@ class LeaderEpochCache:
         if self.write_unconfirmed or len(entries) < len(self.entries):
             self.replace(entries)
 
-    def cut_start(self, log_start: int) -> bool:
+    def truncate_from_start(self, log_start: int) -> bool:
         """Drop the entries before the one that covers `log_start - 1` (L10), and return whether there were any."""
         entries = self.entries
         i = bisect_right(self._state[0], log_start - 1)

@@ -116,7 +116,7 @@ class Journal(NamedTuple):
     """
 
     entries: bytes
-    good: int
+    valid_bytes: int
     crcs: list[int]
     counts: list[int]
     link: int

@@ -18,7 +18,7 @@ _log = logging.getLogger("flyq.storage")
 Wants: TypeAlias = Callable[["Candidate"], bool]
 """Returns whether a batch gets an index entry. Must be deterministic, so that a rebuild selects the same entries."""
 
-MOST_SCANNED = 1024 * 1024
+MAX_SCAN_BYTES = 1024 * 1024
 """Record- and time-based strategies also add an entry after this many bytes, to bound the scan of a read."""
 
 
@@ -93,7 +93,7 @@ class SparseRecords:
         def choose(candidate: Candidate) -> bool:
             return (
                 candidate.relative - candidate.last_relative >= interval
-                or candidate.position - candidate.last_position >= MOST_SCANNED
+                or candidate.position - candidate.last_position >= MAX_SCAN_BYTES
             )
 
         return choose
@@ -114,7 +114,7 @@ class SparseTime:
         def choose(candidate: Candidate) -> bool:
             return (
                 candidate.newest - candidate.last_newest >= interval
-                or candidate.position - candidate.last_position >= MOST_SCANNED
+                or candidate.position - candidate.last_position >= MAX_SCAN_BYTES
             )
 
         return choose
@@ -141,7 +141,7 @@ INDEX_STRATEGIES.register("per-batch", PerBatch())
 MAX_TAG = 64
 
 
-def index_choice(config: TopicConfig, partition: int) -> tuple[str, Wants]:
+def resolve_index_strategy(config: TopicConfig, partition: int) -> tuple[str, Wants]:
     """Return the tag and predicate of the partition's configured index strategy.
 
     Raises `InvalidConfig` for an unknown name or a failing plugin.
@@ -155,10 +155,10 @@ def index_choice(config: TopicConfig, partition: int) -> tuple[str, Wants]:
     return tag.encode("ascii", "replace").decode()[:MAX_TAG], _guarded(name, wants)
 
 
-def choice_of_log(config: TopicConfig, partition: int) -> tuple[str, Wants]:
-    """Like `index_choice`, but fall back to sparse-bytes, so that a broken plugin leaves the log online."""
+def index_strategy_or_default(config: TopicConfig, partition: int) -> tuple[str, Wants]:
+    """Like `resolve_index_strategy`, but fall back to sparse-bytes, so that a broken plugin leaves the log online."""
     try:
-        return index_choice(config, partition)
+        return resolve_index_strategy(config, partition)
     except InvalidConfig as error:
         _log.warning("%s; falling back to %s", error.message, _SPARSE.tag(config), extra={"event": "index_strategy"})
         return _SPARSE.tag(config), _SPARSE.wants(config)

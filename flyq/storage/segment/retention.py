@@ -21,7 +21,7 @@ EXPIRED_ROLL_MS = 5 * 60 * 1000
 be deleted before a running consumer has read it. This is the interval at which Kafka checks retention."""
 SEGMENTS_PER_RETENTION = 4
 """A segment is rolled at retention.bytes divided by this number, which bounds how far a log exceeds retention.bytes."""
-WORTH_FREEING_BYTES = MIB
+MIN_RECLAIM_BYTES = MIB
 """The least space that is worth an early segment roll or a segment rewrite to free."""
 
 
@@ -78,12 +78,12 @@ def segment_limit(config: TopicConfig) -> int:
     """Return the size at which a segment is sealed."""
     if config.retention_bytes == FOREVER or not config.deletes or config.retention_strategy == "none":
         return config.segment_bytes
-    return min(config.segment_bytes, max(config.retention_bytes // SEGMENTS_PER_RETENTION, WORTH_FREEING_BYTES))
+    return min(config.segment_bytes, max(config.retention_bytes // SEGMENTS_PER_RETENTION, MIN_RECLAIM_BYTES))
 
 
 def roll_for_space(active: SegmentInfo, log_start: int, *, disk_low: bool) -> bool:
     """Return whether the active segment must be sealed so that its deleted records can be freed."""
-    return active.size >= WORTH_FREEING_BYTES and (
+    return active.size >= MIN_RECLAIM_BYTES and (
         log_start >= active.next_offset or (disk_low and 2 * log_start > active.base_offset + active.next_offset)
     )
 
@@ -154,7 +154,7 @@ def limits_within_segment(log: RetainedLog, now_ms: int, *, disk_low: bool) -> R
         position = max(0, sum(segment.size for segment in segments) - config.retention_bytes)
     if config.retention_ms != FOREVER and disk_low:
         timestamp = now_ms - config.retention_ms
-    if size < WORTH_FREEING_BYTES or (not position and timestamp is None):
+    if size < MIN_RECLAIM_BYTES or (not position and timestamp is None):
         return None
     return RetentionLimits(oldest[0].base_offset, size, position, timestamp)
 

@@ -235,14 +235,14 @@ class Segment:
         try:
             written = file.append((data,))
         except OSError:
-            self._cut_back(file)
+            self._undo_write(file)
             raise
         if written != len(data):
-            self._cut_back(file)
+            self._undo_write(file)
             raise ShortWrite(f"only {written} of {len(data)} bytes were written")
         return position
 
-    def _cut_back(self, file: File) -> None:
+    def _undo_write(self, file: File) -> None:
         self._synced_size = -1  # the truncation needs a sync too
         try:
             file.truncate(self.size)
@@ -293,7 +293,7 @@ class Segment:
             self.journal.write(self.index)
 
     def seal_index(self) -> SealedIndex:
-        """Durably write the sealed index. The segment stays active until `sealed_with` is called."""
+        """Durably write the sealed index. The segment stays active until `mark_sealed` is called."""
         assert isinstance(self.index, ActiveIndex)
         footer = self.footer(self.index)
         if self.journal is not None:
@@ -301,7 +301,7 @@ class Segment:
         write_sealed(self._fs, self._directory, self.stem, self.index.sealed(footer))
         return SealedIndex(self._fs, self._cache, self.stem, footer)
 
-    def sealed_with(self, index: SealedIndex | ActiveIndex) -> None:
+    def mark_sealed(self, index: SealedIndex | ActiveIndex) -> None:
         """Mark the segment as sealed, using `index`."""
         self.index = index
         self.journal = None
@@ -350,7 +350,7 @@ class Segment:
         try:
             return search(self.index)
         except IndexDamaged:  # the rebuilt file is unreadable too, so keep the index in memory
-            self.index = self.built_index(self._strategy)
+            self.index = self.build_index(self._strategy)
             return search(self.index)
 
     def scan(self, scan_start: ScanStart, *, verify: bool = True) -> Iterator[tuple[int, Fields, memoryview]]:
@@ -359,7 +359,7 @@ class Segment:
 
     # -- Indexes --------------------------------------------------------------------------------------------
 
-    def built_index(self, strategy: tuple[str, Wants]) -> ActiveIndex:
+    def build_index(self, strategy: tuple[str, Wants]) -> ActiveIndex:
         """Build an in-memory index from the log file. Raises `CorruptLog` on damage or an unexpected end offset."""
         index, newest, next_offset = ActiveIndex(*strategy), NO_TIMESTAMP, self.base_offset
         try:
@@ -386,10 +386,10 @@ class Segment:
             old = self.index
             if instead_of is not None and old is not instead_of:
                 return
-            self.install_index(self.built_index(strategy or self._strategy))
+            self.install_index(self.build_index(strategy or self._strategy))
 
     def install_index(self, rebuilt: ActiveIndex) -> None:
-        """Write an index from `built_index` to disk and start using it."""
+        """Write an index from `build_index` to disk and start using it."""
         with self._rebuilding:
             old = self.index
             if self.retired:  # the file names may now belong to another segment

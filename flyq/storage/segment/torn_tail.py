@@ -12,7 +12,7 @@ from flyq.records.header import HEADER_SIZE, check_batch, parse_header
 from flyq.storage.files.failures import is_full
 from flyq.storage.segment.segment import Segment
 
-CUT_SUFFIX = ".cut-at-"
+SAVED_TAIL_SUFFIX = ".cut-at-"
 
 
 def intact_batch_follows(segment: Segment, size: int) -> bool:
@@ -37,7 +37,7 @@ def save_tail(fs: FileSystem, directory: str, segment: Segment, size: int) -> st
     On `OSError`, including a full disk, the partial copy is removed. The caller must then not truncate, so that the
     next startup can retry.
     """
-    path = f"{segment.stem}{CUT_SUFFIX}{segment.next_offset}"
+    path = f"{segment.stem}{SAVED_TAIL_SUFFIX}{segment.next_offset}"
     fs.unlink(path)
     try:
         _copy(segment.file(), segment.size, size, fs, path)

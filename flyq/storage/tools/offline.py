@@ -31,14 +31,14 @@ from flyq.storage.segment.index_format import (
     IndexKind,
     decode_sealed,
 )
-from flyq.storage.segment.index_strategy import INDEX_STRATEGIES, Wants, index_choice
+from flyq.storage.segment.index_strategy import INDEX_STRATEGIES, Wants, resolve_index_strategy
 from flyq.storage.segment.scan import Damage, scan
 from flyq.storage.segment.sealed_index import write_sealed
 from flyq.storage.segment.segment import LOG_SUFFIX, Segment, stem_of
 
 _MAX_INDEX_BYTES = 1 << 30
 NO_PARTITION = -1
-"""Passed to `index_choice` so that no per-partition setting applies, because those are unknown offline."""
+"""Passed to `resolve_index_strategy` so that no per-partition setting applies, because those are unknown offline."""
 
 
 class SegmentFile(msgspec.Struct, frozen=True):
@@ -221,7 +221,7 @@ def reindex(fs: FileSystem, path: str, config: TopicConfig) -> Iterator[tuple[Se
     The newest segment's index files are deleted instead, and the broker rebuilds them at startup.
     Raises `CorruptLog`, `InvalidConfig`, `OSError`, `UnknownPartition`.
     """
-    strategy = index_choice(config, NO_PARTITION)
+    strategy = resolve_index_strategy(config, NO_PARTITION)
     for segment in find_segments(fs, path):
         stem = segment.path.removesuffix(LOG_SUFFIX)
         directory = segment.path.rpartition("/")[0]
@@ -238,7 +238,7 @@ def _reindex(fs: FileSystem, directory: str, segment: SegmentFile, strategy: tup
     following = [other.base_offset for other in find_segments(fs, directory) if other.base_offset > segment.base_offset]
     scratch = Segment.new_active(fs, FileCache(), directory, segment.base_offset, strategy)
     scratch.size, scratch.next_offset = segment.size, following[0]
-    index = scratch.built_index(strategy)
+    index = scratch.build_index(strategy)
     footer = Footer(segment.base_offset, scratch.next_offset, segment.size, scratch.max_timestamp, 0, 0, strategy[0])
     write_sealed(fs, directory, scratch.stem, index.sealed(footer))
     return index.entries
@@ -285,4 +285,6 @@ def load_state(fs: FileSystem, directory: str) -> LogState | None:
 
 def _default_tags() -> list[str]:
     """Return the tags to try on an active segment's index journal, which does not store its tag."""
-    return [index_choice(TopicConfig(index_strategy=name), NO_PARTITION)[0] for name in INDEX_STRATEGIES.names()]
+    return [
+        resolve_index_strategy(TopicConfig(index_strategy=name), NO_PARTITION)[0] for name in INDEX_STRATEGIES.names()
+    ]

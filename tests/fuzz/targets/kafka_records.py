@@ -15,7 +15,7 @@ from flyq.records.conversion import convert
 from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, BatchHeader, check_batch, parse_header
 from flyq.records.reader import decode_columns, decode_records, read_records
 from flyq.records.record_check import python_scan
-from flyq.records.rewrite import thin_batch
+from flyq.records.rewrite import filter_batch
 from flyq.records.validation import check_produced
 from tests.fuzz.target import Target, exact
 from tests.fuzz.targets.records import batches, seal_batches
@@ -54,7 +54,7 @@ def _produced(data: bytes) -> None:
         batch = checked_records(data[: found[0][1].size])
         header = check_batch(batch, 0, len(batch))
         assert header.max_timestamp >= 0
-        thin = thin_batch(batch, header, decode_columns(batch, header), range(0, header.record_count, 2))
+        thin = filter_batch(batch, header, decode_columns(batch, header), range(0, header.record_count, 2))
         assert list(read_records(thin)) == decode_records(batch, header)[::2]
 
 

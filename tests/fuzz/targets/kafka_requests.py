@@ -46,7 +46,7 @@ def _frames(data: bytes) -> None:
             buffer[:count], rest = rest[:count], rest[count:]
             for frame in assembler.received(count):
                 seen += len(frame.payload).to_bytes(4) + frame.payload
-                budget.give(frame.cost)
+                budget.release(frame.cost)
     finally:
         assembler.close()
         assert budget.used == 0 and data.startswith(seen)
@@ -100,7 +100,7 @@ def _succeed(request: ServiceRequest) -> Reply:
     operation = OPERATIONS[type(request.message)]
     if each := operation.permission.each:
         results = [each.refused(item, {}) for item in getattr(request.message, each.items)]  # without error fields
-        return Reply(operation.response(**{each.answers: results}))
+        return Reply(operation.response(**{each.results: results}))
     if isinstance(request.message, kc.CheckReplicasRequest):
         return Reply(kc.CheckReplicasResponse([m.Result()] * len(request.message.partitions)))
     return Reply(_RESPONSES.get(operation.response) or operation.response())

@@ -86,7 +86,7 @@ def _raft_messages() -> list[bytes]:
     return [messages.encode(message) for message in (messages.Append(3, 4, 1, 4, 6, 77, entries), *others)]
 
 
-_HELLO = transport.Hello("fuzz", 1, 5, bytes(transport.LIFE_SIZE), False)
+_HELLO = transport.Hello("fuzz", 1, 5, bytes(transport.PROCESS_ID_SIZE), False)
 _PROPOSED = [7, {"topic_id": 3}, 0, "", {}]
 
 TARGETS = (
@@ -102,7 +102,7 @@ TARGETS = (
     Target("replication", _replication, _replication_frames()),
     Target("raft-messages", _raft, _raft_messages(), tree=Tree(_load_raft, _dump_raft)),
     Target("hello", transport.decode_hello, [transport.encode_hello(_HELLO)], tree=CBOR),
-    Target("heartbeat", membership.decode_beat, [encode([membership.VERSION, 1, 2, 3])], tree=CBOR),
+    Target("heartbeat", membership.decode_heartbeat, [encode([membership.VERSION, 1, 2, 3])], tree=CBOR),
     Target(
         "metadata-check",
         lambda data: metadata_check._decode(data, tuple[int, int, int]),

@@ -56,7 +56,7 @@ def _feed(data: bytes, sizes: list[int]) -> tuple[list[tuple[Any, bytes, bytes]]
             at, turn = at + count, turn + 1
             for frame in assembler.received(count):
                 found.append((frame.header, bytes(frame.metadata), bytes(frame.payload)))
-                budget.give(frame.cost)
+                budget.release(frame.cost)
     except FlyqError as caught:
         error = caught
     assembler.close()
@@ -81,7 +81,11 @@ def _forwarded(data: bytes) -> None:
     asked = Request(found.api, found.version, 0, found.message, memoryview(b""), found.peer)
     again = decode_forwarded(
         encode_forwarded(
-            asked, found.message, number=found.number, instead_of=found.instead_of, wait_only=found.wait_only
+            asked,
+            found.message,
+            fetch_id=found.fetch_id,
+            cancel_fetch_id=found.cancel_fetch_id,
+            wait_only=found.wait_only,
         )
     )
     assert encode_message(again.message) == encode_message(found.message)

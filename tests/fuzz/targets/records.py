@@ -12,7 +12,7 @@ from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.compression import compress, decompress, is_known, plain_size
 from flyq.records.header import HEADER_SIZE, check_batch, iter_headers
 from flyq.records.reader import decode_columns, decode_records
-from flyq.records.rewrite import thin_batch
+from flyq.records.rewrite import filter_batch
 from flyq.records.slices import first_timestamp
 from flyq.records.validation import check_produced
 from tests.fuzz.target import CBOR, Target
@@ -82,7 +82,7 @@ def _thinned(data: bytes) -> None:
         return
     columns = decode_columns(memoryview(data)[: header.size], header)
     kept = range(0, header.record_count, 2)
-    thin = thin_batch(data, header, columns, kept)
+    thin = filter_batch(data, header, columns, kept)
     assert len(decode_records(thin, check_batch(thin, 0, len(thin)))) == len(kept)
     first_timestamp(thin, header.base_offset)
 

@@ -22,7 +22,7 @@ from flyq.broker.monitoring.health import HealthFacts
 from flyq.gateway.app import Gateway
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
 from flyq.model.messages import core as m
-from flyq.model.messages.lookup import ALL_FOUND, LookupResponse, LookupResult
+from flyq.model.messages.lookup import SEARCH_COMPLETE, LookupResponse, LookupResult
 from flyq.model.security import ANONYMOUS, MIN_SCRAM_ITERATIONS, Acl, Operation, ResourceKind, SecurityView, Token, User
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
@@ -54,7 +54,7 @@ def _answer(request: Request) -> Reply:
         data = [_BATCH] if message.partitions[0].offset < 3 else []
         return Reply(m.FetchResponse([m.FetchResult(size=sum(map(len, data)), high_watermark=3)]), data)
     if request.api is apis.LOOKUP:
-        return Reply(LookupResponse([LookupResult(offsets=[0, 2], next=ALL_FOUND)]), [_BATCH])
+        return Reply(LookupResponse([LookupResult(offsets=[0, 2], next=SEARCH_COMPLETE)]), [_BATCH])
     answer = copy(_good(request.api.response))
     if hasattr(answer, "next_page"):
         answer.next_page = _next_page(answer.next_page, last=bool(cast(Any, message).after))

@@ -11,7 +11,7 @@ from flyq.model.index_fields import parse_index_field
 from flyq.records.body import Columns
 from flyq.secondary.fields import Extractor
 from flyq.secondary.file_format import FOOTER_SIZE, ROW, Block, Postings, decode_footer, encode_block
-from flyq.secondary.file_writer import Span, write_index
+from flyq.secondary.file_writer import PartSummary, write_index
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.part import IndexDamaged
 from flyq.storage.files.file_cache import FileCache
@@ -23,13 +23,13 @@ def _index_files() -> list[bytes]:
     few = Postings([b"a", b"ab", b"b"], [5, [6, 9, 12], 7])
     many = Postings([b"%04d" % i for i in range(600)], range(5, 605))
     return [
-        _index_file_of(few, Span("key", 5, 20, 1, 9, 5, 1)),
-        _index_file_of(many, Span("json:a.b", 5, 700, 1, 695, 600, 0)),
+        _index_file_of(few, PartSummary("key", 5, 20, 1, 9, 5, 1)),
+        _index_file_of(many, PartSummary("json:a.b", 5, 700, 1, 695, 600, 0)),
     ]
 
 
-def _index_file_of(lot: Postings, span: Span) -> bytes:
-    return written(lambda fs: write_index(fs, "d/i", span, [lot], lambda _: None, wall_ms=1, elapsed_ms=lambda: 2))
+def _index_file_of(postings: Postings, span: PartSummary) -> bytes:
+    return written(lambda fs: write_index(fs, "d/i", span, [postings], lambda _: None, wall_ms=1, elapsed_ms=lambda: 2))
 
 
 def _seal_index(data: bytes) -> bytes:
@@ -66,8 +66,8 @@ def _index_file(data: bytes) -> None:
 
 def _block(data: bytes) -> None:
     block = Block(memoryview(data), 100)
-    lot = block.lot()
-    assert [block.term(entry) for entry in range(len(lot.terms))] == list(lot.terms)
+    postings = block.postings()
+    assert [block.term(entry) for entry in range(len(postings.terms))] == list(postings.terms)
 
 
 def _footer(data: bytes) -> None:

@@ -20,7 +20,7 @@ from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log import log_state
 from flyq.storage.producers.snapshot import decode_snapshot, encode_snapshot
 from flyq.storage.producers.state import ProducerTable
-from flyq.storage.segment.details import _walk
+from flyq.storage.segment.details import _scan_headers
 from flyq.storage.segment.epochs import EpochEntry, LeaderEpochCache
 from flyq.storage.segment.index_format import (
     FOOTER_SIZE,
@@ -45,7 +45,7 @@ _DOCUMENT = CBOR._replace(at=16)
 
 def _scan(data: bytes) -> None:
     file: Any = MemoryFile(data)
-    _walk(file, len(data), everything=True, go_on=lambda: True)
+    _scan_headers(file, len(data), count_all=True, has_time=lambda: True)
     at = 0
     for position, _, batch in scan(file, 0, len(data), 0, chunk=256):
         assert position == at
@@ -85,7 +85,7 @@ def _index(data: bytes) -> None:
     for kind in (OFFSETS, TIMES):
         decode_sealed(kind, data)
         journal = decode_journal(kind, data, 0, (0, 1))
-        assert journal.good <= len(data)
+        assert journal.valid_bytes <= len(data)
 
 
 def _blocks() -> list[bytes]:
@@ -101,7 +101,7 @@ def _producers(data: bytes) -> None:
     table.load(decode_snapshot(data, "p", 7), 10**6)
     again = ProducerTable()
     again.load(decode_snapshot(encode_snapshot(7, table.rows(10**6)), "p", 7), 0)
-    assert again.facts() == table.facts()
+    assert again.replicated_state() == table.replicated_state()
 
 
 # -- small files ------------------------------------------------------------------------------------------

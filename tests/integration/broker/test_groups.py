@@ -408,8 +408,8 @@ async def test_a_corrupt_offsets_log_is_rewritten(rig: Any, harm: Any, clean: bo
 
 
 async def test_the_log_stays_small(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is written anew when it has grown to three times what it was, beyond `OLD_BYTES`."""
-    monkeypatch.setattr(offsets_logs, "OLD_BYTES", 7_000)
+    """It is written anew when it has grown to three times what it was, beyond `REBUILD_MIN_BYTES`."""
+    monkeypatch.setattr(offsets_logs, "REBUILD_MIN_BYTES", 7_000)
     topic_id = await topic(rig, 4)
     one = member(rig)
     await settle([one], 4)

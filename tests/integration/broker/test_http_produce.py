@@ -194,7 +194,7 @@ async def test_stalled_bodies_and_exhausted_memory(rig: Any, monkeypatch: pytest
         assert (await post(rig, stalled(), headers={"Content-Length": "100"}))[0] == 408
         budget.take(budget.limit)
         assert (await post(rig, {"value": "x" * 500_000}))[0] == 503
-        budget.give(budget.limit)
+        budget.release(budget.limit)
     assert (budget.used, budget.waiting) == (0, 0)
     assert await rig.values("t") == []
 

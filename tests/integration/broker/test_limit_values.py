@@ -27,7 +27,7 @@ STORAGE_RANGES = {
     "flush_threads": (1, 64),
     "housekeeping_interval_ms": (1, DAY_MS),
     "compaction_bytes_per_second": (1, 64 * limits.GIB),
-    "compaction_key_bytes": (limits.LEAST_COMPACTION_KEY_BYTES, 64 * limits.GIB),
+    "compaction_key_bytes": (limits.MIN_COMPACTION_KEY_BYTES, 64 * limits.GIB),
     "secondary_index_bytes_per_second": (1, 64 * limits.GIB),
     "secondary_index_memory": (0, 64 * limits.GIB),
     "scrub_interval_ms": (1, 365 * DAY_MS),

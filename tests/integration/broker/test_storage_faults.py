@@ -1,4 +1,4 @@
-"""Regression tests for defects found in review, using complete brokers on simulated disks."""
+"""Storage faults and races, using complete brokers on simulated disks."""
 
 from __future__ import annotations
 
@@ -47,9 +47,9 @@ def only_partition(broker: Broker) -> Partition:
 def flush_now(broker: Broker) -> None:
     """As if the time of flush.ms were over."""
     partition = only_partition(broker)
-    partition.replica.store.flush.hurry()
+    partition.replica.store.flush.request_immediate_flush()
     partition.replica.store.flush_if_due(partition._driver.now())
-    partition._driver.act()
+    partition._driver.execute_outputs()
 
 
 class Gate:
@@ -190,7 +190,7 @@ async def test_an_index_rebuild_does_not_block_flushes() -> None:
             await client.admin.alter_topics({"t": {"set": {"index.strategy": "per-batch"}}})
             log = only_partition(broker).log
             assert log.stale_segments()
-            built: Callable[..., object] = type(log._segments.all[0]).built_index
+            built: Callable[..., object] = type(log._segments.all[0]).build_index
             held, free = threading.Event(), threading.Event()
 
             def slow(segment: object, *rest: object) -> object:
@@ -199,7 +199,7 @@ async def test_an_index_rebuild_does_not_block_flushes() -> None:
                 return built(segment, *rest)
 
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(type(log._segments.all[0]), "built_index", slow)
+                patch.setattr(type(log._segments.all[0]), "build_index", slow)
                 reindexing = asyncio.ensure_future(manager_of(broker).housekeeping())
                 await asyncio.to_thread(held.wait, 30)
                 async with asyncio.timeout(10):
@@ -226,8 +226,8 @@ async def test_valid_batches_after_a_corrupt_one_are_never_truncated_silently() 
     async with broker_on(fs) as again, flyq.connect(again.address) as client:
         partition = only_partition(again)
         assert 0 < partition.log_end_offset < 10
-        kept = partition.log.report.cut_kept
-        assert fs.file_size(kept) == partition.log.report.cut_bytes
+        kept = partition.log.report.saved_tail_path
+        assert fs.file_size(kept) == partition.log.report.truncated_bytes
         assert kept in partition.damage
         health = await client.admin.describe_health()
         assert any("were truncated" in reason for reason in health[1])

@@ -29,7 +29,7 @@ def test_an_example_can_be_used(node: int) -> None:
     )  # fmt: skip
     warning, result = done.stderr.splitlines()
     assert warning.startswith("warning: TLS files not found")
-    assert (done.returncode, result) == (0, "the configuration can be used")
+    assert (done.returncode, result) == (0, "the configuration is valid")
 
 
 def test_the_examples_are_one_cluster() -> None:

@@ -42,7 +42,7 @@ async def test_a_controller_with_a_stalled_disk_resigns_every_role(cluster: Proc
 
     victim.order_disk()
     await cluster.in_sync(60)
-    assert "the disk responds again" in victim.log.read_text()
+    assert "the disk has recovered" in victim.log.read_text()
 
 
 async def test_a_quiet_client_does_not_send_changes_to_a_frozen_controller(cluster: ProcessCluster) -> None:

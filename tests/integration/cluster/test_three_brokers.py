@@ -56,7 +56,7 @@ class Trio:
     def reasons(self, broker_id: int) -> str:
         return "; ".join(reason.text for reason in not_ready(self.running[broker_id].core.facts()))
 
-    def turned_away(self, broker_id: int) -> int:
+    def origin_rejections(self, broker_id: int) -> int:
         """How many connections of others this broker has refused because they did not show who they are."""
         families = self.running[broker_id].core.metrics.snapshot()
         told = [sample for family in families if family.name == "flyq_auth_failures_total" for sample in family.samples]
@@ -229,7 +229,7 @@ async def test_a_second_process_with_the_same_id_does_not_stop_the_first(trio: T
     (twin / "flyq.toml").write_text(text.replace("port = 7171", "port = 0"))
     broker = Broker(load_config(str(twin / "flyq.toml"), {}, {})[0])
     starting = asyncio.ensure_future(broker.start())
-    await trio.until(lambda: starting.done() or trio.turned_away(1) >= 3, "the copy is refused again and again")
+    await trio.until(lambda: starting.done() or trio.origin_rejections(1) >= 3, "the copy is refused again and again")
     assert not starting.done() or isinstance(starting.exception(), FlyqError)
     starting.cancel()
     await asyncio.gather(starting, return_exceptions=True)

@@ -16,7 +16,7 @@ import pytest
 
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import StorageFailed
-from flyq.storage.flusher import SYNC_ALL_FROM, Flusher
+from flyq.storage.flusher import WRITE_BACK_THRESHOLD, Flusher
 from tests.support.loop_disk import LoopDisk, require_privileges
 from tests.unit.storage.log_helpers import batch, new_log, put
 
@@ -41,7 +41,7 @@ def thin_disk(tmp_path: Path) -> Iterator[LoopDisk]:
 
 def test_a_failed_write_is_not_acknowledged(thin_disk: LoopDisk) -> None:
     fs, directory = OsFileSystem(), str(thin_disk.directory)
-    logs = [new_log(thin_disk.directory / str(number)) for number in range(SYNC_ALL_FROM)]
+    logs = [new_log(thin_disk.directory / str(number)) for number in range(WRITE_BACK_THRESHOLD)]
     results: SimpleQueue[int | StorageFailed] = SimpleQueue()
     flusher, queued = Flusher(fs, directory, 1, results.put), threading.Event()
     try:

@@ -30,8 +30,8 @@ CLUSTER = "cluster-1"
 class Recorder:
     """Writes down what a transport tells."""
 
-    def __init__(self, node_id: int, life: bytes = b"", cluster_id: str = CLUSTER) -> None:
-        self.hello = Hello(cluster_id, node_id, 1, life or bytes([node_id]) * 16)
+    def __init__(self, node_id: int, process_id: bytes = b"", cluster_id: str = CLUSTER) -> None:
+        self.hello = Hello(cluster_id, node_id, 1, process_id or bytes([node_id]) * 16)
         self.events: asyncio.Queue[tuple[str, int, object]] = asyncio.Queue()
 
     def own_hello(self) -> Hello:
@@ -212,7 +212,7 @@ async def test_a_hello_carries_incarnation_process_id_and_rejoin(net: Net) -> No
 
 
 async def test_an_idle_link_stays_open_and_a_silent_one_is_closed(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
-    net.settings = replace(RAFT, idle=0.05, dead=0.4)
+    net.settings = replace(RAFT, heartbeat_interval=0.05, dead_timeout=0.4)
     _, low_events = await net.node(0, [1])
     high, high_events = await net.node(1, [0])
     await low_events.next(), await high_events.next()
@@ -256,7 +256,7 @@ async def refusal_of(net: Net, act: Callable[[TlsTransport], Awaitable[None]], r
     await eventually(lambda: transport.refused[refusal] > 0)
     assert sum(transport.refused.values()) == transport.refused[refusal]
     assert events.events.empty()
-    await eventually(lambda: transport.strangers == 0)
+    await eventually(lambda: transport.unauthenticated == 0)
     await net.node(2, [0])
     assert (await events.next())[:2] == ("connected", 2)
 
@@ -383,7 +383,7 @@ async def test_a_port_scan_takes_no_more_than_the_slots(net: Net) -> None:
     most = 0
     for _ in range(300):
         await net.dial(transport.port, None)
-        most = max(most, transport.strangers)
+        most = max(most, transport.unauthenticated)
     assert most == MAX_UNAUTHENTICATED_PEERS
     await net.node(1, [0])
     assert (await events.next())[:2] == ("connected", 1)
@@ -405,7 +405,7 @@ async def test_a_second_process_with_the_same_id_is_refused_while_the_first_runs
     kind, peer, hello = await events.next()
     assert (kind, peer) == ("connected", 1)
     assert isinstance(hello, Hello)
-    assert hello.life == b"B" * 16
+    assert hello.process_id == b"B" * 16
 
 
 async def test_a_restarted_node_replaces_its_dead_link(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:

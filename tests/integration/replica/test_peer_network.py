@@ -249,7 +249,7 @@ async def test_connection_probes_are_not_counted_as_refusals(net: Net, monkeypat
     knocks, admit = [], transport._admit
     monkeypatch.setattr(transport, "_admit", lambda link: (knocks.append(link), admit(link)))
     one.network.set_peer(2, Address("127.0.0.1", two.network.port))
-    await eventually(lambda: len(knocks) >= 6 and not transport.strangers)
+    await eventually(lambda: len(knocks) >= 6 and not transport.unauthenticated)
     assert not two.network.refused
     assert two.events.empty()
 
@@ -311,7 +311,7 @@ async def test_a_peer_that_dies_in_the_middle_of_a_frame(net: Net) -> None:
 
 
 async def test_a_silent_peer_is_lost_and_an_idle_one_is_not(net: Net) -> None:
-    net.settings = replace(PEER, idle=0.05, dead=0.4)
+    net.settings = replace(PEER, heartbeat_interval=0.05, dead_timeout=0.4)
     one, two = await net.pair()
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(one.next("lost"), 0.8)

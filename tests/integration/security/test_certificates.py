@@ -45,7 +45,7 @@ def put(secure: Any, pair: KeyPair) -> None:
     """In the place of what the broker shows; it looks now, not in some seconds."""
     (secure.directory / "1" / "node.key").write_bytes(pair.key)
     (secure.directory / "1" / "node.pem").write_bytes(pair.certificate)
-    assert secure.broker._tls.look()
+    assert secure.broker._tls.reload()
 
 
 def expired(authority: KeyPair) -> KeyPair:
@@ -92,7 +92,7 @@ async def test_invalid_certificate_files_change_nothing(secure: Any, caplog: pyt
     new = issue_node(own_authority(secure), Identity("c", 1), NOW, HOSTS)
     (secure.directory / "1" / "node.pem").write_bytes(new.certificate)  # its key has not come yet
     for _ in range(2):
-        assert not secure.broker._tls.look()
+        assert not secure.broker._tls.reload()
     assert caplog.text.count("keeping the current listener certificate") == 1
     (await secure.open(secure.admin_login)).abort()
     put(secure, new)

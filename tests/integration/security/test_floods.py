@@ -69,8 +69,8 @@ async def test_half_open_connections_do_not_block_other_clients(secure: Any, fir
             for _ in range(MANY):
                 opened.append(await silent(secure.port, first))  # noqa: PERF401 (what was opened is closed)
             (await secure.open(secure.admin_login)).abort()  # behind all others in the kernel's line
-            assert door(secure).cut >= MANY - MAX_HANDSHAKES
-            assert len(door(secure)._shaking) <= MAX_HANDSHAKES
+            assert door(secure).evicted >= MANY - MAX_HANDSHAKES
+            assert len(door(secure)._handshakes) <= MAX_HANDSHAKES
         finally:
             for one in opened:
                 one.close()
@@ -119,6 +119,6 @@ async def test_an_unauthenticated_connection_times_out(secure: Any) -> None:
     connection = await secure.open()
     registry = secure.broker.core.registry
     [served] = registry.connections
-    registry.sweep(served._deadlines.made + 60)
+    registry.sweep(served._deadlines.connected_at + 60)
     async with asyncio.timeout(20):
         await connection.closed

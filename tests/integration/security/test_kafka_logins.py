@@ -137,7 +137,7 @@ async def test_acls_apply_and_revocation_closes_connections(secure: Any) -> None
 
 
 async def test_quotas_apply(secure: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.model.limits.GOODBYE_TIMEOUT_MS", 10)
+    monkeypatch.setattr("flyq.model.limits.SHUTDOWN_CLOSE_TIMEOUT_MS", 10)
     async with secure.connect() as client:
         await client.admin.alter_quota("User:shop", {"connections": 1, "bytes_in_per_second": 1024})
     async with logged_in(secure) as raw, connect(secure) as second:

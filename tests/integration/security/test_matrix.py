@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from flyq.broker.native.forwarding.codec import encode_forwarded
-from flyq.broker.native.forwarding.split import OF_BROKERS, SHAPES
+from flyq.broker.native.forwarding.split import LEADER_APIS, NAMED_BROKER_APIS
 from flyq.client.cluster.login import Login
 from flyq.gateway.rest.topics import Rest
 from flyq.model.errors import FlyqError, NotAuthorized, StorageFailed
@@ -115,7 +115,7 @@ async def test_every_api_from_another_broker(secure: Any) -> None:
             head, _ = await door.receive(2, encode_forwarded(request, message), request.payload)
             return decode_message(api.response, head)
 
-        if api.key not in SHAPES and api.key not in OF_BROKERS:
+        if api.key not in LEADER_APIS and api.key not in NAMED_BROKER_APIS:
             assert "is not forwarded" in await said(partial(ask, "User:admin")), api.name
             counted["closed"] += 1
             continue

@@ -33,7 +33,7 @@ NOW = datetime.datetime.now(datetime.UTC)
 @pytest.fixture(autouse=True)
 def short_polls(monkeypatch):
     monkeypatch.setattr(reset, "POLL_SECONDS", 0.02)
-    monkeypatch.setattr(tls, "LOOK_SECONDS", 0.02)
+    monkeypatch.setattr(tls, "RELOAD_INTERVAL_SECONDS", 0.02)
 
 
 @pytest.fixture

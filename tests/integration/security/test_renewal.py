@@ -81,7 +81,7 @@ def directory(tmp_path: Path) -> Path:
 @pytest.mark.parametrize(
     ("old", "new", "code", "message"),
     [
-        ("", "", 0, "can be used"),
+        ("", "", 0, "is valid"),
         (URI, "", 2, "subjectAltName URI:flyq://"),
         ("/node/$node", "/node/2", 2, "the certificate is for flyq://"),
         (",clientAuth", "", 2, "other brokers would reject"),

@@ -89,7 +89,7 @@ def test_a_slow_loop_reports_its_position(client: sync.Client, filled: str) -> N
         for _ in itertools.islice(consumer, 20):
             time.sleep(0.01)  # the work
         inner = consumer._inner
-        known = consumer._background.do(lambda: inner._state(TopicPartition(filled, 0)).position)
+        known = consumer._background.run_function(lambda: inner._state(TopicPartition(filled, 0)).position)
         assert 5 <= known <= 20
 
 
@@ -153,7 +153,7 @@ def test_a_result_that_arrives_during_an_interrupt_is_returned_later(
 
     def gone(call: Call[Any], tell: Callable[[Callable[[], None]], None]) -> None:
         assert call._done.acquire(timeout=10)  # the result has come
-        tell(call.give_up)
+        tell(call.abandon)
         raise KeyboardInterrupt
 
     with client.consumer(filled, auto_offset_reset="earliest") as consumer:

@@ -50,7 +50,7 @@ def test_records_of_an_interrupted_call_are_not_committed_after_a_revocation(
         with sync.timeout(HANG_SECONDS):
             while tp in consumer.assignment:
                 time.sleep(0.01)
-        tell(call.give_up)
+        tell(call.abandon)
         raise KeyboardInterrupt
 
     with client.consumer(filled, group_id=f"{filled}-g", **QUICK) as consumer:
@@ -116,8 +116,8 @@ def test_the_record_in_progress_is_tracked_at_once(client: sync.Client, filled: 
             inner = consumer._inner
             assert isinstance(inner, GroupConsumer)
             [owned] = inner._session.assignments.by_tp.values()
-            handed = consumer._background.do(lambda of=owned: of.handed)  # type: ignore[misc]
-            assert handed is not None and handed.offset == turn + 1
+            delivered = consumer._background.run_function(lambda of=owned: of.delivered)  # type: ignore[misc]
+            assert delivered is not None and delivered.offset == turn + 1
             if turn == 0:
                 consumer.position(TopicPartition(filled, 0))
                 consumer.pause()
@@ -131,7 +131,7 @@ def test_records_of_a_partition_being_revoked_are_not_returned(client: sync.Clie
         inner = consumer._inner
         assert isinstance(inner, GroupConsumer)
         [owned] = inner._session.assignments.by_tp.values()
-        consumer._background.do(owned.revoke)
+        consumer._background.run_function(owned.revoke)
         with pytest.raises(TimeoutError), sync.timeout(0.2):
             consumer.getone()
         owned.revoked = False
@@ -198,7 +198,7 @@ def test_a_conflict_is_raised_in_the_middle_of_a_batch(client: sync.Client, fill
         with client.consumer(partitions=[place], **settings) as two:
             two.commit({place: 2})
         assert one.getone().offset == 1
-        one._background.run(one._inner._in_group.commit_due)  # type: ignore[attr-defined]
+        one._background.run(one._inner._group_session.commit_due)  # type: ignore[attr-defined]
         with pytest.raises(e.OffsetConflict):
             one.getone()
         assert one.getone().offset == 2

@@ -122,7 +122,7 @@ def test_an_unreferenced_client_is_closed(address: str) -> None:
     client.admin.create_topics(["forgotten"])
     producer = client.producer(linger_ms=60_000)
     deliveries = [producer.send("forgotten", b"%d" % i) for i in range(3000)]
-    end = client._end
+    end = client._closer
     del client, producer
     gc.collect()
     assert [delivery.result(30).offset for delivery in deliveries] == list(range(3000))

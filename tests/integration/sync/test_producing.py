@@ -50,7 +50,7 @@ def test_a_header_list_may_be_used_again(client: sync.Client, topic: str) -> Non
     """Also before FlyQ's thread has looked at the record."""
     headers, looks = [("n", b"1")], threading.Event()
     with client.producer() as producer:
-        producer._background.tell(lambda: looks.wait(30))
+        producer._background.call_soon(lambda: looks.wait(30))
         producer.send(topic, b"v", headers=headers)
         headers[0] = ("n", b"2")
         looks.set()
@@ -201,7 +201,7 @@ def test_callbacks(client: sync.Client, topic: str) -> None:
     told: list[tuple[sync.Delivery, str]] = []
     all_told = threading.Event()
 
-    def tell(delivery: sync.Delivery) -> None:
+    def call_soon(delivery: sync.Delivery) -> None:
         told.append((delivery, threading.current_thread().name))
         if len(told) == 2:
             all_told.set()
@@ -209,10 +209,10 @@ def test_callbacks(client: sync.Client, topic: str) -> None:
     with client.producer(linger_ms=50) as producer:
         deliveries = [producer.send(topic, b"v"), producer.send("nowhere", b"v")]
         for delivery in deliveries:
-            delivery.add_done_callback(tell)
+            delivery.add_done_callback(call_soon)
         assert all_told.wait(10)
         assert {d for d, _ in told} == set(deliveries)
-        deliveries[0].add_done_callback(tell)
+        deliveries[0].add_done_callback(call_soon)
         assert told[-1] == (deliveries[0], threading.current_thread().name)
 
 
@@ -274,7 +274,7 @@ def test_a_send_that_times_out_while_the_loop_is_blocked_is_not_sent(client: syn
     blocked, resume = threading.Event(), threading.Event()
     with client.producer(buffer_memory=4096) as producer:
         producer.send_and_wait(topic, b"first")
-        producer._background.tell(lambda: (blocked.set(), resume.wait(LONG_SECONDS)))
+        producer._background.call_soon(lambda: (blocked.set(), resume.wait(LONG_SECONDS)))
         blocked.wait(LONG_SECONDS)
         try:
             producer.send(topic, b"x" * 3000, partition=99)  # fails in the loop, which makes room for the next record

@@ -153,7 +153,7 @@ from flyq.host import allocator
 from flyq.testing import FlyqBroker
 
 with socket.socket() as native, socket.socket() as kafka, FlyqBroker() as broker:
-    assert not allocator._done
+    assert not allocator._threshold_raised
     for left_open, address in (native, broker.bootstrap_servers), (kafka, broker.kafka_bootstrap_servers):
         left_open.connect(("127.0.0.1", int(address.split(":")[1])))
     broker.create_topic("t")

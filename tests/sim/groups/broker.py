@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from flyq.groups.commits import CommitQueue, Done
+from flyq.groups.commits import CommitQueue, CommitResult
 from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.expiry import expired
 from flyq.groups.members import MemberResponse, Moment, Propose
@@ -18,7 +18,7 @@ from flyq.model.errors import FlyqError, OutcomeUnknown
 from flyq.model.feature_levels import HIGHEST_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.messages.group import GroupHeartbeatRequest
-from flyq.replica.core.lease import BEAT_SECONDS, Lease
+from flyq.replica.core.lease import BROKER_HEARTBEAT_SECONDS, Lease
 from tests.sim.groups.logs import OffsetsLog
 
 if TYPE_CHECKING:
@@ -139,10 +139,10 @@ class Broker:
         """B5."""
         if life != self.life:
             return
-        beat = self.lease.beat(self.world.now, self.applied)
+        beat = self.lease.next_heartbeat(self.world.now, self.applied)
         if beat is not None and not self.cut():
             self.world.judge.send_beat(self, beat)
-        self.world.after(BEAT_SECONDS, self.beat, life)
+        self.world.after(BROKER_HEARTBEAT_SECONDS, self.beat, life)
 
     def housekeep(self, life: int) -> None:
         """Expiry of what this broker coordinates, and flushes of its logs."""
@@ -197,7 +197,7 @@ class Broker:
         self.append(delta)
         if self.coordinator is not None and outcome.records:
             moved = delta_between(outcome.before, outcome.after, outcome.records)
-            topics = [p.topic.name for p in (*moved.appeared, *moved.vanished)]
+            topics = [p.topic.name for p in (*moved.created, *moved.deleted)]
             self.metadata(delta, topics)
         for told in self.waiting.pop(self.applied, ()):
             told(self.applied, outcome.reply)
@@ -268,7 +268,7 @@ class Broker:
         try:
             self.committing.add(self.token, commit, self.world.now)
         except FlyqError as error:
-            self._done([Done(self.token, (), error)])
+            self._done([CommitResult(self.token, (), error)])
         life = self.life
         due = self.committing.next_due
         if due is not None:
@@ -297,7 +297,7 @@ class Broker:
             open_[0] = False
             self._done(self.committing.failed(number, OutcomeUnknown()))
 
-    def _done(self, all_done: list[Done]) -> None:
+    def _done(self, all_done: list[CommitResult]) -> None:
         for done in all_done:
             self.answers.pop(done.token)(done)
 

@@ -4,8 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flyq.client.group.member import Adopted, Find, GroupMember, Lost, Output, Refused, Revoked, Send, State
-from flyq.groups.commits import Done
+from flyq.client.group.member import (
+    Assigned,
+    FindCoordinator,
+    GroupMember,
+    Lost,
+    Output,
+    Rejected,
+    Revoked,
+    Send,
+    State,
+)
+from flyq.groups.commits import CommitResult
 from flyq.metadata.commands.group_commands import Commit, CommittedOffset
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import OffsetConflict
@@ -82,9 +92,9 @@ class Consumer:
         world = self.world
         if isinstance(out, Send):
             self.send(out.request)
-        elif isinstance(out, Find):
+        elif isinstance(out, FindCoordinator):
             self.world.client_call(self.found, self.world.find(self.group))
-        elif isinstance(out, Adopted):
+        elif isinstance(out, Assigned):
             world.trace("adopted", self.member.member_id, out.partitions, out.epoch)
             for key in out.partitions:
                 self.positions[key] = Position(out.epoch)
@@ -102,38 +112,38 @@ class Consumer:
             self.positions.clear()
             self.revoking.clear()
         else:
-            assert isinstance(out, Refused)
+            assert isinstance(out, Rejected)
 
     def send(self, request: GroupHeartbeatRequest) -> None:
         """To the coordinator that is known, or to any."""
         broker = self.coordinator or self.world.any_broker()
         open_ = [True]
 
-        def answered(response: GroupHeartbeatResponse) -> None:
+        def on_response(response: GroupHeartbeatResponse) -> None:
             late = self.world.rng.uniform(0.5, 6.0) if self.world.now < self.silent[1] else 0.0
             self.world.after(late, self.world.client_call, self.answer, request, response, open_)
 
         if not self.silent[0] <= self.world.now < self.silent[1]:
-            self.world.broker_call(broker, "heartbeat", request, answered)
-        self.world.after(ANSWER_TIMEOUT, self.no_answer, request, open_)
+            self.world.broker_call(broker, "heartbeat", request, on_response)
+        self.world.after(ANSWER_TIMEOUT, self.on_no_response, request, open_)
         self.world.count("heartbeat")
 
-    def no_answer(self, request: GroupHeartbeatRequest, open_: list[bool]) -> None:
+    def on_no_response(self, request: GroupHeartbeatRequest, open_: list[bool]) -> None:
         if open_[0] and not self.dead:
-            self.member.no_answer(request, self.world.now)
+            self.member.on_no_response(request, self.world.now)
             self.act()
 
     def answer(self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, open_: list[bool]) -> None:
         open_[0] = False
         if self.dead:
             return
-        self.member.answered(request, response, self.world.now)
+        self.member.on_response(request, response, self.world.now)
         self.act()
 
     def found(self, found: tuple[int | None, int]) -> None:
         if not self.dead:
             self.coordinator = found[0]
-            self.member.coordinator_is(found[1], self.world.now)
+            self.member.coordinator_found(found[1], self.world.now)
 
     # -- records ----------------------------------------------------------------------------------------------
 
@@ -152,7 +162,7 @@ class Consumer:
         key = world.rng.choice(ready)
         position = self.positions[key]
         for _ in range(world.rng.randint(1, 4)):
-            if not self.member.may_hand_out(key, world.now):
+            if not self.member.may_deliver(key, world.now):
                 return
             assert position.next is not None
             world.oracle.handed_out(self, key, position.next)
@@ -201,7 +211,7 @@ class Consumer:
         now = self.world.now
         undone = self.undone()
         if self.commit is None and undone and self.member.holds_session(now):
-            member, epoch, seq = self.member.commit_stamp()
+            member, epoch, seq = self.member.next_commit_identity()
             offsets = [CommittedOffset(*key, offset, 1, b"") for key, offset in undone.items()]
             self.commit = Commit(self.group, member, epoch, seq, self.world.wall_ms(), offsets)
             self.send_commit(self.commit)
@@ -227,13 +237,13 @@ class Consumer:
         if self.dead or self.commit is not commit:
             return
 
-        def answered(done: Done) -> None:
+        def on_response(done: CommitResult) -> None:
             self.world.client_call(self.committed, commit, done)
 
-        self.world.broker_call(self.world.any_broker(), "commit", commit, answered)
+        self.world.broker_call(self.world.any_broker(), "commit", commit, on_response)
         self.world.after(COMMIT_RETRY, self.send_commit, commit)
 
-    def committed(self, commit: Commit, done: Done) -> None:
+    def committed(self, commit: Commit, done: CommitResult) -> None:
         if self.commit is not commit or self.dead or done.error is not None:
             return  # unknown: it is retried as it is (O1)
         self.commit = None
@@ -300,13 +310,13 @@ class Stranger:
             self.commit = None
             return
 
-        def answered(done: Done) -> None:
+        def on_response(done: CommitResult) -> None:
             self.world.client_call(self.committed, commit, done)
 
-        self.world.broker_call(self.world.any_broker(), "commit", commit, answered)
+        self.world.broker_call(self.world.any_broker(), "commit", commit, on_response)
         self.world.after(COMMIT_RETRY, self.send, commit, tries + 1)
 
-    def committed(self, commit: Commit, done: Done) -> None:
+    def committed(self, commit: Commit, done: CommitResult) -> None:
         if self.commit is not commit or done.error is not None:
             return
         self.commit = None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 
 from flyq.groups.offset_records import decode_offset_record
-from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt
+from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt_batches
 from flyq.metadata.image.group_image import OffsetEntry, OffsetsPartition
 from flyq.metadata.image.records import GroupsChanged
 from flyq.records.header import check_batch, parse_header
@@ -49,7 +49,7 @@ class OffsetsLog:
         self.rebuilds += 1
         self.behind = False
         self.batches.clear()
-        for batch in rebuilt(state):
+        for batch in rebuilt_batches(state):
             self._put(batch)
         assert self.end == state.next_offset
         self.flushed = len(self.batches)

@@ -128,8 +128,8 @@ def o2_no_barrier() -> Patches:
 @mutant
 def o3_the_session_counts_from_the_answer() -> Patches:
     """O3: a member counts its session from when the answer came."""
-    well = GroupMember._well
-    yield GroupMember, "_well", lambda self, response, sent, now: well(self, response, now, now)
+    well = GroupMember._apply_success
+    yield GroupMember, "_apply_success", lambda self, response, sent, now: well(self, response, now, now)
 
 
 @mutant
@@ -151,18 +151,18 @@ def _without_session(tick: Any) -> Any:
 @mutant
 def o4_old_answers_count() -> Patches:
     """O4: a member believes answers of older coordinators, epochs and heartbeats."""
-    answered = GroupMember.answered
+    on_response = GroupMember.on_response
 
     def believe(self: GroupMember, request: Any, response: Any, now: float) -> None:
         if request.member == self.member_id and request.epoch >= 0 and not response.error:
             self._sent[request.seq] = self._sent.get(request.seq, now)
-            request = msgspec.structs.replace(request, seq=max(request.seq, self._accepted))
+            request = msgspec.structs.replace(request, seq=max(request.seq, self._accepted_seq))
             self._sent.setdefault(request.seq, now)
             response = msgspec.structs.replace(response, leader_epoch=max(response.leader_epoch, self.leader_epoch))
             self.epoch = min(self.epoch, response.epoch - 1) if response.epoch < self.epoch else self.epoch
-        answered(self, request, response, now)
+        on_response(self, request, response, now)
 
-    yield GroupMember, "answered", believe
+    yield GroupMember, "on_response", believe
 
 
 # -- coordinators (O4) ----------------------------------------------------------------------------------------

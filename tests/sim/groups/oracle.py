@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from flyq.client.group.member import State
 from flyq.metadata.commands import group_commands as g
 from flyq.metadata.commands.commands import AddPartitions, Command, CreateTopic, DeleteTopic
-from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry, OffsetsPartition, whole_cost
+from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry, OffsetsPartition, total_group_cost
 from flyq.metadata.image.records import GroupsChanged
 from flyq.metadata.machine import MetadataMachine, Outcome
 from flyq.metadata.snapshot.snapshot import encode_image
@@ -265,7 +265,7 @@ class Oracle:
         for at, time_ms in self.tombstones.get(partition.number, []):
             if at < log.end and time_ms >= young:
                 require(at in records and records[at][2] is None, "O5: a tombstone is missing at", at)
-        size = sum(whole_cost(group_id, group) for group_id, group in partition.groups.items())
+        size = sum(total_group_cost(group_id, group) for group_id, group in partition.groups.items())
         require(size == partition.size, "the size is not what it says")
 
     def _snapshot(self) -> None:

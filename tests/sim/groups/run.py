@@ -27,9 +27,9 @@ def run_seed(seed: int, steps: int = STEPS, kafka: bool = False) -> World:
     world = KafkaWorld(seed) if kafka else World(seed)
     faults = KafkaFaults(world) if kafka else Faults(world)
     session = random.Random(seed).choice((3_000, 3_000, 6_000, 12_000, 45_000))
-    numbers = {**group_configs.NUMBERS, group_configs.SESSION_MS: (session, 1_000, 1_800_000)}
+    numbers = {**group_configs.NUMERIC_CONFIGS, group_configs.SESSION_MS: (session, 1_000, 1_800_000)}
     try:
-        with patch.object(group_configs, "NUMBERS", numbers):
+        with patch.object(group_configs, "NUMERIC_CONFIGS", numbers):
             faults.begin()
             world.run(steps)
             faults.heal()

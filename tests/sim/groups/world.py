@@ -38,7 +38,7 @@ class Judge:
     def heard(self, broker: Broker, life: int, beat: BrokerHeartbeat) -> None:
         if broker.cut():
             return
-        self.sessions.heard(broker.id, beat, self.world.now)
+        self.sessions.record_heartbeat(broker.id, beat, self.world.now)
         for delay in self.world.delays():
             self.world.after(delay, broker_answered, broker, life, beat)
 
@@ -56,7 +56,7 @@ class Judge:
 
 def broker_answered(broker: Broker, life: int, beat: BrokerHeartbeat) -> None:
     if broker.life == life and not broker.cut():
-        broker.lease.answered(beat.number)
+        broker.lease.acknowledged(beat.number)
 
 
 class World:

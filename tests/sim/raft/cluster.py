@@ -272,7 +272,7 @@ class Cluster:
                 continue
             term = machine.log.term_at(match)
             # a disk that was lost still counts until the leader hears of the new life (RF7)
-            lost = self.checker.wiped.get(number, ()) if machine.peers[number].last_life != peer.life else ()
+            lost = self.checker.wiped.get(number, ()) if machine.peers[number].last_process_id != peer.life else ()
             held = [peer.disk, *lost]
             demand(
                 term is not None and any(disk.covers(match, term) for disk in held),

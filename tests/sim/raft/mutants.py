@@ -16,8 +16,8 @@ from pysyncobj import SyncObj
 
 from flyq.host.filesystem import FileSystem
 from flyq.raft.core.elections import Election
+from flyq.raft.core.first_election import FirstElectionGuard
 from flyq.raft.core.follower import Follower
-from flyq.raft.core.founding import Founding
 from flyq.raft.core.leader import Leader
 from flyq.raft.core.library import Library, _Journal
 from flyq.raft.core.peers import Peers
@@ -147,7 +147,7 @@ EDITS = {
         Rejoin, "_store_vote", "= self._state.vote_seq", "= self.marker_seq = self._state.set_marker(True)"
     ),
     "ReinstalledVotes": Edit(PersistentState, "__init__", "boot.new and", "False and"),
-    "NewNodeFollows": Edit(Founding, "missed", "isinstance(message, (Append, SnapshotChunk))", "False"),
+    "NewNodeFollows": Edit(FirstElectionGuard, "missed", "isinstance(message, (Append, SnapshotChunk))", "False"),
     "RejoiningCounts": Edit(Progress, "on_reply", "if response.rejoin", "if False"),
     "ObserverCommits": Edit(
         Leader,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.raft.core.founding import Founding
+from flyq.raft.core.first_election import FirstElectionGuard
 from flyq.raft.core.machine import Machine
 from flyq.raft.machine_types import LoadedState, PeerUp, RaftConfig, Received
 from flyq.raft.messages import VoteReply, VoteRequest
@@ -71,7 +71,7 @@ def test_two_reinstalled_voters_do_not_bootstrap_a_second_cluster_beside_the_thi
 
 
 def test_without_the_wait_a_second_cluster_is_bootstrapped():
-    with Edit(Founding, "may_campaign", "not self._state.new", "True").applied(), pytest.raises(Violation):
+    with Edit(FirstElectionGuard, "may_campaign", "not self._state.new", "True").applied(), pytest.raises(Violation):
         reinstall_two()
 
 

@@ -23,7 +23,7 @@ from flyq.records.header import parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records
 from flyq.replica.core.follower import Follower
-from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, Prepared
+from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PreparedSwap
 from flyq.storage.log.log import Log
 from tests.sim.replication.clients import Clients
 from tests.sim.replication.commits import Truth
@@ -308,7 +308,7 @@ class CompactingFaults(Faults):
         partition, log = self.rng.choice(logs)
         if (node.id, partition) in self.under_way:
             return
-        with self.world.attempt(node), suppress(StorageFull, Abandoned):
+        with self.world.attempt(node), suppress(StorageFull, CompactionAborted):
             self._begin(node, partition, log)
         self.world.checked(node)
         replica = node.engine.replicas.get(partition) if node.engine is not None else None
@@ -325,7 +325,7 @@ class CompactingFaults(Faults):
         count = self.rng.choice((len(view.segments), self.rng.randint(1, len(view.segments))))
         try:
             begun = log.begin_compaction(count, now, budget=budget, salt=bytes(16), pace=lambda size: None, keep_free=0)
-            begun.learn()
+            begun.build_key_map()
         except CorruptLog as error:
             self._damaged(node, partition, error)
             return
@@ -344,8 +344,8 @@ class CompactingFaults(Faults):
         partition: PartitionId,
         log: Log,
         begun: CompactionPass,
-        rewritten: Iterator[Prepared],
-        prepared: Prepared | None,
+        rewritten: Iterator[PreparedSwap],
+        prepared: PreparedSwap | None,
     ) -> None:
         """The next step of a pass, in a while after the last one."""
         self.under_way.discard((node.id, partition))
@@ -366,7 +366,7 @@ class CompactingFaults(Faults):
             if prepared is not None:
                 self.world.count("swap")
             done = True
-            with self.world.attempt(node), suppress(StorageFull, Abandoned):
+            with self.world.attempt(node), suppress(StorageFull, CompactionAborted):
                 try:
                     prepared = next(rewritten, None)
                     if prepared is None:

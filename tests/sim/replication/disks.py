@@ -59,7 +59,7 @@ class Disk:
         assert node.engine is not None
         if world.now >= self._look_at:
             self._look_at = world.now + LOOK_SECONDS
-            self.reserve.look()
+            self.reserve.refresh()
         full, stalled = self.wrong if world.now < self.wrong_until else (self.reserve.full, False)
         command = self.reporter.report(
             node.image, node.engine.shared.incarnation, world.now, full=full, stalled=stalled

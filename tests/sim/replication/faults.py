@@ -17,7 +17,7 @@ from flyq.metadata.commands.commands import (
     DeleteTopic,
     ElectPreferred,
     FenceBroker,
-    LedPartition,
+    PartitionAtEpoch,
     Resign,
     UncleanRecover,
 )
@@ -188,7 +188,7 @@ class Faults:
         node = self.any_node()
         if node is None or node.engine is None or node.clean_stop_at is not None:
             return
-        led = [LedPartition(*p, r.state.leader_epoch) for p, r in node.engine.replicas.items()]
+        led = [PartitionAtEpoch(*p, r.state.leader_epoch) for p, r in node.engine.replicas.items()]
         self.world.propose(node.id, Resign(node.id, led))
         node.clean_stop_at = self.world.now + 0.2
 
@@ -321,12 +321,12 @@ class Faults:
     def resign(self) -> None:
         state = self.any_state()
         if state is not None and state.leader is not None:
-            named = LedPartition(state.topic_id, state.partition, state.leader_epoch)
+            named = PartitionAtEpoch(state.topic_id, state.partition, state.leader_epoch)
             self.world.propose(0, Resign(state.leader, [named]))
 
     def elect_preferred(self) -> None:
         if state := self.any_state():
-            named = LedPartition(state.topic_id, state.partition, state.leader_epoch)
+            named = PartitionAtEpoch(state.topic_id, state.partition, state.leader_epoch)
             self.world.propose(0, ElectPreferred([named]))
 
     def _alter(self, key: str, value: str) -> None:

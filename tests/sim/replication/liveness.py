@@ -62,7 +62,7 @@ class Liveness:
             if (done := sum(world.counts[kind] for kind in WORK)) != work:
                 work, since = done, world.now
             engines = [node.engine for node in world.all_nodes]
-            return world.now - since >= IDLE_SECONDS and all(engine and engine.at_rest for engine in engines)
+            return world.now - since >= IDLE_SECONDS and all(engine and engine.is_idle for engine in engines)
 
         # A false report may outlast the healing.
         recovered = world.run_until(world.now + SETTLE_SECONDS, lambda: not world.consensus.image.impaired)

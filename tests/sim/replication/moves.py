@@ -75,7 +75,11 @@ class MoveChecks:
         if old.original == old.isr + old.elr == (sole,) and not new.isr + new.elr:
             node = self._world.nodes[sole]
             registered = before.brokers[sole].incarnation != after.brokers[sole].incarnation
-            if registered and node.manager and node.manager.life.incarnation == after.brokers[sole].incarnation:
+            if (
+                registered
+                and node.manager
+                and node.manager.incarnation_tracker.incarnation == after.brokers[sole].incarnation
+            ):
                 assert new.id in node.offline, f"A9: the intact sole replica of {old} was not elected"
 
     def _check_flushed(self, old: PartitionState, new: PartitionState) -> None:

@@ -152,7 +152,7 @@ def l1_first_own_is_zero() -> Patches:
 
     def zero(self: Leader, *args: Any) -> None:
         init(self, *args)
-        self.first_own = self.pusher._first_own = 0
+        self.epoch_start = self.pusher._first_own = 0
 
     yield Leader, "__init__", zero
 
@@ -276,7 +276,7 @@ def l7_joins_below_the_watermark() -> Patches:
     """L7: a follower joins that has not reached the high watermark."""
 
     def join(
-        progress: Any, position: int, *, fenced: bool, high_watermark: int, first_own: int, log_start: int
+        progress: Any, position: int, *, fenced: bool, high_watermark: int, epoch_start: int, log_start: int
     ) -> bool:
         return not fenced and position >= 0
 

@@ -28,7 +28,7 @@ from flyq.replica.liveness.registration import Registration, Stage
 from flyq.replica.liveness.sessions import Sessions
 from flyq.replica.reconcile import reconcile
 from flyq.replica.steps import perform
-from flyq.storage.datadir.inventory import own_identities
+from flyq.storage.datadir.inventory import cluster_identities
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.flush_policy import is_marked_unflushed
@@ -116,7 +116,7 @@ class Node:
         damaged = {*report.damaged, *report.missing, *life.damaged.partitions}
         self.offline = damaged
         self.registration = Registration(self.id, {}, lossy=life.lossy.partitions, damaged=damaged, level=HIGHEST_LEVEL)
-        self.registration.raised(life.incarnation, life.nonce, life.tried)
+        self.registration.set_incarnation(life.incarnation, life.nonce, life.tried)
         self.lease = Lease(life.incarnation)
         world.after(0.001, self.apply_next, self.life)
         self.tick(self.life)
@@ -128,7 +128,7 @@ class Node:
         self.image = world.consensus.image_at(self.applied)
 
     def _found(self) -> list[PartitionIdentity]:
-        return own_identities(self.fs, DATA, CLUSTER)
+        return cluster_identities(self.fs, DATA, CLUSTER)
 
     def _config_of(self, partition: PartitionId) -> TopicConfig:
         topic = self.image.topic_by_id(partition.topic_id)
@@ -143,10 +143,10 @@ class Node:
         stage = registration.stage(self.image, self.world.now)
         if stage is Stage.PROPOSE:
             self.world.propose(self.id, registration.command())
-        elif stage is Stage.RAISE:
-            life = manager.life
-            life.raise_incarnation(registration.above)
-            registration.raised(life.incarnation, life.nonce, life.tried)
+        elif stage is Stage.INCREASE_INCARNATION:
+            life = manager.incarnation_tracker
+            life.raise_incarnation(registration.registered_incarnation)
+            registration.set_incarnation(life.incarnation, life.nonce, life.tried)
             self.lease = Lease(life.incarnation)
         elif stage is Stage.DONE:
             self._registered()
@@ -158,7 +158,7 @@ class Node:
         manager.mark_registered()
         manager.clear_lossy()
         self.registration = None
-        shared = ReplicationState(self.id, manager.life.incarnation, image, limits=LIMITS)
+        shared = ReplicationState(self.id, manager.incarnation_tracker.incarnation, image, limits=LIMITS)
         assert self.lease is not None
         shared.lease = self.lease
         if world.reports_disks:
@@ -176,7 +176,7 @@ class Node:
             else:
                 assert partition in wanted, f"A7: {self.id} has no evidence for deleting {partition}"
         flushed = [p for p, log in manager.logs.items() if not is_marked_unflushed(log.config.flush_policy)]
-        stale = [p for p in flushed if p in manager.life.unflushed.partitions]
+        stale = [p for p in flushed if p in manager.incarnation_tracker.unflushed.partitions]
         for partition in stale:
             manager.logs[partition].sync()
         manager.unmark_unflushed(stale)
@@ -296,18 +296,18 @@ class Node:
             raise AssertionError("B1: another process has registered as this broker")
         delta = delta_between(before, after, records).on_broker(self.id)
         self.engine.apply(after, delta, self.now())
-        for placed in delta.vanished:
+        for placed in delta.deleted:
             self.engine.remove(placed.partition.id)
             self.offline.discard(placed.partition.id)
             self.later(placed.partition.id, lambda p=placed.partition.id: self._remove(p))
-        for placed in delta.appeared:
+        for placed in delta.created:
             partition, config = placed.partition.id, self._config(placed.topic)
             name = placed.topic.name
             self.later(partition, lambda p=partition, n=name, c=config: self._created(p, n, c))
         for topic in delta.reconfigured:
             for state in topic.partitions:
                 self.engine.configure(state.id, self._config(topic), self.now())
-        for moved in delta.moved:
+        for moved in delta.changed:
             if self.id not in moved.after.replicas:
                 self._move_away(moved.after.id)
             elif self.id not in moved.before.replicas:
@@ -348,7 +348,7 @@ class Node:
                 self.later(partition, lambda p=partition, s=step: self.run_step(p, s))
         for command in outputs.commands:
             world.propose(self.id, command)
-        for answer in outputs.answers:
+        for answer in outputs.outcomes:
             world.clients.answered(self, answer)
 
     def later(self, partition: PartitionId, job: Callable[[], None], delay: float = 0.0) -> None:
@@ -410,7 +410,7 @@ class Node:
             self._heard(sender, content)
         elif kind == "answer":
             if self.lease is not None and content[0] == self.life:
-                self.lease.answered(content[1])
+                self.lease.acknowledged(content[1])
         elif self.engine is not None and self.state == UP:
             self.engine.received(content, self.now())
             self.flush_outputs()
@@ -418,7 +418,7 @@ class Node:
     def _heard(self, sender: int, content: Any) -> None:
         life, beat = content
         if self.sessions is not None and self.leads_raft():
-            self.sessions.heard(sender, beat, self.world.now)
+            self.sessions.record_heartbeat(sender, beat, self.world.now)
             if sender == self.id:
                 self.receive("answer", sender, (life, beat.number))
             else:
@@ -446,7 +446,7 @@ class Node:
         self._judge(leader)
         if self.state == UP:
             assert self.lease is not None and self.engine is not None
-            beat = self.lease.beat(world.now, self.applied)
+            beat = self.lease.next_heartbeat(world.now, self.applied)
             if beat is not None and leader is not None:
                 if leader == self.id:
                     self._heard(self.id, (life, beat))

@@ -126,7 +126,7 @@ class Oracle(Losses):
             if below is None:
                 below = truth.below[first] = folded((b for b in truth.committed if b.base < first), self.sequences)
             wanted = shadow.fold.behind(below)
-        found = {n: (epoch, tuple(map(tuple, seen))) for n, (epoch, seen) in log.producers.facts().items()}
+        found = {n: (epoch, tuple(map(tuple, seen))) for n, (epoch, seen) in log.producers.replicated_state().items()}
         for number in found.keys() | wanted.keys():
             times = self.heard(partition, number).values()
             if self.world.now - min(times, default=0.0) >= self.expiry:

@@ -114,7 +114,7 @@ class Producers:
         mask = self.sequences - 1
         values = [
             (state, {"SEQUENCES": self.sequences, "SEQUENCE_MASK": mask}),
-            (sequence_check, {"SEQUENCE_MASK": mask, "_BEHIND": self.sequences // 2}),
+            (sequence_check, {"SEQUENCE_MASK": mask, "_HALF_SEQUENCE_RANGE": self.sequences // 2}),
         ]
         if self.expiry < float("inf"):
             expiry = {"PRODUCER_EXPIRY_MS": int(self.expiry * 1000)}

@@ -69,7 +69,7 @@ class RaftBroker(Node):
     def start(self) -> None:
         super().start()
         assert self.manager is not None
-        self.raft.incarnation = self.manager.life.incarnation
+        self.raft.incarnation = self.manager.incarnation_tracker.incarnation
         self.raft_turn()
 
     def load_metadata(self) -> None:
@@ -179,7 +179,9 @@ class RaftBroker(Node):
     def hand_over_controller(self, reporter: DiskReporter) -> None:
         machine = self.raft.machine
         if machine is not None and machine.role is Role.LEADER:
-            voters = [node for node, each in machine.progress.items() if not each.rejoin and machine.peers[node].life]
+            voters = [
+                node for node, each in machine.progress.items() if not each.rejoin and machine.peers[node].process_id
+            ]
             if (successor := reporter.successor(self.image, voters, self.world.now)) is not None:
                 self.world.counts["controller handover"] += 1
                 self.raft_event(TransferRequest(successor))
@@ -189,7 +191,7 @@ class RaftBroker(Node):
     def tick(self, life: int) -> None:
         if life == self.life and self.state != DOWN:
             if self.manager is not None:
-                self.raft.incarnation = self.manager.life.incarnation  # B1 may have raised it
+                self.raft.incarnation = self.manager.incarnation_tracker.incarnation  # B1 may have raised it
             self.raft_event(Tick())
             self._due = self.world.now + TICK
         super().tick(life)

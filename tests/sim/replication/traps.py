@@ -11,7 +11,7 @@ from flyq.metadata.commands.commands import (
     ElectPreferred,
     FenceBroker,
     IsrProposal,
-    LedPartition,
+    PartitionAtEpoch,
 )
 from flyq.metadata.image.image import PartitionState
 from flyq.model.ids import PartitionId
@@ -182,7 +182,7 @@ class Traps:
         if state is None or world.now > until or world.healing:
             return
         if state.leader != first or state.leader_epoch == before.leader_epoch or follower not in state.isr:
-            world.propose(0, ElectPreferred([LedPartition(*state.id, state.leader_epoch)]))
+            world.propose(0, ElectPreferred([PartitionAtEpoch(*state.id, state.leader_epoch)]))
             world.after(0.1, self._lead_again, before, follower, kept, until)
             return
         world.counts["trap late acks"] += 1

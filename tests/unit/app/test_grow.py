@@ -15,7 +15,7 @@ from flyq.app.grow import Growth
 from flyq.app.new_cluster import make_plan, parse_broker, write_cluster
 from flyq.app.peers import PeerCertificateCheck
 from flyq.broker.cluster.voter_check import VoterCheck, stored_image
-from flyq.broker.directory_lock import note_first_start
+from flyq.broker.directory_lock import record_first_start
 from flyq.host import os_filesystem
 from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import AddBroker, SetFeatureLevel, encode_command
@@ -154,7 +154,7 @@ def test_an_interruption_at_any_step_is_safe_and_can_be_resumed(tmp_path: Path, 
 @pytest.mark.parametrize("standalone", [True, False])
 def test_a_copied_log_is_new_until_its_broker_votes(tmp_path: Path, standalone: bool) -> None:
     def starts_as_new(broker: int, then: StoreTerm | None = None) -> bool:
-        note_first_start(FS, f"{tmp_path}/{broker}/data", "c", broker)
+        record_first_start(FS, f"{tmp_path}/{broker}/data", "c", broker)
         write_directory_meta(FS, f"{tmp_path}/{broker}/data", "c", broker)
         store = MemberStore(FS, f"{tmp_path}/{broker}/data/raft", "c", broker)
         new = store.load_member().new

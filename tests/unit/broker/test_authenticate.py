@@ -14,7 +14,7 @@ from flyq.model.messages.authenticate import SCRAM, AuthenticateRequest, Authent
 from flyq.model.security import SecurityView, User
 from flyq.protocol import apis
 from flyq.protocol.request import Peer, Reply, Request
-from flyq.security.authn.attempts import FREE
+from flyq.security.authn.attempts import BURST
 from flyq.security.authn.logins import Logins
 from flyq.security.authn.scram import ScramClient, make_credential
 
@@ -60,20 +60,20 @@ def test_a_login_begun_with_the_old_password_fails() -> None:
 
 def test_concurrent_logins_do_not_bypass_the_failure_delay() -> None:
     rig = Rig()
-    begun = [rig.begin(f"guess {number}") for number in range(3 * FREE)]
+    begun = [rig.begin(f"guess {number}") for number in range(3 * BURST)]
     outcomes = []
     for peer, final in begun:
         with pytest.raises((AuthenticationFailed, BrokerBusy)) as caught:
             rig.say(peer, final)
         outcomes.append(caught.type)
-    assert outcomes == [AuthenticationFailed] * FREE + [BrokerBusy] * 2 * FREE
+    assert outcomes == [AuthenticationFailed] * BURST + [BrokerBusy] * 2 * BURST
 
 
 async def test_concurrent_web_logins_do_not_bypass_the_failure_delay() -> None:
     page = LoginPage(Rig().logins, "/")
-    guesses = (page._cookie(HERE, "anna", f"guess {number}") for number in range(3 * FREE))
+    guesses = (page._cookie(HERE, "anna", f"guess {number}") for number in range(3 * BURST))
     outcomes = [type(outcome) for outcome in await asyncio.gather(*guesses, return_exceptions=True)]
-    assert outcomes == [AuthenticationFailed] * FREE + [BrokerBusy] * 2 * FREE
+    assert outcomes == [AuthenticationFailed] * BURST + [BrokerBusy] * 2 * BURST
 
 
 async def test_web_login_accepts_the_right_password() -> None:

@@ -44,7 +44,7 @@ class Rig:
         clock = ManualClock()
         settings, metrics = BrokerSettings(self.directory), BrokerMetrics(Metrics())
         self.guards = SecurityServices(OsFileSystem(), clock, settings, metrics, lambda: self.image.security)
-        self.guards.start(self.registry, SimpleNamespace(machine=self, tell=self._tell), self.facts)  # type: ignore[arg-type]
+        self.guards.start(self.registry, SimpleNamespace(machine=self, add_listener=self._tell), self.facts)  # type: ignore[arg-type]
 
     def _tell(self, told: Any) -> None:
         self.told = told
@@ -83,9 +83,9 @@ async def test_connections_look_for_quotas_only_while_there_are_some(rig: Rig) -
 async def test_corruption_is_recorded_once(rig: Rig) -> None:
     rig.damaged = ["orders-0: a batch fails its checksum"]
     for _ in range(3):
-        rig.guards._look()
+        rig.guards._audit_damage()
     rig.damaged.append("orders-1: gone")
-    rig.guards._look()
+    rig.guards._audit_damage()
     assert await rig.events() == [
         ("damage", "", "orders-0: a batch fails its checksum", ""),
         ("damage", "", "orders-1: gone", ""),
@@ -111,7 +111,7 @@ async def test_refusals_and_an_unclean_recovery(rig: Rig) -> None:
 
 
 async def test_denied_access_to_metrics_is_recorded(rig: Rig) -> None:
-    rig.guards.logins.kept_out("10.0.0.1:5", None)
+    rig.guards.logins.report_metrics_denied("10.0.0.1:5", None)
     assert await rig.events() == [
         ("denied", "anonymous", "metrics", "metrics require the describe permission on the cluster")
     ]

@@ -56,7 +56,7 @@ def test_unknown_entries_are_named_and_nothing_is_removed(tmp_path: Path) -> Non
 
 
 def test_names_are_those_of_the_storage() -> None:
-    written = {ballast.BALLAST_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
+    written = {ballast.RESERVE_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
     written |= {UNFLUSHED_FILE, LOSSY_FILE, DAMAGED_FILE, DIRECTORY_META, LOCK, SCRUB_FILE}
     written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE}
     assert written == dev._FILES

@@ -75,9 +75,9 @@ class Group:
         return 0.0
 
     def may_finish(self, owned: AssignedPartition) -> bool:
-        return self.has_session and not owned.gone
+        return self.has_session and not owned.is_removed
 
-    def may_hand_out(self, owned: AssignedPartition) -> bool:
+    def may_deliver(self, owned: AssignedPartition) -> bool:
         return self.may_finish(owned) and not owned.revoked
 
     async def commit_due(self) -> None:
@@ -87,7 +87,7 @@ class Group:
                 self.violations.append(f"committed {done.offset} past an unfinished record")
 
     async def poll(self, limit: int) -> dict[AssignedPartition, list[ConsumerRecord]]:
-        while self.position == len(self.log) or not self.may_hand_out(self.owned):
+        while self.position == len(self.log) or not self.may_deliver(self.owned):
             self.readable.clear()
             await self.readable.wait()
         records, self.position = self.log[self.position :], len(self.log)
@@ -148,7 +148,7 @@ class Group:
             self.assignments.remove([self.owned], lost=True)
             self.assign()
         elif action == "seek":
-            self.owned.moved(0)
+            self.owned.record_seek(0)
             self.read_from(0)
         await self.settle()
         if action == "close now" and self.in_flight:
@@ -156,10 +156,10 @@ class Group:
         if self.run.done():
             assert self.run.cancelled() or isinstance(self.run.exception(), HandlerFailed | None)
             assert not self.in_flight
-            assert not self.owned.at_work
+            assert not self.owned.running_count
             self.read_from(self.committed)
             self.start()
-        if self.owned.revoked and self.owned.is_settled:
+        if self.owned.revoked and self.owned.is_drained:
             self.assignments.remove([self.owned], lost=False)
             self.assign()
         await self.settle()

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.gateway.origin import allowed_names, refusal, split_host
+from flyq.gateway.origin import allowed_names, rejection_reason, split_host
 
 ALLOWED = allowed_names(["broker-1.example", "[fd00::1]"])
 
@@ -36,16 +36,16 @@ def test_split_host(text: str, expected: tuple[str, int | None] | None) -> None:
 
 @pytest.mark.parametrize("host", ["localhost:7171", "127.0.0.1", "[::1]:7171", "Broker-1.Example:9", "[fd00::1]:7171"])
 def test_own_names_are_served(host: str) -> None:
-    assert refusal(host, None, None, ALLOWED, "127.0.0.1") is None
+    assert rejection_reason(host, None, None, ALLOWED, "127.0.0.1") is None
 
 
 @pytest.mark.parametrize("host", [None, "", "evil.example", "localhost.evil.example:7171", "10.0.0.9:7171", "a b"])
 def test_other_names_are_refused(host: str | None) -> None:
-    assert refusal(host, None, None, ALLOWED, "127.0.0.1")
+    assert rejection_reason(host, None, None, ALLOWED, "127.0.0.1")
 
 
 def test_the_address_that_the_connection_arrived_at_is_served() -> None:
-    assert refusal("10.0.0.9:7171", None, None, ALLOWED, "10.0.0.9") is None
+    assert rejection_reason("10.0.0.9:7171", None, None, ALLOWED, "10.0.0.9") is None
 
 
 @pytest.mark.parametrize(
@@ -60,23 +60,23 @@ def test_the_address_that_the_connection_arrived_at_is_served() -> None:
     ],
 )
 def test_pages_of_other_origins_are_refused(origin: str) -> None:
-    assert refusal("localhost:7171", origin, None, ALLOWED, "127.0.0.1")
+    assert rejection_reason("localhost:7171", origin, None, ALLOWED, "127.0.0.1")
 
 
 def test_a_page_of_our_own_is_served() -> None:
-    assert refusal("localhost:7171", "http://localhost:7171", "same-origin", ALLOWED, "127.0.0.1") is None
-    assert refusal("localhost", "http://localhost:80", None, ALLOWED, "127.0.0.1") is None
+    assert rejection_reason("localhost:7171", "http://localhost:7171", "same-origin", ALLOWED, "127.0.0.1") is None
+    assert rejection_reason("localhost", "http://localhost:80", None, ALLOWED, "127.0.0.1") is None
 
 
 @pytest.mark.parametrize("site", ["cross-site", "same-site", "x"])
 def test_the_browser_marks_a_cross_site_request(site: str) -> None:
-    assert refusal("localhost:7171", None, site, ALLOWED, "127.0.0.1")
+    assert rejection_reason("localhost:7171", None, site, ALLOWED, "127.0.0.1")
 
 
 @settings(max_examples=300, deadline=None)
 @given(st.text(max_size=40), st.none() | st.text(max_size=40))
 def test_any_header_is_validated_and_no_unknown_host_is_served(host: str, origin: str | None) -> None:
-    reason = refusal(host, origin, None, ALLOWED, "127.0.0.1")
+    reason = rejection_reason(host, origin, None, ALLOWED, "127.0.0.1")
     if reason is None:
         parsed = split_host(host)
         assert parsed is not None and parsed[0] in ALLOWED
@@ -94,4 +94,4 @@ def test_any_header_is_validated_and_no_unknown_host_is_served(host: str, origin
     ],
 )
 def test_wildcard_matches_one_label(host: str, allowed: bool) -> None:
-    assert (refusal(host, None, None, allowed_names(["*.flyq.test"]), "") is None) is allowed
+    assert (rejection_reason(host, None, None, allowed_names(["*.flyq.test"]), "") is None) is allowed

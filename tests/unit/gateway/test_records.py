@@ -11,11 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flyq.gateway.rest import browsing, lookup, records
-from flyq.gateway.rest.browsing import Filter, Page, PageRequest, take, take_before
+from flyq.gateway.rest.browsing import Filter, Page, PageRequest, fill_page, fill_page_backwards
 from flyq.model.errors import OffsetOutOfRange
 from flyq.model.limits import MIB
 from flyq.model.messages import core as m
-from flyq.model.messages.lookup import ALL_FOUND, LookupResponse, LookupResult
+from flyq.model.messages.lookup import SEARCH_COMPLETE, LookupResponse, LookupResult
 from flyq.protocol import apis
 from flyq.protocol.request import Reply, Request
 from flyq.records.builder import encode_batch
@@ -130,7 +130,7 @@ async def test_invalid_queries_are_named(door: Any, query: str) -> None:
 
 @pytest.mark.parametrize(("extra", "expected"), [(0, 200), (2, 400)])
 async def test_a_cursor_with_too_many_partitions_is_refused(door: Any, extra: int, expected: int) -> None:
-    count = records.MOST_PARTITIONS + extra
+    count = records.MAX_PAGE_PARTITIONS + extra
     Log(door, count, 1, 1)
     status, _ = await door.get("/v1/topics/t/records?cursor=" + ",".join(f"{n}:0" for n in range(count)))
     assert status == expected
@@ -178,10 +178,10 @@ async def test_long_values_are_truncated_and_say_so(door: Any) -> None:
 def test_a_page_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(browsing, "PAGE_BYTES", 1000)
     data = batch(0, [b"x" * 300] * 20)
-    page = take(data, Page([], 0, 0), PageRequest(100, MIB), 20)
+    page = fill_page(data, Page([], 0, 0), PageRequest(100, MIB), 20)
     assert 2 <= len(page.records) < 6
     assert page.next == len(page.records), "the next page goes on behind it"
-    newest = take_before(data, Page([], 20, 0), PageRequest(100, MIB), 0)
+    newest = fill_page_backwards(data, Page([], 20, 0), PageRequest(100, MIB), 0)
     assert newest.records[0]["offset"] == 19
     assert len(newest.records) < 12
     assert newest.next == newest.records[-1]["offset"], "and there the next page ends"
@@ -197,7 +197,7 @@ async def test_a_response_is_bounded_over_all_partitions(door: Any, monkeypatch:
 
 def test_a_filter_sees_all_of_a_large_value() -> None:
     data = encode_batch([1], None, [bytes(3 * MIB - 3) + b"needle"], codec=2)
-    (found,) = take(data, Page([], 0, 0), PageRequest(1, 10, Filter(value=b"needle")), 1).records
+    (found,) = fill_page(data, Page([], 0, 0), PageRequest(1, 10, Filter(value=b"needle")), 1).records
     assert (found["value"], found["cut"]) == ("\0" * 10, {"value": 3 * MIB + 3})
 
 
@@ -211,7 +211,7 @@ async def test_a_lookup_page_is_bounded_and_continues(door: Any, monkeypatch: py
             return log.answer(request)
         start, way = request.message.partitions[0].start, -1 if order == "newest" else 1
         offsets = list(range(10) if start < 0 else range(start, 10) if way > 0 else range(start))[::way]
-        return Reply(LookupResponse([LookupResult(offsets=offsets, next=ALL_FOUND)]), log.batches[0][::way])
+        return Reply(LookupResponse([LookupResult(offsets=offsets, next=SEARCH_COMPLETE)]), log.batches[0][::way])
 
     door.answer, pages, cursor = answer, [], ""
     while cursor or not pages:
@@ -227,14 +227,14 @@ def test_a_page_of_the_newest_skips_nothing_that_it_had_no_room_for() -> None:
     data, wanted = batch(0, [b"x"] * 20), PageRequest(3, MIB, Filter(value=b"x"))
     page, seen = Page([], 20, 0), list[int]()
     while page.next > 0:
-        page = take_before(data, Page([], page.next, 0), wanted, 0)
+        page = fill_page_backwards(data, Page([], page.next, 0), wanted, 0)
         seen += [record["offset"] for record in page.records]
     assert seen == list(range(19, -1, -1))
 
 
 @given(st.binary(max_size=12), st.integers(0, 12))
 def test_truncated_text_stays_text(value: bytes, cut: int) -> None:
-    found = browsing.document(StoredRecord(1, 2, None, value), cut)["value"]
+    found = browsing.format_record(StoredRecord(1, 2, None, value), cut)["value"]
     if isinstance(found, str):
         assert value.startswith(found.encode())
     try:
@@ -246,15 +246,15 @@ def test_truncated_text_stays_text(value: bytes, cut: int) -> None:
 
 def test_filters() -> None:
     record = StoredRecord(1, 2, b"k", b"value", [("trace", b"1"), ("empty", None)])
-    for query, fits in (
+    for query, matches in (
         ({}, True), ({"key": "k"}, True), ({"key": ""}, False), ({"value": "alu"}, True), ({"value": "no"}, False),
         ({"header": "trace"}, True), ({"header": "trace=1"}, True), ({"header": "trace=2"}, False),
         ({"header": "empty"}, True), ({"header": "empty="}, False), ({"header": "other"}, False),
     ):  # fmt: skip
-        assert Filter.of(query).fits(record) is fits, query
+        assert Filter.of(query).matches(record) is matches, query
 
 
 @pytest.mark.parametrize(("byte", "codec", "cut"), [(b"x", 2, False), (b"\0", 0, False), (b"\0", 2, True)])
 def test_a_lookup_truncates_only_a_compressed_record_that_exceeds_a_page(byte: bytes, codec: int, cut: bool) -> None:
-    (found,), _ = lookup._take([0], encode_batch([1], None, [byte * 2 * MIB], codec=codec), 1)
+    (found,), _ = lookup._decode_matches([0], encode_batch([1], None, [byte * 2 * MIB], codec=codec), 1)
     assert (len(found["value"]), "cut" in found) == (MIB if cut else 2 * MIB, cut)

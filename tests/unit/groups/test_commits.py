@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.groups.commits import BUSY_SECONDS, LINGER_SECONDS, MOST_ENTRIES, CommitQueue
+from flyq.groups.commits import BUSY_LINGER_SECONDS, LINGER_SECONDS, MAX_ENTRIES_PER_COMMAND, CommitQueue
 from flyq.groups.expiry import expired
 from flyq.metadata.commands.commands import decode_command, encode_command
 from flyq.metadata.commands.group_commands import Commit, CommitOffsets, CommittedOffset
@@ -40,13 +40,13 @@ def test_commits_during_a_command_in_flight_share_the_next() -> None:
     [first] = committing.take(1.0 + LINGER_SECONDS)
     for n in range(20):
         committing.add(n, commit(), 1.005 + n / 10_000)
-    assert committing.next_due == 1.005 + BUSY_SECONDS
+    assert committing.next_due == 1.005 + BUSY_LINGER_SECONDS
     assert committing.take(1.010) == []
     committing.done(first.number, [[(0, 1)]])
     [second] = committing.take(1.010)
     assert len(second.command.commits) == 20
     committing.add("late", commit(), 1.011)
-    assert [len(batch.command.commits) for batch in committing.take(1.011 + BUSY_SECONDS)] == [1]
+    assert [len(batch.command.commits) for batch in committing.take(1.011 + BUSY_LINGER_SECONDS)] == [1]
 
 
 def test_many_are_due_at_once_and_split() -> None:
@@ -54,7 +54,7 @@ def test_many_are_due_at_once_and_split() -> None:
     for n in range(7):
         committing.add(n, commit(100), 1.0)
     batches = committing.take(1.0)
-    assert [sum(len(c.offsets) for c in b.command.commits) for b in batches] == [MOST_ENTRIES, 200]
+    assert [sum(len(c.offsets) for c in b.command.commits) for b in batches] == [MAX_ENTRIES_PER_COMMAND, 200]
     assert len({b.number for b in batches}) == 2
     tokens = [done.token for b in batches for done in committing.failed(b.number, OutcomeUnknown())]
     assert tokens == list(range(7))
@@ -97,7 +97,7 @@ def test_waiters_are_notified_when_the_broker_stops() -> None:
     committing.add("under way", commit(), 1.0)
     committing.take(2.0)
     committing.add("waiting", commit(), 3.0)
-    done = committing.give_up()
+    done = committing.fail_all()
     assert {d.token for d in done} == {"under way", "waiting"}
     assert all(isinstance(d.error, OutcomeUnknown) for d in done)
     assert committing.take(9.0) == []

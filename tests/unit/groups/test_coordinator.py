@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flyq.groups.active import GATHER_SECONDS
+from flyq.groups.active import REBALANCE_DELAY_SECONDS
 from flyq.groups.coordinator import JOIN_BURST, JOINS_PER_SECOND, GroupCoordinator, JoinRateLimiter
 from flyq.groups.members import NEW_COORDINATOR_SECONDS, MemberResponse, Moment, Propose
 from flyq.metadata.commands.commands import (
@@ -80,7 +80,7 @@ class Bench:
         if self.coordinator is not None and outcome.records:
             delta = groups_delta(outcome.before, outcome.after, outcome.records)
             moved = delta_between(outcome.before, outcome.after, outcome.records)
-            names = [p.topic.name for p in (*moved.appeared, *moved.vanished)]
+            names = [p.topic.name for p in (*moved.created, *moved.deleted)]
             self.coordinator.metadata(outcome.after, delta, names, self.moment())
         return outcome.reply
 
@@ -95,11 +95,11 @@ class Bench:
             else:
                 self.proposed.append(out)
 
-    def settle(self, seconds: float = 2 * GATHER_SECONDS) -> None:
+    def settle(self, seconds: float = 2 * REBALANCE_DELAY_SECONDS) -> None:
         """Time goes on, and everything that is proposed is applied, until there is nothing more to do."""
         self.now += seconds
         self.rest()
-        self.now += GATHER_SECONDS
+        self.now += REBALANCE_DELAY_SECONDS
         self.rest()
 
     def rest(self) -> None:

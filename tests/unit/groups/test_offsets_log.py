@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from flyq.groups import offsets_log
 from flyq.groups.offset_records import decode_offset_record, encode_key, encode_value
-from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt
+from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt_batches
 from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.records import GroupsChanged, WrittenOffset
@@ -72,10 +72,10 @@ def test_a_rebuilt_log_is_dense_and_matches_the_state(
     partition: OffsetsPartition, records: int, size: int, longest: int
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(offsets_log, "MOST_RECORDS", records)
-        patch.setattr(offsets_log, "MOST_BYTES", size)
-        patch.setattr(offsets_log, "LONGEST", longest)
-        batches = [bytes(batch) for batch in rebuilt(partition)]
+        patch.setattr(offsets_log, "MAX_RECORDS_PER_BATCH", records)
+        patch.setattr(offsets_log, "MAX_BYTES_PER_BATCH", size)
+        patch.setattr(offsets_log, "MAX_OFFSET_SPAN", longest)
+        batches = [bytes(batch) for batch in rebuilt_batches(partition)]
     end, found = 0, {}
     for batch in batches:
         header = check_batch(batch, 0, len(batch))

@@ -47,7 +47,7 @@ def test_python_runtime_information() -> None:
 
 @linux
 def test_numbers_as_prometheus_clients_name_them() -> None:
-    found = process.numbers()
+    found = process.process_metrics()
     memory = {"virtual_memory_bytes", "resident_memory_bytes"}
     memory |= {"freed_memory_bytes"} if process.freed_bytes() >= 0 else set()
     assert found.keys() == {"cpu_seconds_total", "open_fds", "max_fds", "start_time_seconds"} | memory

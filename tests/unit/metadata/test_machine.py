@@ -223,12 +223,12 @@ def check_image(image: MetadataImage) -> None:
 def patched(image: MetadataImage, delta: Delta) -> dict[tuple[int, int], Any]:
     """The partitions of `image` after `delta`."""
     found: dict[tuple[int, int], Any] = {p.id: p for t in image.topics_by_id.values() for p in t.partitions}
-    for placed in delta.vanished:
+    for placed in delta.deleted:
         assert found.pop(placed.partition.id) == placed.partition
-    for moved in delta.moved:
+    for moved in delta.changed:
         assert found[moved.before.id] == moved.before
         found[moved.after.id] = moved.after
-    for placed in delta.appeared:
+    for placed in delta.created:
         assert placed.partition.id not in found
         found[placed.partition.id] = placed.partition
     return found
@@ -262,14 +262,14 @@ def test_a_delta_names_what_a_broker_must_do() -> None:
     alter = made.apply(3, encode_command(COMMANDS[2]))
     delta = delta_between(alter.before, alter.after, alter.records)
     assert [topic.name for topic in delta.reconfigured] == ["orders"]
-    assert (delta.appeared, delta.vanished, delta.moved, delta.brokers) == ((), (), (), ())
+    assert (delta.created, delta.deleted, delta.changed, delta.brokers) == ((), (), (), ())
     add = made.apply(4, encode_command(COMMANDS[3]))
     delta = delta_between(add.before, add.after, add.records).on_broker(0)
-    assert [placed.partition.id for placed in delta.appeared] == [(2, 2)]
-    assert delta_between(add.before, add.after, add.records).on_broker(1).appeared == ()
+    assert [placed.partition.id for placed in delta.created] == [(2, 2)]
+    assert delta_between(add.before, add.after, add.records).on_broker(1).created == ()
     gone = made.apply(5, encode_command(COMMANDS[4]))
     delta = delta_between(gone.before, gone.after, gone.records)
-    assert [(placed.topic.name, placed.partition.id) for placed in delta.vanished] == [
+    assert [(placed.topic.name, placed.partition.id) for placed in delta.deleted] == [
         ("orders", (2, 0)),
         ("orders", (2, 1)),
         ("orders", (2, 2)),

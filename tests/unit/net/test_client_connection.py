@@ -172,13 +172,13 @@ async def test_only_an_unanswered_heartbeat_closes_the_connection() -> None:
     async with server(OPEN, [GREETING, pack_frame(Kind.HEARTBEAT, 0, 0, 0, b"")]) as port, asyncio.timeout(30):
         connection = await ClientConnection.open("127.0.0.1", port)
         idle_since = connection.last_received = connection.last_received - 32
-        connection._beat()
+        connection._heartbeat()
         while connection.last_received == idle_since:  # noqa: ASYNC110 - a heartbeat has no future
             await asyncio.sleep(0.001)
         connection.last_received -= 16  # a prompt response is a whole interval old when the timer fires late
-        connection._beat()
+        connection._heartbeat()
         pending = connection.start_call(apis.METADATA, MetadataRequest())
         assert not pending.done()
-        connection._beat()
+        connection._heartbeat()
         with pytest.raises(ConnectionLost, match="nothing was received"):
             await pending

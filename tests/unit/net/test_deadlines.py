@@ -13,58 +13,58 @@ from flyq.net.deadlines import Deadlines
 PATIENCE = 7.0
 
 
-def broken(deadlines: Deadlines, now: float, last_received: float = 100.0, is_read: bool = True) -> Any:
-    return deadlines.broken(now, last_received, is_read, PATIENCE)
+def timeout_error(deadlines: Deadlines, now: float, last_received: float = 100.0, is_reading: bool = True) -> Any:
+    return deadlines.timeout_error(now, last_received, is_reading, PATIENCE)
 
 
 @pytest.fixture
 def deadlines() -> Deadlines:
     """Of a peer that has sent a frame."""
     deadlines = Deadlines(100.0)
-    deadlines.greeted = True
+    deadlines.has_first_frame = True
     return deadlines
 
 
 def test_an_idle_peer_has_no_deadline(deadlines: Deadlines) -> None:
-    assert broken(deadlines, 1e9) is None
+    assert timeout_error(deadlines, 1e9) is None
     assert not deadlines.is_stuck(1e9)
 
 
 def test_the_first_frame() -> None:
     deadlines = Deadlines(100.0)
-    assert broken(deadlines, 100 + limits.HELLO_TIMEOUT_MS / 1000) is None
-    assert isinstance(broken(deadlines, 101 + limits.HELLO_TIMEOUT_MS / 1000), RequestTimedOut)
+    assert timeout_error(deadlines, 100 + limits.HELLO_TIMEOUT_MS / 1000) is None
+    assert isinstance(timeout_error(deadlines, 101 + limits.HELLO_TIMEOUT_MS / 1000), RequestTimedOut)
 
 
 def test_a_frame_has_a_stall_timeout_and_a_total_timeout(deadlines: Deadlines) -> None:
-    deadlines.frame_began = 100.0
-    assert broken(deadlines, 100 + PATIENCE) is None
-    assert "the rest of a frame" in broken(deadlines, 101 + PATIENCE).message
-    assert broken(deadlines, 101 + PATIENCE, is_read=False) is None, "who is not read cannot send"
+    deadlines.frame_started_at = 100.0
+    assert timeout_error(deadlines, 100 + PATIENCE) is None
+    assert "the rest of a frame" in timeout_error(deadlines, 101 + PATIENCE).message
+    assert timeout_error(deadlines, 101 + PATIENCE, is_reading=False) is None, "who is not read cannot send"
     end = 100 + limits.FRAME_TIMEOUT_MS / 1000
-    assert broken(deadlines, end, last_received=end) is None
-    assert "too long" in broken(deadlines, end + 1, last_received=end).message
+    assert timeout_error(deadlines, end, last_received=end) is None
+    assert "too long" in timeout_error(deadlines, end + 1, last_received=end).message
 
 
 def test_a_peer_waiting_for_memory_is_not_slow_but_times_out(deadlines: Deadlines) -> None:
-    deadlines.frame_began, deadlines.waits_since = 10.0, 100.0
+    deadlines.frame_started_at, deadlines.memory_wait_since = 10.0, 100.0
     end = 100 + limits.MEMORY_TIMEOUT_MS / 1000
-    assert broken(deadlines, end) is None
-    assert isinstance(broken(deadlines, end + 1, is_read=False), BrokerBusy)
-    assert deadlines.broken(end + 1, 100.0, False, PATIENCE, unacknowledged=True) is None
+    assert timeout_error(deadlines, end) is None
+    assert isinstance(timeout_error(deadlines, end + 1, is_reading=False), BrokerBusy)
+    assert deadlines.timeout_error(end + 1, 100.0, False, PATIENCE, unacknowledged=True) is None
 
 
 def test_a_peer_that_reads_no_responses_is_closed_without_an_error_frame(deadlines: Deadlines) -> None:
-    deadlines.frame_began, deadlines.paused_at = 10.0, 100.0
+    deadlines.frame_started_at, deadlines.paused_at = 10.0, 100.0
     end = 100 + 6 * limits.STALL_TIMEOUT_MS / 1000
     assert not deadlines.is_stuck(end)
     assert deadlines.is_stuck(end + 1)
-    assert broken(deadlines, end + 1) is None
+    assert timeout_error(deadlines, end + 1) is None
 
 
 def test_a_peer_has_one_stall_timeout_to_read_the_error(deadlines: Deadlines) -> None:
-    deadlines.frame_began, deadlines.ends_at = 10.0, 100.0
+    deadlines.frame_started_at, deadlines.closing_since = 10.0, 100.0
     end = 100 + limits.STALL_TIMEOUT_MS / 1000
     assert not deadlines.is_stuck(end)
     assert deadlines.is_stuck(end + 1)
-    assert broken(deadlines, end + 1) is None
+    assert timeout_error(deadlines, end + 1) is None

@@ -14,7 +14,7 @@ async def test_the_listener_runs_at_once_and_callbacks_run_as_usual() -> None:
     heard: list[str] = []
     for end in ("settle", "fail", "cancel"):
         prompt: EagerFuture[int] = EagerFuture()
-        prompt.tell(lambda end=end: heard.append(end))  # type: ignore[misc]
+        prompt.set_listener(lambda end=end: heard.append(end))  # type: ignore[misc]
         prompt.add_done_callback(lambda _: heard.append("later"))
         if end == "settle":
             prompt.settle(1)
@@ -35,7 +35,7 @@ async def test_a_late_listener_runs_in_the_next_iteration() -> None:
     prompt: EagerFuture[int] = EagerFuture()
     prompt.settle(1)
     heard: list[int] = []
-    prompt.tell(lambda: heard.append(prompt.result()))
+    prompt.set_listener(lambda: heard.append(prompt.result()))
     assert heard == []
     await asyncio.sleep(0)
     assert heard == [1]
@@ -45,10 +45,10 @@ async def test_a_failing_listener_does_not_affect_the_caller() -> None:
     met: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: met.append(context))
     prompt: EagerFuture[int] = EagerFuture()
-    prompt.tell(lambda: 1 / 0)
+    prompt.set_listener(lambda: 1 / 0)
     prompt.settle(1)
     assert isinstance(met[0]["exception"], ZeroDivisionError) and prompt.result() == 1
     with pytest.raises(AssertionError):
         other: EagerFuture[int] = EagerFuture()
-        other.tell(list)
-        other.tell(list)
+        other.set_listener(list)
+        other.set_listener(list)

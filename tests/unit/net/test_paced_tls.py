@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from flyq.net.paced_tls import PIECE, PacedTls
+from flyq.net.paced_tls import CHUNK_BYTES, PacedTls
 from flyq.net.tls_acceptor import BURST_SECONDS, HandshakeRateLimiter
 
 
@@ -21,7 +21,7 @@ class Loops:
         self.paced: PacedTls | None = None
 
     def set_write_buffer_limits(self, high: int) -> None:
-        assert high == PIECE
+        assert high == CHUNK_BYTES
 
     def write(self, data: Any) -> None:
         assert not self.ended
@@ -51,21 +51,21 @@ def connected(room: int) -> tuple[Loops, PacedTls]:
 
 
 def test_a_large_response_goes_out_piece_by_piece() -> None:
-    loops, paced = connected(room=3 * PIECE)
-    answer = bytes(range(256)) * (10 * PIECE // 256)
+    loops, paced = connected(room=3 * CHUNK_BYTES)
+    answer = bytes(range(256)) * (10 * CHUNK_BYTES // 256)
     paced.writelines([b"head", answer])
     sent = sum(map(len, loops.taken))
-    assert sent <= 4 * PIECE + 4 and max(map(len, loops.taken)) <= PIECE
+    assert sent <= 4 * CHUNK_BYTES + 4 and max(map(len, loops.taken)) <= CHUNK_BYTES
     assert paced.get_write_buffer_size() >= len(answer) + 4 - sent
     paced.write(b"the next one")  # not before the rest of this one
     while paced.get_write_buffer_size():
-        loops.room = 2 * PIECE
+        loops.room = 2 * CHUNK_BYTES
         paced.resume()
     assert b"".join(loops.taken) == b"head" + answer + b"the next one"
 
 
 def test_small_responses_pass_while_there_is_room() -> None:
-    loops, paced = connected(room=PIECE)
+    loops, paced = connected(room=CHUNK_BYTES)
     for _ in range(3):
         paced.write(b"small")
     assert loops.taken == [b"small"] * 3 and not paced.get_write_buffer_size()
@@ -73,19 +73,19 @@ def test_small_responses_pass_while_there_is_room() -> None:
 
 def test_it_closes_when_all_is_sent() -> None:
     loops, paced = connected(room=1)
-    paced.write(b"x" * 2 * PIECE)
+    paced.write(b"x" * 2 * CHUNK_BYTES)
     paced.close()
     assert paced.is_closing() and not loops.ended
-    loops.room = 2 * PIECE
+    loops.room = 2 * CHUNK_BYTES
     paced.resume()
-    assert loops.ended == "closed" and sum(map(len, loops.taken)) == 2 * PIECE
+    assert loops.ended == "closed" and sum(map(len, loops.taken)) == 2 * CHUNK_BYTES
 
 
 def test_an_abort_waits_for_nothing() -> None:
     loops, paced = connected(room=1)
-    paced.write(b"x" * 2 * PIECE)
+    paced.write(b"x" * 2 * CHUNK_BYTES)
     paced.abort()
-    assert loops.ended == "aborted" and paced.get_write_buffer_size() <= 2 * PIECE
+    assert loops.ended == "aborted" and paced.get_write_buffer_size() <= 2 * CHUNK_BYTES
 
 
 def test_handshakes_keep_their_pace() -> None:

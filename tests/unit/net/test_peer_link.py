@@ -33,7 +33,7 @@ async def test_a_clean_close_ends_the_link_after_its_messages(tmp_path: Path) ->
     peer.send(encode_frame(KIND_MESSAGE, b"last"))
     peer.close()
     send()
-    await link.hear_hello()
+    await link.receive_hello()
     transport.abort.assert_not_called()
     received: list[object] = []
     link.open(received.append, received.append)

@@ -32,7 +32,7 @@ from flyq.model.messages.core import (
     ProduceResponse,
 )
 from flyq.net.client import ClientConnection
-from flyq.net.registry import MEASURED_EACH, ConnectionRegistry
+from flyq.net.registry import SAMPLE_INTERVAL, ConnectionRegistry
 from flyq.net.server import ServerConnection
 from flyq.protocol import apis
 from flyq.protocol.codec import decode_error, encode_message
@@ -213,7 +213,7 @@ async def test_a_peer_that_does_not_read_stops_being_served() -> None:
             fetches = sum(request.api is apis.FETCH for request in broker.seen)
         assert fetches < 100
         assert broker.registry.unsent > 0
-        assert broker.registry.answer_allowance() < limits.UNSENT_BYTE_BUDGET // 3
+        assert broker.registry.response_size_limit() < limits.UNSENT_BYTE_BUDGET // 3
         writer.transport.abort()
         await asyncio.wait([c.closed for c in broker.registry.connections if c.unsent])
         assert broker.registry.unsent == 0
@@ -355,7 +355,7 @@ async def test_a_long_wait_for_memory_gives_a_busy_error() -> None:
 
 async def test_a_frame_may_stall_only_shortly_once_others_have_waited_long() -> None:
     """Those who stall one behind the other cost who waits one stall timeout and a second each."""
-    stall, short = limits.STALL_TIMEOUT_MS / 1000, limits.CROWDED_STALL_MS / 1000
+    stall, short = limits.STALL_TIMEOUT_MS / 1000, limits.CONTENDED_STALL_TIMEOUT_MS / 1000
     async with served() as (broker, _, port):
         registry, loop = broker.registry, asyncio.get_running_loop()
         assert registry._sweeper is not None
@@ -367,8 +367,8 @@ async def test_a_frame_may_stall_only_shortly_once_others_have_waited_long() -> 
             await until(lambda waiting=waiting: registry.budget.waiting == waiting)  # type: ignore[misc]
         now = loop.time()
         registry.sweep(now - stall)  # sees that the line is not empty
-        assert registry.patience(now - 1, True) == registry.patience(now, False) == stall
-        assert registry.patience(now, True) == short
+        assert registry.stall_timeout(now - 1, True) == registry.stall_timeout(now, False) == stall
+        assert registry.stall_timeout(now, True) == short
         for left in (1, 0):
             registry.sweep(loop.time() + 1.5 * short)
             assert registry.budget.waiting <= left
@@ -404,7 +404,7 @@ async def test_reading_pauses_while_the_budget_is_exceeded() -> None:
         _, writer = await greeted(port, b"")
         assert not late.done()
         assert len(broker.seen) == before + 1
-        budget.give(2 * budget.limit)
+        budget.release(2 * budget.limit)
         async with asyncio.timeout(5):
             await late
         writer.close()
@@ -420,11 +420,11 @@ async def test_a_small_frame_with_memory_is_read_to_its_end_while_the_budget_is_
         budget.take(2 * budget.limit)
         await client.start_call(apis.METADATA, MetadataRequest())
         writer.write(frame[5000:6000])
-        await until(lambda: any(len(c._assembler._rest) == 6000 for c in broker.registry.connections))  # type: ignore[attr-defined]
+        await until(lambda: any(len(c._assembler._partial) == 6000 for c in broker.registry.connections))  # type: ignore[attr-defined]
         writer.write(frame[6000:] + large_frame(20 * KIB))
         await until(lambda: len(broker.seen) == 3)
         assert len(broker.seen[-1].payload) == 10 * KIB
-        budget.give(2 * budget.limit)
+        budget.release(2 * budget.limit)
         await until(lambda: len(broker.seen) == 4)
         writer.close()
 
@@ -441,7 +441,7 @@ async def test_bytes_that_came_early_wait_for_memory_too() -> None:
         assert budget.waiting == 1
         assert len(broker.seen) == 1
         await asyncio.sleep(0.002)  # uvloop's clock knows whole milliseconds
-        budget.give(MIB)
+        budget.release(MIB)
         assert broker.registry.memory_waits == 1
         assert 0 < broker.registry.waits["memory"] < 60
         assert [len(seen.payload) for seen in broker.seen[1:]] == sizes
@@ -502,11 +502,11 @@ async def test_the_stages_of_one_request_of_many_are_measured() -> None:
         told: list[tuple[str, float, Stages | None]] = []
         broker.registry.observe = lambda api, seconds, error, stages: told.append((api.name, seconds, stages))
         broker.seen.clear()
-        for _ in range(MEASURED_EACH + 1):
+        for _ in range(SAMPLE_INTERVAL + 1):
             await client.call(apis.METADATA, MetadataRequest(), MetadataResponse, timeout=5)
         await client.start_call(apis.FETCH, FetchRequest([]))
         measured = [number for number, request in enumerate(broker.seen) if request.stages is not None]
-        assert measured == [0, MEASURED_EACH, MEASURED_EACH + 1]
+        assert measured == [0, SAMPLE_INTERVAL, SAMPLE_INTERVAL + 1]
         assert [number for number, (_, _, stages) in enumerate(told) if stages is not None] == measured
         assert all(seconds > 0 for _, seconds, _ in told)
         stages = told[0][2]

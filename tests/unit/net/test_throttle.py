@@ -114,7 +114,7 @@ async def test_connections_of_one_sender_wait_together_and_heartbeats_pass() -> 
 
 
 async def test_requests_that_cannot_be_held_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.net.throttle.HELD_SECONDS", 0.2)
+    monkeypatch.setattr("flyq.net.throttle.MAX_HOLD_SECONDS", 0.2)
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):
         began = asyncio.get_running_loop().time()
@@ -173,7 +173,7 @@ async def test_a_stop_does_not_wait_for_held_requests(monkeypatch: pytest.Monkey
 
 @pytest.mark.parametrize("memory", [MIB, 64 * MIB])
 async def test_unacknowledged_writes_are_never_refused(monkeypatch: pytest.MonkeyPatch, memory: int) -> None:
-    monkeypatch.setattr("flyq.net.throttle.HELD_SECONDS", 0.0)
+    monkeypatch.setattr("flyq.net.throttle.MAX_HOLD_SECONDS", 0.0)
     broker, sizes = Broker(bytes_in_per_second=4 * MIB), [300 * KIB + n for n in range(18)]
     broker.registry.budget.limit = memory
     async with connected(broker) as (client,):
@@ -197,7 +197,7 @@ async def test_a_muted_connection_does_not_keep_scarce_memory() -> None:
 
 
 async def test_a_write_does_not_overtake_a_refused_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.net.throttle.HELD_SECONDS", 0.0)
+    monkeypatch.setattr("flyq.net.throttle.MAX_HOLD_SECONDS", 0.0)
     monkeypatch.setattr("flyq.net.throttle.BACKLOG_SECONDS", 60.0)
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):

@@ -32,7 +32,7 @@ def feed(assembler: FrameAssembler, budget: ByteBudget, stream: bytes, steps: li
         at += count
         for frame in assembler.received(count):
             out.append((bytes(frame.metadata), bytes(frame.payload)))
-            budget.give(frame.cost)
+            budget.release(frame.cost)
     return out
 
 
@@ -102,7 +102,7 @@ def test_a_large_frame_waits_for_the_budget_and_goes_on() -> None:
     assert assembler.wanted == len(stream)
     budget.wait(assembler.wanted, assembler.granted)
     held = budget.used
-    budget.give(900 * KIB)
+    budget.release(900 * KIB)
     assert assembler.wanted == 0
     assert held == 900 * KIB + 1000
     assert budget.used == len(stream)
@@ -118,11 +118,11 @@ def test_waiters_are_served_in_their_order_and_may_leave() -> None:
     leave = budget.wait(90, lambda: order.append("second"))
     budget.wait(30, lambda: order.append("third"))
     assert not budget.try_take(1), "nobody overtakes those who wait"
-    budget.give(60)
+    budget.release(60)
     assert order == ["first"]
     leave()
     assert order == ["first"]
-    budget.give(40)
+    budget.release(40)
     assert order == ["first", "third"]
 
 
@@ -130,7 +130,7 @@ def test_a_request_larger_than_the_budget_is_served_alone() -> None:
     budget = ByteBudget(10)
     assert budget.try_take(100)
     assert not budget.try_take(1)
-    budget.give(100)
+    budget.release(100)
     assert budget.try_take(1)
 
 

@@ -25,7 +25,7 @@ class Sender:
 
     def read(self) -> None:
         """One read of the socket, as far as the connection may read at all."""
-        if self.assembler.wanted or not self.unread or (self.budget.is_over and not self.assembler.reserved):
+        if self.assembler.wanted or not self.unread or (self.budget.is_overcommitted and not self.assembler.reserved):
             return
         buffer = self.assembler.get_buffer()
         count = min(len(buffer), len(self.unread))
@@ -38,7 +38,7 @@ class Sender:
 
     def answer(self) -> bool:
         cost, self.cost = self.cost, 0
-        self.budget.give(cost)
+        self.budget.release(cost)
         return cost > 0
 
 
@@ -74,11 +74,11 @@ def test_partial_frames_do_not_block_their_own_reservation() -> None:
         budget.take(20)
         budget.wait(90, lambda name=name: got.append(name), held=20)  # type: ignore[misc]
     assert budget.used == 120
-    assert not budget.is_over, "what waits is not what is served"
-    budget.give(60)
+    assert not budget.is_overcommitted, "what waits is not what is served"
+    budget.release(60)
     assert got == ["a"]
-    budget.give(20)  # the start of a's frame, which is part of its memory now
-    budget.give(90)
+    budget.release(20)  # the start of a's frame, which is part of its memory now
+    budget.release(90)
     assert got == ["a", "b"]
 
 
@@ -93,9 +93,9 @@ def test_a_cancelled_waiter_no_longer_blocks_others() -> None:
     leave()
     leave()
     assert got == ["b"]
-    budget.give(10)
-    budget.give(50)
-    budget.give(40)
+    budget.release(10)
+    budget.release(50)
+    budget.release(40)
     assert budget.used == 0
 
 
@@ -116,12 +116,12 @@ def test_small_frames_keep_to_their_share_while_a_large_one_waits() -> None:
     got: list[int] = []
     budget.wait(32 * MIB, lambda: got.append(1))
     for _ in range(31):
-        budget.give(MIB)
+        budget.release(MIB)
         assert not budget.try_take(MIB), "small frames would keep the large one out for ever"
     assert got == []
-    budget.give(MIB)
+    budget.release(MIB)
     assert got == [1]
-    budget.give(MIB)
+    budget.release(MIB)
     assert budget.try_take(MIB)
 
 
@@ -134,14 +134,14 @@ def test_thousands_can_be_served_at_once() -> None:
     def granted(number: int) -> Callable[[], None]:
         def call() -> None:
             served.append(number)
-            budget.give(100)
+            budget.release(100)
 
         return call
 
     for number in range(3000):
         budget.take(100)
         budget.wait(1000, granted(number), held=100)
-    budget.give(40 * MIB)
+    budget.release(40 * MIB)
     assert list(served) == list(range(3000))
 
 
@@ -149,13 +149,13 @@ def test_a_little_room_beyond_the_limit_is_for_small_frames() -> None:
     budget = ByteBudget(800)
     assert budget.try_take(790)
     assert not budget.try_take(20)
-    assert budget.try_take_little(110)
-    assert not budget.try_take_little(20)
-    assert not budget.is_over
+    assert budget.try_take_remainder(110)
+    assert not budget.try_take_remainder(20)
+    assert not budget.is_overcommitted
     budget.take(1)
-    assert budget.is_over
+    assert budget.is_overcommitted
     told: list[int] = []
-    budget.when_lower(lambda: told.append(1))
-    budget.give(1)
-    budget.give(110)
+    budget.call_when_available(lambda: told.append(1))
+    budget.release(1)
+    budget.release(110)
     assert told == [1]

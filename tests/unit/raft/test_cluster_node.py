@@ -137,7 +137,7 @@ async def test_a_follower_refuses_and_names_the_leader(group: Group) -> None:
     await group.start()
     leader = await group.leader()
     follower = group.follower(leader)
-    await follower.led()
+    await follower.wait_for_leader()
     for call in (follower.propose(b"x"), follower.barrier()):
         with pytest.raises(NotLeader) as refusal:
             await call
@@ -237,7 +237,7 @@ async def test_one_copy_suffices_when_an_operator_accepts_the_loss(
     group: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """RF19: one of three is gone for good, another has lost its disk."""
-    monkeypatch.setattr(rejoin, "ALONE_MS", 100)
+    monkeypatch.setattr(rejoin, "FORCED_REJOIN_DELAY_MS", 100)
     await group.start()
     leader = await group.leader()
     await leader.propose(b"kept")
@@ -411,7 +411,7 @@ async def test_a_completely_full_disk_neither_stops_a_node_nor_blocks_a_restart(
     group.disks[victim].limit_space(0)
     group.nodes[victim].driver._writer.put([NoteCommit(0, 0, 1)])
     await leader.propose(b"y")
-    await group.until(lambda: group.nodes[victim].driver.waits_for_room)
+    await group.until(lambda: group.nodes[victim].driver.waiting_for_space)
     await group.nodes[victim].stop()
     await group.start(victim)
     assert group.nodes[victim].status().last_index >= 2
@@ -505,7 +505,7 @@ async def test_a_stop_does_not_wait_for_room(group: Group) -> None:
     await leader.propose(b"x")
     proposal = await an_append_that_waits_for_room(group, leader)
     await asyncio.wait_for(proposal, TIMEOUT)  # the others have it
-    await asyncio.wait_for(leader.driver.until(lambda: leader.driver.waits_for_room), TIMEOUT)
+    await asyncio.wait_for(leader.driver.until(lambda: leader.driver.waiting_for_space), TIMEOUT)
     await asyncio.wait_for(leader.stop(), TIMEOUT)
     group.disks[leader.node_id].limit_space(None)
     await group.start(leader.node_id)
@@ -603,10 +603,10 @@ async def test_a_stall_is_reported_before_the_next_event(
 async def test_a_slow_disk_is_warned_of(group: Group, caplog: pytest.LogCaptureFixture) -> None:
     await group.start()
     leader = await group.leader()
-    leader.disk.judge(0.059)
+    leader.disk.record_sync(0.059)
     assert not caplog.records
     for _ in range(5):
-        leader.disk.judge(0.061)
+        leader.disk.record_sync(0.061)
     assert [record.levelname for record in caplog.records] == ["WARNING"]
     assert "election timeout" in caplog.records[0].getMessage()
 

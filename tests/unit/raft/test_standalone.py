@@ -286,5 +286,5 @@ async def test_an_idle_node_does_not_report_a_stalled_writer(fs: SimFileSystem) 
         await propose_all(node, [b"a"])
         await node._writer.call(lambda: None)
         clock.advance(60)
-        node._live().engine.tick()  # the driver would treat the jump as a paused process and reset the stall timer
+        node._require_driver().engine.tick()  # the driver would treat the jump as a pause and reset the stall timer
         assert not node.status().writer_stalled

@@ -73,13 +73,13 @@ async def test_proposals_covered_by_a_snapshot_end_as_unknown(table: TicketTable
 async def test_abandoning_fails_each_proposal_with_its_own_error(table: TicketTable) -> None:
     taken = [table.take(b"") for _ in range(3)]
     table.outcome(Outcome(taken[0][0], Result.COMMITTED, 1))
-    emptied = asyncio.ensure_future(table.emptied())
+    drained = asyncio.ensure_future(table.drained())
     await asyncio.sleep(0)
-    assert not emptied.done()
-    table.give_up(OutcomeUnknown("the end", {"a": 1}))
+    assert not drained.done()
+    table.fail_pending(OutcomeUnknown("the end", {"a": 1}))
     errors = [answer.exception() for _, answer in taken]
     assert len({id(error) for error in errors}) == 3
     assert {type(error) for error in errors} == {OutcomeUnknown}
-    await asyncio.wait_for(emptied, 5)
+    await asyncio.wait_for(drained, 5)
     table.applied(1, None)
     assert len(table) == 0

@@ -135,7 +135,7 @@ async def test_nothing_is_merged_across_a_truncation_or_a_generation(bench: Benc
 
 
 async def test_a_group_is_bounded(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(writer, "MAX_GROUP_BYTES", 25)
+    monkeypatch.setattr(writer, "MAX_JOURNAL_GROUP_BYTES", 25)
     await bench.hold()
     bench.writer.put([append(seq, seq) for seq in range(1, 8)])
     await bench.drain()
@@ -158,7 +158,7 @@ async def test_after_a_failure_nothing_is_written_and_it_is_reported_once(bench:
 async def test_a_full_disk_is_waited_for(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(writer, "ROOM_RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(writer, "DISK_FULL_RETRY_SECONDS", 0.01)
     bench.disk.errors = [StorageFull("full")] * 3
     bench.writer.put([append(1, 1)])
     await asyncio.wait_for(bench.told.wait(), TIMEOUT)
@@ -185,7 +185,7 @@ async def test_a_call_behind_a_blocked_step_runs_once_it_is_abandoned(bench: Ben
     call = asyncio.ensure_future(bench.writer.call(lambda: list(bench.disk.steps)))
     await asyncio.wait_for(bench.full.wait(), TIMEOUT)
     assert not call.done()
-    bench.writer.give_up_room()
+    bench.writer.stop_waiting_for_space()
     assert await asyncio.wait_for(call, TIMEOUT) == []
     assert (bench.done, bench.failures) == ([], [])
 

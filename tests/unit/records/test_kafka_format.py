@@ -22,7 +22,7 @@ from flyq.records.conversion import Part, convert
 from flyq.records.header import CONTROL, HEADER_SIZE, HOLE, TRANSACTIONAL, check_batch, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_columns, read_records
-from flyq.records.rewrite import emptied_batch, thin_batch
+from flyq.records.rewrite import emptied_batch, filter_batch
 from flyq.records.slices import first_timestamp
 from flyq.records.validation import check_produced
 from tests.fuzz.targets.kafka_records import BODIES, scanned, transcoded
@@ -61,7 +61,7 @@ def other(batch: bytes) -> bytes:
 
 def thinned(batch: bytes, kept: list[int]) -> bytes:
     header = parse_header(batch)
-    return bytes(thin_batch(batch, header, decode_columns(batch, header), kept))
+    return bytes(filter_batch(batch, header, decode_columns(batch, header), kept))
 
 
 @settings(max_examples=100, deadline=None)

@@ -16,8 +16,8 @@ from flyq.records.header import ALL_FORMATS, HEADER_SIZE, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records, read_records
 from flyq.records.record_check import RecordCheck
-from flyq.records.slices import open_slices, whole
-from flyq.records.thinning import thin_slices
+from flyq.records.slice_filter import filter_slices
+from flyq.records.slices import full_bytes, open_slices
 from flyq.security.validation.validators import chain_of
 from flyq.storage.compaction.key_map import KeyMap
 from flyq.storage.compaction.record_filter import CompactionFilter
@@ -43,7 +43,7 @@ def batch_of(records, magic, codec="none"):
 
 def sliced_records(batch):
     def copy(field):
-        return field and bytes(whole(field))
+        return field and bytes(full_bytes(field))
 
     with open_slices(batch, parse_header(batch)) as opened:
         return [
@@ -61,7 +61,7 @@ def test_slices_agree_with_the_whole_batch(records, magic, codec, data):
     with tiny_slices(), mock.patch.object(conversion, "_convert_whole", return_value=None):
         assert sliced_records(batch) == records
         with open_slices(batch, parse_header(batch)) as opened:
-            thin = thin_slices(batch, parse_header(batch), opened, kept)
+            thin = filter_slices(batch, parse_header(batch), opened, kept)
             assert [r.offset for r in opened.records_at(kept[::-1])] == kept[::-1]
         assert sliced_records(thin) == expected
         parts = convert(thin, parse_header(thin), 5 - magic)
@@ -130,7 +130,7 @@ def test_a_large_record_is_not_copied(magic):
     def work():
         assert not any(part.error for part in convert(batch, header, 5 - magic))
         with open_slices(batch, header) as opened:
-            assert parse_header(thin_slices(batch, header, opened, [0])).record_count == 1
+            assert parse_header(filter_slices(batch, header, opened, [0])).record_count == 1
 
     assert peak_of(work) < 8 * MIB
 

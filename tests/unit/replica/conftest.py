@@ -10,7 +10,7 @@ import pytest
 
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.metadata.image.delta import Delta, Moved
+from flyq.metadata.image.delta import Delta, PartitionChange
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, LogClosed
 from flyq.model.ids import PartitionId
@@ -71,7 +71,12 @@ class Bench:
         shared.lease = EndlessLease(1)
         self.partitions: dict[PartitionId, Partition] = {}
         self.driver = ReplicationDriver(
-            self.context, shared, None, lambda _: None, lambda p: self.partitions[p].advanced(), lambda: None
+            self.context,
+            shared,
+            None,
+            lambda _: None,
+            lambda p: self.partitions[p].on_watermark_advanced(),
+            lambda: None,
         )
         self._next = 1
 
@@ -105,7 +110,8 @@ class Bench:
         after = msgspec.structs.replace(before, leader_epoch=leader_epoch, partition_epoch=before.partition_epoch + 1)
         topic = TopicState(partition.topic, before.topic_id, {}, (after,))
         self.driver.apply(
-            self.image.with_topic(self.image.index, topic), Delta((), (), (Moved(topic, before, after),), (), ())
+            self.image.with_topic(self.image.index, topic),
+            Delta((), (), (PartitionChange(topic, before, after),), (), ()),
         )
 
 

@@ -13,13 +13,13 @@ async def test_the_disk_reserve_is_not_recreated_while_a_job_needs_its_space(ben
     fs = SimFileSystem(1)
     fs.make_dirs("/d")
     fs.limit_space(4 * MIB)
-    room = bench.context.room = DiskReserve(fs, "/d", 2 * MIB)
+    disk_reserve = bench.context.disk_reserve = DiskReserve(fs, "/d", 2 * MIB)
 
     def job() -> int:
-        free = room.look().free  # the periodic check, in the middle of a long rewrite
+        free = disk_reserve.refresh().free  # the periodic check, in the middle of a long rewrite
         if free < 3 * MIB:
             raise StorageFull
         return free
 
     assert await bench.context.run_freeing(job, bench.context.run) == 4 * MIB
-    assert room.look().free == 2 * MIB
+    assert disk_reserve.refresh().free == 2 * MIB

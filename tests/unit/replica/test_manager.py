@@ -103,7 +103,7 @@ class Cluster:
             housekeeping_seconds=3600,
         )
         await self.manager.open(self.image if known is None else known)
-        await self.manager.settle(self.image, deleted=self.deleted)
+        await self.manager.start(self.image, deleted=self.deleted)
         try:
             yield self.manager
         finally:
@@ -128,7 +128,7 @@ async def test_topics_come_and_go_and_come_again(tmp_path: Path) -> None:
             manager.get(PartitionId(first, 2))
         cluster.apply(DeleteTopic(first))
         second = cluster.create("orders")
-        await manager.wait_until_gone(ids, 5)
+        await manager.wait_until_removed(ids, 5)
         await manager.wait_until_serving([PartitionId(second, 0)], 5)
         assert (await append(manager.get(PartitionId(second, 0)), b"new")).base_offset == 0
         with pytest.raises(UnknownTopicId):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from flyq.metadata.image.delta import Moved
+from flyq.metadata.image.delta import PartitionChange
 from flyq.metadata.image.image import PartitionState, TopicState
 from flyq.model.ids import PartitionId
 from flyq.replica.metrics import FlushWatch, IsrChanges
@@ -10,9 +10,9 @@ from flyq.replica.metrics import FlushWatch, IsrChanges
 TOPIC = TopicState("orders", 1, {}, ())
 
 
-def moved(before: tuple[int, ...], after: tuple[int, ...], leader: int | None = 1) -> Moved:
+def moved(before: tuple[int, ...], after: tuple[int, ...], leader: int | None = 1) -> PartitionChange:
     old, new = (PartitionState(1, 0, (1, 2, 3), isr, (), leader, 1, 1) for isr in (before, after))
-    return Moved(TOPIC, old, new)
+    return PartitionChange(TOPIC, old, new)
 
 
 def test_the_leader_counts_isr_expansions_and_shrinks() -> None:

@@ -50,14 +50,14 @@ async def test_a_broker_that_was_down_needs_only_the_latest_image(cluster, topic
 
 async def test_a_removal_replayed_at_startup_deletes_nothing(cluster, monkeypatch):
     first, away, back = cluster.image, cluster.move(2), cluster.move(1)
-    settle = PartitionManager.settle
+    settle = PartitionManager.start
 
     async def replay_then_settle(manager, *arguments, **options):
         manager.apply(away, delta_between(first, away))
         manager.apply(back, delta_between(away, back))
         await settle(manager, *arguments, **options)
 
-    monkeypatch.setattr(PartitionManager, "settle", replay_then_settle)
+    monkeypatch.setattr(PartitionManager, "start", replay_then_settle)
     async with cluster.running(known=first) as manager:
         await manager.wait_applied(LONG_SECONDS)
         assert manager.get(cluster.id).log_end_offset == 1

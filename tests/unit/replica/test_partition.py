@@ -25,7 +25,7 @@ from flyq.records.builder import build_batch
 from flyq.records.message import Message
 from flyq.records.reader import read_records
 from flyq.records.validation import check_produced
-from flyq.replica.core.leader import FULL_SECONDS
+from flyq.replica.core.leader import DISK_FULL_BACKOFF_SECONDS
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.state import Limits
 from flyq.replica.partition import Partition
@@ -145,7 +145,7 @@ async def test_appends_keep_their_order_while_a_worker_changes_the_log(bench: Be
 
     partition.log.roll = slow  # type: ignore[method-assign]
     partition.replica.roll()
-    bench.driver.act()
+    bench.driver.execute_outputs()
     await entered.wait()
     queued = [produce(partition, [b"%d" % i]) for i in range(1, 6)]
     assert all(isinstance(result, asyncio.Future) for result in queued)
@@ -263,11 +263,11 @@ async def test_flush_policy_changes_while_running(bench: Bench) -> None:
     partition = await bench.partition()
     await outcome(produce(partition, [b"a"]))
     await bench.configure(partition, TopicConfig(flush_policy="os"))
-    assert partition.id in bench.logs.life.unflushed.partitions
+    assert partition.id in bench.logs.incarnation_tracker.unflushed.partitions
     bench.flusher.holding = True
     assert places(produce(partition, [b"b"])) == (1, 2)
     await bench.configure(partition, TopicConfig(flush_policy="group"))
-    assert partition.id not in bench.logs.life.unflushed.partitions
+    assert partition.id not in bench.logs.incarnation_tracker.unflushed.partitions
     assert partition.log.flushed_offset == 2
     pending = produce(partition, [b"c"])
     assert isinstance(pending, asyncio.Future)
@@ -282,7 +282,7 @@ async def test_closing_completes_all_pending_requests(bench: Bench) -> None:
     pending = produce(partition, [b"b"])
     partition.close("topic x was deleted")
     bench.driver.engine.remove(partition.id)
-    bench.driver.act()
+    bench.driver.execute_outputs()
     with pytest.raises(NotLeader, match="outcome of the write is unknown"):
         await outcome(pending)
     with pytest.raises(LogClosed, match="topic x was deleted"):
@@ -324,7 +324,7 @@ async def test_a_failed_roll_fails_one_append_and_not_the_partition(bench: Bench
     with pytest.raises(StorageFull):
         produce(partition, [b"soon"])
     full = False
-    bench.clock.advance(FULL_SECONDS)
+    bench.clock.advance(DISK_FULL_BACKOFF_SECONDS)
     assert places(await outcome(produce(partition, [b"c"]))) == (1, 2)
     assert await read_values(partition) == [b"a", b"c"]
 
@@ -346,8 +346,8 @@ async def test_a_full_disk_stops_appends_until_there_is_space_and_retention_free
             freed.append(True)
             return True
 
-    room = Room()
-    bench.context.room = room  # type: ignore[assignment]
+    disk_reserve = Room()
+    bench.context.disk_reserve = disk_reserve  # type: ignore[assignment]
     partition = await bench.partition(segment_bytes=4096, flush_policy="os")
     for _ in range(10):
         await outcome(produce(partition, [bytes(1000)]))
@@ -371,6 +371,6 @@ async def test_a_full_disk_stops_appends_until_there_is_space_and_retention_free
     partition.log.delete_segments = needs_room  # type: ignore[method-assign,assignment]
     assert await partition.delete_records(-1) == 10
     assert freed == [True]
-    room.full = False
-    bench.clock.advance(FULL_SECONDS)
+    disk_reserve.full = False
+    bench.clock.advance(DISK_FULL_BACKOFF_SECONDS)
     assert (await outcome(produce(partition, [b"x"]))).base_offset == 10

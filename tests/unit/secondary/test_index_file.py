@@ -7,10 +7,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.secondary.file_format import FOOTER_SIZE
-from flyq.secondary.file_writer import Span, write_index
+from flyq.secondary.file_writer import PartSummary, write_index
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.memory_part import MemoryPart
-from flyq.secondary.part import MAX_TERM, IndexDamaged, between
+from flyq.secondary.part import MAX_TERM, IndexDamaged, offsets_in_range
 from flyq.storage.files.file_cache import FileCache
 from tests.support.sim_filesystem import SimFileSystem
 
@@ -20,8 +20,8 @@ PATH = "/x/part.lookup"
 def written(part: MemoryPart, fs: SimFileSystem | None = None) -> tuple[SimFileSystem, IndexFile]:
     fs = fs or SimFileSystem(1)
     fs.make_dirs("/x")
-    span = Span("key", part.base, part.next_offset, part.epoch, part.records, part.terms, part.failures)
-    write_index(fs, PATH, span, part.lots(lambda _: None), lambda _: None, wall_ms=5, elapsed_ms=lambda: 7)
+    span = PartSummary("key", part.base, part.next_offset, part.epoch, part.records, part.terms, part.failures)
+    write_index(fs, PATH, span, part.chunks(lambda _: None), lambda _: None, wall_ms=5, elapsed_ms=lambda: 7)
     return fs, IndexFile(fs, FileCache(), PATH, "key")
 
 
@@ -29,7 +29,7 @@ def part_of(batches: list[tuple[int, list[bytes]]], base: int, next_offset: int)
     part = MemoryPart(base)
     for place, terms in batches:
         part.add(terms, place)
-    part.covered(next_offset, 3, len(batches), 1)
+    part.advance(next_offset, 3, len(batches), 1)
     return part
 
 
@@ -48,7 +48,7 @@ def test_file_and_memory_indexes_find_added_terms(
     part = part_of(batches, 100, 5_001)
     fs, file = written(part)
     held = {place for place, terms in batches if any(t[:255].startswith(term) if prefix else t == term for t in terms)}
-    expected = between(sorted(held), low, low + width)
+    expected = offsets_in_range(sorted(held), low, low + width)
     for piece in (part, file):
         found = piece.find(term, prefix=prefix, low=low, high=low + width)
         assert found is not None
@@ -107,7 +107,7 @@ def test_a_missing_file_is_damage() -> None:
 def test_a_part_without_terms_has_a_file_too() -> None:
     _, file = written(part_of([], 0, 10))
     assert not file.find(b"", prefix=True, low=0, high=10)
-    assert list(file.lots()) == []
+    assert list(file.chunks()) == []
 
 
 def test_a_term_with_many_positions_spans_blocks() -> None:
@@ -123,7 +123,7 @@ def test_an_unselective_lookup_is_abandoned() -> None:
     part = MemoryPart(0)
     for i in range(120_000):
         part.add([b"term-%06d" % i], i)
-    part.covered(120_000, 0, 120_000, 0)
+    part.advance(120_000, 0, 120_000, 0)
     _, file = written(part)
     assert file.find(b"", prefix=True, low=0, high=120_000) is None
     assert file.find(b"term-11111", prefix=True, low=0, high=120_000) == list(range(111_110, 111_120))

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.model.limits import MIB
-from flyq.secondary.merging import LARGEST_BYTES, MANY_FILES, SMALL_FILES, files_to_merge
+from flyq.secondary.merging import MANY_FILES, MAX_MERGED_BYTES, SMALL_FILES, files_to_merge
 
 
 def test_few_files_stay() -> None:
@@ -32,7 +32,7 @@ def test_a_chosen_run_is_worth_merging(sizes: list[int]) -> None:
     if chosen is not None:
         run = sizes[slice(*chosen)]
         assert len(run) >= SMALL_FILES
-        assert sum(run) < LARGEST_BYTES
+        assert sum(run) < MAX_MERGED_BYTES
         assert 2 * max(run) <= sum(run)
 
 

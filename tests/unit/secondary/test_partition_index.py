@@ -17,7 +17,7 @@ from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.secondary import fields
 from flyq.secondary.partition_index import PartitionIndex
-from flyq.secondary.search import Found, Query, search
+from flyq.secondary.search import Query, SearchResult, search
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log
@@ -52,7 +52,7 @@ def index_of(log: Log) -> PartitionIndex:
     return index
 
 
-def find(index: PartitionIndex, value: bytes, *, prefix: bool = False, limit: int = 100) -> Found:
+def find(index: PartitionIndex, value: bytes, *, prefix: bool = False, limit: int = 100) -> SearchResult:
     return search(index, Query(KEY[0], value, prefix=prefix, limit=limit), no_pace, lambda: False)
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from flyq.model.errors import QuotaExceeded
 from flyq.model.security import ANONYMOUS, Quota
-from flyq.model.token_bucket import LONGEST, TokenBucket
+from flyq.model.token_bucket import MAX_WAIT_SECONDS, TokenBucket
 from flyq.protocol.request import Peer
 from flyq.security.quotas import GROUP_SECONDS, HOUR, Quotas
 
@@ -34,7 +34,7 @@ def test_a_bucket_holds_its_rate_for_any_request_size() -> None:
 
 def test_a_zero_rate_bucket_admits_nothing() -> None:
     bucket = TokenBucket(0, 0, 0.0)
-    assert bucket.wait(0.0) == bucket.wait(1e9) == LONGEST
+    assert bucket.wait(0.0) == bucket.wait(1e9) == MAX_WAIT_SECONDS
     assert not bucket.has(1, 1e9)
 
 
@@ -46,36 +46,36 @@ def test_a_clock_that_stands_still_fills_nothing() -> None:
 
 def test_an_overdraft_waits_until_the_average_rate_is_met() -> None:
     quotas, told = made({"User:batch": {"bytes_in_per_second": 1000}})
-    payer = quotas.payer(BATCH)
-    payer.received(1000, 0.0)
-    assert payer.wait(0.0) == 0
-    payer.received(3000, 0.0)
-    assert payer.wait(0.0) == 3
-    assert payer.wait(2.0) == 1
-    assert payer.wait(3.0) == 0
+    client_quota = quotas.client_quota(BATCH)
+    client_quota.received(1000, 0.0)
+    assert client_quota.wait(0.0) == 0
+    client_quota.received(3000, 0.0)
+    assert client_quota.wait(0.0) == 3
+    assert client_quota.wait(2.0) == 1
+    assert client_quota.wait(3.0) == 0
     assert told == [("bytes_in_per_second", 3)]
 
 
 def test_connections_of_a_user_share_one_account() -> None:
     quotas, _ = made({"User:*": {"bytes_out_per_second": 100}})
     other = Peer(remote="10.9.9.9:1", principal="User:batch")
-    quotas.payer(BATCH).sent(300, 0.0)
-    assert quotas.payer(other).wait(0.0) == 2
-    assert quotas.payer(Peer(remote="10.1.2.3:1", principal="User:shop")).wait(0.0) == 0
-    assert quotas.payer(Peer(remote="10.1.2.3:1", principal=ANONYMOUS)).wait(0.0) == 0
+    quotas.client_quota(BATCH).sent(300, 0.0)
+    assert quotas.client_quota(other).wait(0.0) == 2
+    assert quotas.client_quota(Peer(remote="10.1.2.3:1", principal="User:shop")).wait(0.0) == 0
+    assert quotas.client_quota(Peer(remote="10.1.2.3:1", principal=ANONYMOUS)).wait(0.0) == 0
 
 
 def test_a_login_makes_another_account_count() -> None:
     quotas, _ = made({"User:batch": {"requests_per_second": 1}})
     peer = Peer(remote="10.1.2.3:5000")
-    payer = quotas.payer(peer)
-    payer.received(10, 0.0)
-    payer.received(10, 0.0)
-    assert payer.wait(0.0) == 0
+    client_quota = quotas.client_quota(peer)
+    client_quota.received(10, 0.0)
+    client_quota.received(10, 0.0)
+    assert client_quota.wait(0.0) == 0
     peer.principal = "User:batch"
-    payer.received(10, 0.0)
-    payer.received(10, 0.0)
-    assert payer.wait(0.0) == 1
+    client_quota.received(10, 0.0)
+    client_quota.received(10, 0.0)
+    assert client_quota.wait(0.0) == 1
 
 
 @pytest.mark.parametrize(
@@ -84,22 +84,22 @@ def test_a_login_makes_another_account_count() -> None:
 def test_the_smallest_network_counts(remote: str, wait: float) -> None:
     limits = {"10.0.0.0/8": 20, "10.1.2.3": 10, "*": 50}
     quotas, _ = made({f"address:{at}": {"requests_per_second": limit} for at, limit in limits.items()})
-    payer = quotas.payer(Peer(remote=remote))
+    client_quota = quotas.client_quota(Peer(remote=remote))
     for _ in range(100):
-        payer.received(1, 0.0)
-    assert payer.wait(0.0) == wait
+        client_quota.received(1, 0.0)
+    assert client_quota.wait(0.0) == wait
 
 
 def test_a_quota_that_changes_takes_effect_at_once_and_others_go_on() -> None:
     quotas, _ = made({"User:batch": {"requests_per_second": 1}, "address:*": {"bytes_in_per_second": 10}})
-    payer = quotas.payer(BATCH)
-    payer.received(40, 0.0)
-    payer.received(0, 0.0)
-    assert payer.wait(0.0) == 3
+    client_quota = quotas.client_quota(BATCH)
+    client_quota.received(40, 0.0)
+    client_quota.received(0, 0.0)
+    assert client_quota.wait(0.0) == 3
     quotas.use({"address:*": Quota("address:*", {"bytes_in_per_second": 10})})
-    assert payer.wait(0.0) == 3, "the debt of the address is as it was"
+    assert client_quota.wait(0.0) == 3, "the debt of the address is as it was"
     quotas.use({"address:*": Quota("address:*", {"bytes_in_per_second": 20})})
-    assert payer.wait(0.0) == 0
+    assert client_quota.wait(0.0) == 0
     quotas.use({})
     assert not quotas.is_set
 
@@ -107,7 +107,7 @@ def test_a_quota_that_changes_takes_effect_at_once_and_others_go_on() -> None:
 def test_count_quotas_refuse_the_excess() -> None:
     quotas, _ = made({"User:batch": {"partitions": 10}})
     quotas.check(BATCH, "partitions", 10, 0.0)
-    quotas.took(BATCH, "partitions", 8, 0.0)
+    quotas.charge(BATCH, "partitions", 8, 0.0)
     with pytest.raises(QuotaExceeded, match="User:batch is limited to 10 new partitions per hour"):
         quotas.check(BATCH, "partitions", 3, 0.0)
     quotas.check(BATCH, "partitions", 2, 0.0)
@@ -117,12 +117,12 @@ def test_count_quotas_refuse_the_excess() -> None:
 
 def test_groups_count_while_their_members_are_active() -> None:
     quotas, _ = made({"User:batch": {"groups": 2}})
-    quotas.joins(BATCH, b"a", 0.0)
-    quotas.joins(BATCH, b"b", 0.0)
-    quotas.joins(BATCH, b"b", GROUP_SECONDS)
-    quotas.joins(BATCH, b"c", GROUP_SECONDS + 1)
+    quotas.track_group(BATCH, b"a", 0.0)
+    quotas.track_group(BATCH, b"b", 0.0)
+    quotas.track_group(BATCH, b"b", GROUP_SECONDS)
+    quotas.track_group(BATCH, b"c", GROUP_SECONDS + 1)
     with pytest.raises(QuotaExceeded, match="2 consumer groups"):
-        quotas.joins(BATCH, b"a", GROUP_SECONDS + 1)
+        quotas.track_group(BATCH, b"a", GROUP_SECONDS + 1)
 
 
 def test_connections_are_counted_by_user_and_by_address() -> None:
@@ -140,7 +140,7 @@ def test_accounts_have_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.security.quotas.MAX_ACCOUNTS", 3)
     found, _ = made({"address:*": {"requests_per_second": 1}})
     for last in range(10):
-        found.payer(Peer(remote=f"10.0.0.{last}:1")).received(1, 0.0)
+        found.client_quota(Peer(remote=f"10.0.0.{last}:1")).received(1, 0.0)
     assert len(found._accounts) == 3
 
 
@@ -150,11 +150,11 @@ def test_each_rate_comes_from_the_most_specific_subject() -> None:
     for first in range(len(order)):
         limits = {subject: {"bytes_in_per_second": 1 + n} for n, subject in enumerate(order) if n >= first}
         quotas, _ = made(limits | {"client:*": limits["client:*"] | {"bytes_out_per_second": 10}})
-        payer = quotas.payer(Peer(principal="User:a", client_id="x"))
-        payer.sent(30, 0.0)
-        assert payer.wait(0.0) == 2
-        payer.received(10 * (1 + first), 0.0)
-        assert payer.wait(0.0) == 9, order[first]
+        client_quota = quotas.client_quota(Peer(principal="User:a", client_id="x"))
+        client_quota.sent(30, 0.0)
+        assert client_quota.wait(0.0) == 2
+        client_quota.received(10 * (1 + first), 0.0)
+        assert client_quota.wait(0.0) == 9, order[first]
 
 
 @pytest.mark.parametrize(
@@ -164,10 +164,10 @@ def test_each_rate_comes_from_the_most_specific_subject() -> None:
 def test_which_clients_share_a_rate(subject: str, shared: list[int]) -> None:
     quotas, _ = made({subject: {"bytes_in_per_second": 10}})
     peer = Peer()
-    payer = quotas.payer(peer)
-    assert payer.wait(0.0) == 0
+    client_quota = quotas.client_quota(peer)
+    assert client_quota.wait(0.0) == 0
     peer.client_id = "x y"  # known only after the first request
-    payer.received(20, 0.0)
-    assert payer.wait(0.0) == 1
+    client_quota.received(20, 0.0)
+    assert client_quota.wait(0.0) == 1
     others = Peer(client_id="z"), Peer(principal="User:b", client_id="x y")
-    assert [quotas.payer(other).wait(0.0) for other in others] == shared
+    assert [quotas.client_quota(other).wait(0.0) for other in others] == shared

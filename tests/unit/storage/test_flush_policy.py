@@ -51,7 +51,7 @@ def test_interval_is_due_at_half_of_the_bound_and_when_a_writer_waits() -> None:
     log.appended(101, MIB - 1, now=1.0)
     assert not log.due(1.0)
     assert log.must_wait(MIB + 2)
-    log.hurry()
+    log.request_immediate_flush()
     assert log.due(1.0)
     log.flushed(101)
     log.appended(102, MIB - 1, now=2.0)
@@ -63,7 +63,7 @@ def test_interval_is_due_at_half_of_the_bound_and_when_a_writer_waits() -> None:
 def test_os_is_never_due_and_no_writer_waits() -> None:
     log = policy("os", flush_max_unflushed_bytes=MIB)
     log.appended(200, 100 * MIB, now=0.0)
-    log.hurry()
+    log.request_immediate_flush()
     assert log.deadline() is None and not log.due(1e9)
     assert not log.must_wait(100 * MIB)
 

@@ -16,7 +16,7 @@ from flyq.records.message import Message
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import RecoveryPoint
-from flyq.storage.flusher import SYNC_ALL_FROM, Flusher
+from flyq.storage.flusher import WRITE_BACK_THRESHOLD, Flusher
 from flyq.storage.log.log import Log as StoredLog
 from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem
@@ -109,15 +109,15 @@ def test_many_dirty_logs_share_one_write_back_and_are_each_synced(
     flusher, first = make(1), Log(gate)
     flusher.submit(first, lambda end: None)
     assert first.entered.acquire(timeout=WAIT)
-    many = [Log(gate) for _ in range(SYNC_ALL_FROM)]
+    many = [Log(gate) for _ in range(WRITE_BACK_THRESHOLD)]
     ends: SimpleQueue[int] = SimpleQueue()
     for i, log in enumerate(many):
         log.log_end_offset = i
         flusher.submit(log, ends.put)
     gate.set()
-    assert [ends.get(timeout=WAIT) for _ in many] == list(range(SYNC_ALL_FROM))
+    assert [ends.get(timeout=WAIT) for _ in many] == list(range(WRITE_BACK_THRESHOLD))
     assert fs.counts["write_back"] == 1
-    assert [log.syncs for log in many] == [1] * SYNC_ALL_FROM
+    assert [log.syncs for log in many] == [1] * WRITE_BACK_THRESHOLD
 
 
 def test_a_write_error_that_syncfs_misses_is_not_acknowledged(
@@ -127,7 +127,7 @@ def test_a_write_error_that_syncfs_misses_is_not_acknowledged(
     flusher.submit(first, lambda end: None)
     assert first.entered.acquire(timeout=WAIT)
     acknowledged: list[int] = []
-    for number in range(SYNC_ALL_FROM):
+    for number in range(WRITE_BACK_THRESHOLD):
         log = Log(gate)
         log.log_end_offset = number
         log.error = StorageFailed("I/O error") if number == 3 else None
@@ -143,22 +143,22 @@ def test_a_log_closed_among_many_is_left_out(make: Callable[[int], Flusher], gat
     flusher, first = make(1), Log(gate)
     flusher.submit(first, lambda end: None)
     assert first.entered.acquire(timeout=WAIT)
-    many = [Log(gate) for _ in range(SYNC_ALL_FROM)]
+    many = [Log(gate) for _ in range(WRITE_BACK_THRESHOLD)]
     many[0].error = LogClosed("deleted")
     ends: SimpleQueue[int] = SimpleQueue()
     for i, log in enumerate(many):
         log.log_end_offset = i
         flusher.submit(log, ends.put)
     gate.set()
-    assert [ends.get(timeout=WAIT) for _ in many[1:]] == list(range(1, SYNC_ALL_FROM))
+    assert [ends.get(timeout=WAIT) for _ in many[1:]] == list(range(1, WRITE_BACK_THRESHOLD))
     flusher.close()
     assert ends.empty() and flusher.failure is None
 
 
 def test_real_logs_are_flushed_together(fs: SimFileSystem, make: Callable[[int], Flusher]) -> None:
     """Many logs, one sync of the filesystem; a power cut then takes nothing, and their files may be closed."""
-    cache = FileCache(SYNC_ALL_FROM)
-    logs = [real_log(fs, n, cache) for n in range(SYNC_ALL_FROM)]
+    cache = FileCache(WRITE_BACK_THRESHOLD)
+    logs = [real_log(fs, n, cache) for n in range(WRITE_BACK_THRESHOLD)]
     hold, entered = threading.Event(), threading.Semaphore(0)
 
     def wait(kind: str, path: str) -> None:
@@ -174,11 +174,11 @@ def test_real_logs_are_flushed_together(fs: SimFileSystem, make: Callable[[int],
     for log in logs:
         flusher.submit(log, ends.put)
     hold.set()
-    assert [ends.get(timeout=WAIT) for _ in logs] == [1] * SYNC_ALL_FROM
+    assert [ends.get(timeout=WAIT) for _ in logs] == [1] * WRITE_BACK_THRESHOLD
     flusher.close()
     assert fs.counts["write_back"] == 1
     real_log(fs, 99, cache)  # opening one more closes one that is clean now
-    assert len(cache) == 2 * SYNC_ALL_FROM  # cached files and files open for appending
+    assert len(cache) == 2 * WRITE_BACK_THRESHOLD  # cached files and files open for appending
     fs.crash("lose")
     again = StoredLog.open(
         fs, logs[5].directory, logs[5].identity, TopicConfig(), ManualClock(), recovery=RecoveryPoint()
@@ -203,7 +203,7 @@ def test_a_few_dirty_logs_are_synced_alone(
     flusher, first = make(1), Log(gate)
     flusher.submit(first, lambda end: None)
     assert first.entered.acquire(timeout=WAIT)
-    few = [Log(gate) for _ in range(SYNC_ALL_FROM - 1)]
+    few = [Log(gate) for _ in range(WRITE_BACK_THRESHOLD - 1)]
     ends: SimpleQueue[int] = SimpleQueue()
     for log in few:
         flusher.submit(log, ends.put)
@@ -245,7 +245,7 @@ def test_a_failed_sync_of_the_filesystem_ends_everything(
     flusher.submit(first, lambda end: None)
     assert first.entered.acquire(timeout=WAIT)
     ends: SimpleQueue[int] = SimpleQueue()
-    for _ in range(SYNC_ALL_FROM):
+    for _ in range(WRITE_BACK_THRESHOLD):
         flusher.submit(Log(gate), ends.put)
     gate.set()
     assert "/data" in failures.get(timeout=WAIT).message

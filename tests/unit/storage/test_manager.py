@@ -92,9 +92,9 @@ def test_logs_come_back_after_a_clean_stop() -> None:
     assert dict(logs.logs) == {}
     fs.crash("lose")  # all of it was on the disk
     logs, report = started(fs)
-    assert logs.life.was_clean and logs.life.incarnation == 2
+    assert logs.incarnation_tracker.was_clean and logs.incarnation_tracker.incarnation == 2
     assert set(report.logs) == {ORDERS, OTHER} == set(logs.logs)
-    assert (report.damaged, report.missing, report.absent, report.unwanted, report.foreign) == ({}, [], [], [], [])
+    assert (report.damaged, report.missing, report.absent, report.unwanted, report.set_aside) == ({}, [], [], [], [])
     assert report.notes == []
     log = report.logs[ORDERS]
     assert (log.log_end_offset, log.high_watermark, records(log)) == (3, 2, 3)
@@ -106,7 +106,7 @@ def test_logs_come_back_after_a_crash() -> None:
     with_two_logs(fs)
     fs.crash("lose")
     logs, report = started(fs)
-    assert not logs.life.was_clean
+    assert not logs.incarnation_tracker.was_clean
     assert [report.logs[p].log_end_offset for p in (ORDERS, OTHER)] == [3, 3]
 
 
@@ -116,13 +116,13 @@ def test_a_second_broker_is_refused() -> None:
     with pytest.raises(DataFolderLocked):
         manager(fs).lock()
     logs.close_all(clean=False)
-    assert not started(fs)[0].life.was_clean
+    assert not started(fs)[0].incarnation_tracker.was_clean
 
 
 def test_locking_again_changes_nothing_and_nothing_works_unlocked() -> None:
     fs = SimFileSystem()
     logs = manager(fs)
-    for use in (lambda: logs.life, lambda: logs.owned, logs.checkpoint, lambda: logs.open_logs({})):
+    for use in (lambda: logs.incarnation_tracker, lambda: logs.owned, logs.checkpoint, lambda: logs.open_logs({})):
         with pytest.raises(PartitionOffline, match="not open"):
             use()
     logs.close_all(clean=True)
@@ -138,7 +138,7 @@ def test_another_clusters_or_brokers_directory_is_refused_and_unlocked() -> None
         stranger.lock()
     with pytest.raises(ForeignFolder, match="broker 1"):
         manager(fs, broker_id=2).lock()
-    assert started(fs)[0].life.was_clean  # the refused ones touched nothing
+    assert started(fs)[0].incarnation_tracker.was_clean  # the refused ones touched nothing
 
 
 def test_a_read_only_directory_is_named() -> None:
@@ -166,7 +166,7 @@ def test_a_stop_that_cannot_flush_is_no_clean_stop() -> None:
     fs.fail("sync", path="orders-0")
     with pytest.raises(StorageFailed):
         logs.close_all(clean=True, threads=1)
-    assert not started(fs)[0].life.was_clean  # and the lock is free
+    assert not started(fs)[0].incarnation_tracker.was_clean  # and the lock is free
 
 
 def test_a_crash_at_any_step_of_start_and_stop_keeps_flushed_records() -> None:
@@ -236,7 +236,7 @@ def test_a_crash_at_any_step_of_creating_leaves_a_log_or_none() -> None:
             else:
                 fs.crash()
             logs, report = started(fs)
-            assert not report.missing and not report.damaged and not report.foreign
+            assert not report.missing and not report.damaged and not report.set_aside
             outcomes.add(ORDERS in report.logs)
             if ORDERS in report.absent:
                 logs.create(identity("orders", 5), CONFIG)
@@ -324,7 +324,10 @@ def test_removing_forgets_the_markers_and_works_twice() -> None:
     logs.mark_lossy([ORDERS])
     logs.remove(ORDERS)
     logs.remove(ORDERS)
-    assert logs.life.unflushed.partitions == {OTHER} and logs.life.lossy.partitions == frozenset()
+    assert (
+        logs.incarnation_tracker.unflushed.partitions == {OTHER}
+        and logs.incarnation_tracker.lossy.partitions == frozenset()
+    )
     with pytest.raises(KeyError):
         logs.logs[ORDERS]
 
@@ -441,8 +444,8 @@ def test_an_accepted_loss_begins_at_the_damage_even_below_the_recovery_point() -
     fs = SimFileSystem()
     damaged_and_closed(fs, start=1)
     log = after_accepted_loss(fs)
-    assert (log.log_start_offset, log.report.cut_kept) == (1, f"/data/orders-0/{10:020d}.cut-at-12")
-    assert fs.file_size(log.report.cut_kept) == 3 * log.size_bytes // 13  # the bad one, and whole ones behind it
+    assert (log.log_start_offset, log.report.saved_tail_path) == (1, f"/data/orders-0/{10:020d}.cut-at-12")
+    assert fs.file_size(log.report.saved_tail_path) == 3 * log.size_bytes // 13  # the bad one, and whole ones behind it
 
 
 @pytest.mark.parametrize(
@@ -518,13 +521,13 @@ def test_an_unknown_directory_is_quarantined_and_reported(change: Callable[[SimF
     fs.crash("keep")
     change(fs)
     _, report = started(fs)
-    (found,) = report.foreign
+    (found,) = report.set_aside
     assert (found.directory, found.moved_to) == ("/data/orders-0", "/data/set-aside/orders-0.1")
     assert "orders-0" in found.reason
     assert report.missing == [ORDERS] and set(report.logs) == {OTHER}
     assert any(path.startswith("/data/set-aside/orders-0.1/") for path in fs.all_files())
     fs.crash("lose")
-    assert started(fs)[1].foreign == []
+    assert started(fs)[1].set_aside == []
 
 
 def test_other_things_in_the_data_directory_are_left_alone() -> None:
@@ -533,7 +536,7 @@ def test_other_things_in_the_data_directory_are_left_alone() -> None:
     fs.make_dirs("/data/lost+found")
     fs.open_append("/data/notes.txt").append([b"mine"])
     report = started(fs)[1]
-    assert report.foreign == [] and fs.exists("/data/lost+found") and fs.read_bytes("/data/notes.txt") == b"mine"
+    assert report.set_aside == [] and fs.exists("/data/lost+found") and fs.read_bytes("/data/notes.txt") == b"mine"
 
 
 @pytest.mark.parametrize("name", ["manifest", "flyq.meta"])
@@ -588,11 +591,11 @@ def test_markers_are_durable_on_return() -> None:
     logs.mark_unflushed([ORDERS])
     fs.crash("lose")
     logs, _ = started(fs)
-    assert logs.life.lossy.partitions == {ORDERS}
+    assert logs.incarnation_tracker.lossy.partitions == {ORDERS}
     logs.unmark_unflushed([ORDERS])
     logs.clear_lossy()
     fs.crash("lose")
-    assert started(fs)[0].life.lossy.partitions == frozenset()
+    assert started(fs)[0].incarnation_tracker.lossy.partitions == frozenset()
 
 
 # -- many partitions --------------------------------------------------------------------------------------

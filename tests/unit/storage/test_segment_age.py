@@ -56,7 +56,7 @@ def test_a_future_timestamp_does_not_block_compaction(tmp_path: Path) -> None:
     assert not log.compaction_view(NOW + 99).segments
     assert log.compaction_view(NOW + 100).dirty_since_ms == NOW
     compaction = log.begin_compaction(1, NOW + 100, budget=1 << 20, salt=bytes(16), pace=lambda size: None)
-    compaction.learn()
+    compaction.build_key_map()
     assert [log.swap(prepared) for prepared in compaction.rewrite()] == [True]
     assert expires_after(log, NOW + 1000)
 

@@ -25,7 +25,7 @@ def loop_thread() -> Iterator[Background]:
     with pytest.raises(e.ClientClosed):
         own.run(asyncio.sleep, 0)
     with pytest.raises(e.ClientClosed):
-        own.tell(lambda: None)
+        own.call_soon(lambda: None)
 
 
 def test_results_and_errors(loop_thread: Background) -> None:
@@ -33,7 +33,7 @@ def test_results_and_errors(loop_thread: Background) -> None:
         raise ValueError("as it is")
 
     assert loop_thread.run(asyncio.sleep, 0, "result") == "result"
-    assert loop_thread.do(max, 1, 2) == 2
+    assert loop_thread.run_function(max, 1, 2) == 2
     with pytest.raises(ValueError, match="as it is"):
         loop_thread.run(fail)
 
@@ -65,24 +65,24 @@ def test_a_result_at_the_deadline_counts(loop_thread: Background) -> None:
 
     unwanted: list[str] = []
     with pytest.raises(TimeoutError), timeout(0.05):
-        loop_thread.run_taking(stubborn, unwanted.append)
+        loop_thread.run_cancellable(stubborn, unwanted.append)
     assert unwanted == ["done all the same"]  # given back, since the caller is told that it was not
 
     late = Call(stubborn)
     late._result.append("there")
     late._done.release()
-    assert late.wait(loop_thread.tell) == "there"
+    assert late.wait(loop_thread.call_soon) == "there"
     with timeout(0):
         over = Call(lambda: asyncio.sleep(0, "just in time"))
-        loop_thread.tell(over.begin)
+        loop_thread.call_soon(over.begin)
         for _ in range(3):
             _turn(loop_thread)
-        assert over.wait(loop_thread.tell) == "just in time"
+        assert over.wait(loop_thread.call_soon) == "just in time"
 
 
 def test_a_result_behind_a_blocked_loop_is_given_back(loop_thread: Background, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another client's callback or deserializer blocks the loop between the end of the call and its report."""
-    monkeypatch.setattr("flyq.sync.call._GRACE", 0)
+    monkeypatch.setattr("flyq.sync.call._GRACE_SECONDS", 0)
     blocked, resume = threading.Event(), threading.Event()
 
     def block() -> None:
@@ -95,11 +95,11 @@ def test_a_result_behind_a_blocked_loop_is_given_back(loop_thread: Background, m
 
     unwanted: list[str] = []
     call = Call(poll, unwanted.append)
-    loop_thread.tell(call.begin)
+    loop_thread.call_soon(call.begin)
     blocked.wait()
     try:
         with pytest.raises(TimeoutError), timeout(0):
-            call.wait(loop_thread.tell)
+            call.wait(loop_thread.call_soon)
     finally:
         resume.set()
     _turn(loop_thread)
@@ -109,7 +109,7 @@ def test_a_result_behind_a_blocked_loop_is_given_back(loop_thread: Background, m
 def _turn(loop_thread: Background) -> None:
     """A turn of the loop."""
     call = Call(lambda: asyncio.sleep(0))
-    loop_thread.tell(call.begin)
+    loop_thread.call_soon(call.begin)
     assert call._done.acquire(timeout=10)
 
 
@@ -133,7 +133,7 @@ def test_the_loop_thread_itself_may_not_wait(loop_thread: Background) -> None:
         loop_thread.run(asyncio.sleep, 0)
 
     with pytest.raises(e.UsageError, match=r"flyq\.connect"):
-        loop_thread.do(wait)
+        loop_thread.run_function(wait)
 
 
 def test_one_loop_per_process() -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from flyq.telemetry.exposition import PIECE, Snapshot, pieces, render
+from flyq.telemetry.exposition import CHUNK_SAMPLES, Snapshot, render, render_chunks
 
 
 def read_back(*snapshots: Snapshot) -> dict[str, Any]:
@@ -80,5 +80,8 @@ def test_an_empty_value_is_no_label() -> None:
 
 
 def test_pieces_are_small() -> None:
-    samples = [((str(n),), n) for n in range(10 * PIECE)]
-    assert max(piece.count("\n") for piece in pieces([Snapshot("a", "A", "gauge", ("x",), samples)])) <= PIECE
+    samples = [((str(n),), n) for n in range(10 * CHUNK_SAMPLES)]
+    assert (
+        max(piece.count("\n") for piece in render_chunks([Snapshot("a", "A", "gauge", ("x",), samples)]))
+        <= CHUNK_SAMPLES
+    )

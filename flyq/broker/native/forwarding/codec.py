@@ -38,8 +38,8 @@ class _Wire(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=Fals
     principal: _Name
     client_id: _Name
     remote: _Name
-    number: _Count
-    instead_of: _Count
+    fetch_id: _Count
+    cancel_fetch_id: _Count
     flags: _U16
     message: bytes
 
@@ -48,8 +48,8 @@ class Forwarded(NamedTuple):
     """A decoded forwarded request.
 
     Attributes:
-        number: Identifies a waiting fetch; 0 for other requests.
-        instead_of: The `number` of an earlier fetch that the sender no longer needs, or 0.
+        fetch_id: Identifies a waiting fetch; 0 for other requests.
+        cancel_fetch_id: The `fetch_id` of an earlier fetch that the sender no longer needs, or 0.
         wait_only: The fetch waits until records are available, but its response omits them.
     """
 
@@ -57,19 +57,19 @@ class Forwarded(NamedTuple):
     version: int
     message: Message
     peer: Peer
-    number: int = 0
-    instead_of: int = 0
+    fetch_id: int = 0
+    cancel_fetch_id: int = 0
     wait_only: bool = False
 
 
 def encode_forwarded(
-    request: Request, message: Message, *, number: int = 0, instead_of: int = 0, wait_only: bool = False
+    request: Request, message: Message, *, fetch_id: int = 0, cancel_fetch_id: int = 0, wait_only: bool = False
 ) -> bytes:
     """Encode `message`, the part of `request` for one broker, together with the client's identity."""
     peer = request.peer
     wire = [
         VERSION, request.api.key, request.version, peer.principal[:512], peer.client_id[:512], peer.remote[:512],
-        number, instead_of, _WAIT_ONLY if wait_only else 0, encode_message(message),
+        fetch_id, cancel_fetch_id, _WAIT_ONLY if wait_only else 0, encode_message(message),
     ]  # fmt: skip
     return cbor.encode(wire)
 
@@ -92,4 +92,6 @@ def decode_forwarded(body: Buffer) -> Forwarded:
     api = find_api(wire.api_key, wire.api_version)
     peer = Peer(remote=wire.remote, principal=wire.principal, client_id=wire.client_id, forward=False)
     message = decode_message(api.request, wire.message)
-    return Forwarded(api, wire.api_version, message, peer, wire.number, wire.instead_of, bool(wire.flags & _WAIT_ONLY))
+    return Forwarded(
+        api, wire.api_version, message, peer, wire.fetch_id, wire.cancel_fetch_id, bool(wire.flags & _WAIT_ONLY)
+    )

@@ -15,7 +15,14 @@ from typing import Any
 from msgspec.structs import replace
 
 from flyq.broker.native.forwarding.codec import encode_forwarded
-from flyq.broker.native.forwarding.split import PartialResponse, PositionsByBroker, by_size, cut, failed, merge
+from flyq.broker.native.forwarding.split import (
+    PartialResponse,
+    PositionsByBroker,
+    error_response,
+    merge,
+    select_partitions,
+    split_by_sizes,
+)
 from flyq.broker.services.fetch import MAX_MIN_BYTES, MAX_WAIT_MS
 from flyq.broker.services.fetch_limits import partition_limit
 from flyq.host.filesystem import Buffer
@@ -42,15 +49,15 @@ The arguments are the request, the broker, the partitions' positions in the requ
 
 
 class ForwardedFetches:
-    """The state shared by all forwarded fetches. `allowance` returns the current limit in bytes."""
+    """The state shared by all forwarded fetches. `response_size_limit` returns the current limit in bytes."""
 
     def __init__(
-        self, broker_id: int, run_local: RunLocal, run_remote: RunRemote, allowance: Callable[[], int]
+        self, broker_id: int, run_local: RunLocal, run_remote: RunRemote, response_size_limit: Callable[[], int]
     ) -> None:
         self.broker_id = broker_id
         self.run_local = run_local
         self.run_remote = run_remote
-        self.allowance = allowance
+        self.response_size_limit = response_size_limit
         self.fetch_ids = itertools.count(1)
         self.stopped: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.abandoned_polls: set[asyncio.Task[PartialResponse]] = set()
@@ -101,7 +108,7 @@ class ForwardedFetch:
     # -- reading ------------------------------------------------------------------------------------------
 
     async def _read(self) -> list[tuple[list[int], PartialResponse]]:
-        max_bytes = min(self._message.max_bytes, MAX_FETCH_BYTES, self._shared.allowance())
+        max_bytes = min(self._message.max_bytes, MAX_FETCH_BYTES, self._shared.response_size_limit())
         bytes_per_broker = max_bytes // len(self._positions_by_broker)
         reads = [
             self._read_from_broker(broker, positions, bytes_per_broker)
@@ -113,11 +120,11 @@ class ForwardedFetch:
         shared, request = self._shared, self._request
         if broker == shared.broker_id:
             return await shared.run_local(replace(request, message=self._with_limits(0, bytes_per_broker)), positions)
-        if shared.allowance() <= _EXHAUSTED_THRESHOLD_BYTES:
+        if shared.response_size_limit() <= _EXHAUSTED_THRESHOLD_BYTES:
             busy = BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
-            return failed(request.api, self._message, positions, busy)
-        message = cut(self._with_limits(0, min(bytes_per_broker, READ_BYTES)), positions)
-        body = encode_forwarded(request, message, instead_of=self._poll_ids.pop(broker, 0))
+            return error_response(request.api, self._message, positions, busy)
+        message = select_partitions(self._with_limits(0, min(bytes_per_broker, READ_BYTES)), positions)
+        body = encode_forwarded(request, message, cancel_fetch_id=self._poll_ids.pop(broker, 0))
         async with shared.read_semaphore(broker):
             return await shared.run_remote(request, broker, positions, body, (), READ_SECONDS)
 
@@ -155,8 +162,8 @@ class ForwardedFetch:
         shared, request = self._shared, self._request
         if broker == shared.broker_id:
             return asyncio.ensure_future(_as_task(shared.run_local(replace(request, message=message), positions)))
-        number = self._poll_ids[broker] = next(shared.fetch_ids)
-        body = encode_forwarded(request, cut(message, positions), number=number, wait_only=True)
+        fetch_id = self._poll_ids[broker] = next(shared.fetch_ids)
+        body = encode_forwarded(request, select_partitions(message, positions), fetch_id=fetch_id, wait_only=True)
         call = shared.run_remote(request, broker, positions, body, (), remaining_seconds + WAIT_GRACE_SECONDS)
         return asyncio.ensure_future(_as_task(call))
 
@@ -169,7 +176,7 @@ def _apply_size_limits(
     Each leader may return an oversized first batch, but only the first batch of the whole response may be oversized.
     """
     results, kept_buffers, total = [], [], 0
-    buffers = by_size(payload, [result.size for result in response.partitions])
+    buffers = split_by_sizes(payload, [result.size for result in response.partitions])
     for fetch_partition, result, result_buffers in zip(request.partitions, response.partitions, buffers, strict=True):
         if total and result.size > max(
             0, min(partition_limit(fetch_partition, result.size), request.max_bytes - total)

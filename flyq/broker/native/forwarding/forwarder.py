@@ -20,18 +20,18 @@ from flyq.broker.cluster.cluster_consensus import Calls
 from flyq.broker.native.forwarding.codec import decode_forwarded, encode_forwarded
 from flyq.broker.native.forwarding.fetch import ForwardedFetch, ForwardedFetches
 from flyq.broker.native.forwarding.split import (
-    OF_BROKERS,
-    SHAPES,
+    LEADER_APIS,
+    NAMED_BROKER_APIS,
     PartialResponse,
     PositionsByBroker,
-    by_leader,
-    cut,
-    failed,
-    fitting,
+    check_response,
+    error_response,
+    group_by_leader,
     merge,
+    select_partitions,
 )
 from flyq.broker.services.context import BrokerContext
-from flyq.broker.services.produce import check_sizes, cut_payload, join_buffers
+from flyq.broker.services.produce import check_sizes, join_buffers, select_payload
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import (
     BrokerBusy,
@@ -53,9 +53,9 @@ from flyq.protocol.codec import decode_message, encode_message
 from flyq.protocol.request import Handler, Reply, Request
 from flyq.replica.peers.calls import Method
 
-MOST_FORWARDS = 2_000
+MAX_FORWARDS_IN_FLIGHT = 2_000
 """The limit on client requests that are waiting for another broker. Further ones fail with `BrokerBusy`."""
-RECEIVED_BYTES = 64 * MIB
+MAX_RECEIVED_BYTES = 64 * MIB
 """The limit on the total payload size of the requests in flight that other brokers have forwarded to this one."""
 GRACE_SECONDS = 0.5
 """How long to wait for the leader beyond the request's timeout. Clients allow a longer grace period."""
@@ -87,7 +87,7 @@ class Forwarding:
         self._broker_id = context.broker_id
         self._fetches = ForwardedFetches(self._broker_id, self._run_local, self._call_broker, response_size_limit)
         self._in_flight = 0
-        self._received = 0
+        self._received_bytes = 0
         self._waiting: dict[tuple[int, int], asyncio.Future[Any]] = {}
 
     def stop(self) -> None:
@@ -107,11 +107,11 @@ class Forwarding:
         return True
 
     def route(self, request: Request[Any]) -> ServiceResult:
-        """Send a request of an API in `SHAPES` to its leaders. Raises the handler's errors, or `BrokerBusy`."""
+        """Send a request of an API in `LEADER_APIS` to its leaders. Raises the handler's errors, or `BrokerBusy`."""
         if request.api is apis.DESCRIBE_LOGS:
             return self._route_logs(request)
         message: Any = request.message
-        positions_by_broker = by_leader(message.partitions, self._leader_of)
+        positions_by_broker = group_by_leader(message.partitions, self._leader_of)
         if positions_by_broker.keys() <= {self._broker_id}:
             return self._handle(request)
         self._check_in_flight_limit()
@@ -146,7 +146,7 @@ class Forwarding:
         return self._broker_id if state is None or state.leader is None else state.leader
 
     def _check_in_flight_limit(self) -> None:
-        if self._in_flight >= MOST_FORWARDS:
+        if self._in_flight >= MAX_FORWARDS_IN_FLIGHT:
             raise BrokerBusy(f"{self._in_flight} forwarded requests are already in flight; retry with backoff")
 
     def _start_tracked(self, coroutine: Any) -> asyncio.Task[Reply | None]:
@@ -176,13 +176,13 @@ class Forwarding:
         message: Any = request.message
         payload = request.payload
         if request.api is apis.PRODUCE:
-            payload = join_buffers(cut_payload(message, payload, positions) or [memoryview(bytearray())])
+            payload = join_buffers(select_payload(message, payload, positions) or [memoryview(bytearray())])
         loop = asyncio.get_running_loop()
         future: asyncio.Future[PartialResponse] = loop.create_future()
         try:
-            result = self._handle(replace(request, message=cut(message, positions), payload=payload))
+            result = self._handle(replace(request, message=select_partitions(message, positions), payload=payload))
         except FlyqError as error:
-            future.set_result(failed(request.api, message, positions, error))
+            future.set_result(error_response(request.api, message, positions, error))
             return future
         if result is not None and not isinstance(result, Reply):
             return loop.create_task(self._await_local(request, positions, result))
@@ -195,14 +195,14 @@ class Forwarding:
         try:
             return _to_partial_response(await result)
         except FlyqError as error:
-            return failed(request.api, request.message, positions, error)
+            return error_response(request.api, request.message, positions, error)
 
     async def _forward_part(self, request: Request, broker: int, positions: list[int]) -> PartialResponse:
         message: Any = request.message
-        payload = cut_payload(message, request.payload, positions) if request.api is apis.PRODUCE else ()
+        payload = select_payload(message, request.payload, positions) if request.api is apis.PRODUCE else ()
         timeout_ms = getattr(message, "timeout_ms", None)
         timeout = DEFAULT_TIMEOUT_SECONDS if timeout_ms is None else timeout_ms / 1000 + GRACE_SECONDS
-        body = encode_forwarded(request, cut(message, positions))
+        body = encode_forwarded(request, select_partitions(message, positions))
         return await self._call_broker(request, broker, positions, body, payload, timeout)
 
     async def _call_broker(
@@ -220,13 +220,15 @@ class Forwarding:
             metadata, response_payload = await self._calls.call(broker, Method.FORWARD, body, payload, timeout=timeout)
             if not metadata and getattr(message, "acks", None) == 0:
                 return PartialResponse(())
-            response: Any = decode_message(SHAPES[api.key].response, metadata)
+            response: Any = decode_message(LEADER_APIS[api.key].response, metadata)
         except FlyqError as error:
             client_error = self._client_error(request, broker, error)
             self._context.metrics.forwarded(api.name, client_error.code)
-            return failed(api, message, positions, client_error)
+            return error_response(api, message, positions, client_error)
         self._context.metrics.forwarded(api.name, 0)
-        return fitting(api, message, positions, PartialResponse(response.partitions, (response_payload,)), broker)
+        return check_response(
+            api, message, positions, PartialResponse(response.partitions, (response_payload,)), broker
+        )
 
     def _client_error(self, request: Request, broker: int, error: FlyqError) -> FlyqError:
         """Translate a failed call into an error that describes the client's request rather than the peer connection."""
@@ -300,26 +302,26 @@ class Forwarding:
     def receive(self, peer: int, body: bytes, payload: memoryview) -> Awaitable[tuple[bytes, Sequence[Buffer]]]:
         """Handle a peer's FORWARD call. Both the call and the returned awaitable may raise `FlyqError`."""
         forwarded = decode_forwarded(body)
-        if forwarded.api.key not in SHAPES and forwarded.api.key not in OF_BROKERS:
+        if forwarded.api.key not in LEADER_APIS and forwarded.api.key not in NAMED_BROKER_APIS:
             raise InvalidRequest(f"{forwarded.api.name} is not forwarded: every broker handles it")
-        self._cancel_fetch(peer, forwarded.instead_of)
+        self._cancel_fetch(peer, forwarded.cancel_fetch_id)
         size = len(payload)
-        if self._received and self._received + size > RECEIVED_BYTES:
-            raise BrokerBusy(f"{self._received} bytes of forwarded requests are in flight; retry with backoff")
+        if self._received_bytes and self._received_bytes + size > MAX_RECEIVED_BYTES:
+            raise BrokerBusy(f"{self._received_bytes} bytes of forwarded requests are in flight; retry with backoff")
         if payload.readonly:
             payload = memoryview(bytearray(payload))  # a leader stamps offsets in place
         request = Request(forwarded.api, forwarded.version, 0, forwarded.message, payload, forwarded.peer)
         result = self._handle(request)
-        if forwarded.number and isinstance(result, asyncio.Future):
-            key = (peer, forwarded.number)
+        if forwarded.fetch_id and isinstance(result, asyncio.Future):
+            key = (peer, forwarded.fetch_id)
             self._waiting[key] = result
             result.add_done_callback(lambda _: self._waiting.pop(key, None))
-        self._received += size
+        self._received_bytes += size
         return self._encode_response(result, size, forwarded.wait_only)
 
-    def _cancel_fetch(self, peer: int, number: int) -> None:
+    def _cancel_fetch(self, peer: int, fetch_id: int) -> None:
         """Cancel a waiting fetch that the peer no longer needs."""
-        waiting = self._waiting.pop((peer, number), None) if number else None
+        waiting = self._waiting.pop((peer, fetch_id), None) if fetch_id else None
         if waiting is not None:
             waiting.cancel()
 
@@ -342,12 +344,12 @@ class Forwarding:
             raise NotAvailable("the forwarding broker cancelled the request") from None
         finally:
             if settled is None or settled.done():
-                self._received -= size
+                self._received_bytes -= size
             else:
                 settled.add_done_callback(lambda _: self._release_bytes(size))
 
     def _release_bytes(self, size: int) -> None:
-        self._received -= size
+        self._received_bytes -= size
 
 
 def _to_partial_response(reply: Reply[Any] | None) -> PartialResponse:

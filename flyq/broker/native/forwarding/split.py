@@ -35,12 +35,12 @@ def _apis_with_routing(routing: Routing) -> list[Api]:
     return [api for api in apis.APIS.values() if api.request in requests]
 
 
-SHAPES: Mapping[int, ResponseShape] = {
+LEADER_APIS: Mapping[int, ResponseShape] = {
     api.key: ResponseShape(get_args(get_type_hints(api.response)["partitions"])[0], api.response)
     for api in _apis_with_routing(Routing.LEADER)
 }
 """APIs that are forwarded to partition leaders."""
-OF_BROKERS = frozenset(api.key for api in _apis_with_routing(Routing.NAMED_BROKER))
+NAMED_BROKER_APIS = frozenset(api.key for api in _apis_with_routing(Routing.NAMED_BROKER))
 """APIs that are forwarded to `Request.broker`."""
 APIS_WITH_BATCHES = (apis.FETCH, apis.LOOKUP)
 """APIs whose responses have a payload, with `size` bytes for each result."""
@@ -55,7 +55,7 @@ class PartialResponse(NamedTuple):
     """As in `Reply`."""
 
 
-def by_leader(partitions: Iterable[m.PartitionRef], leader_of: Callable[[int, int], int]) -> PositionsByBroker:
+def group_by_leader(partitions: Iterable[m.PartitionRef], leader_of: Callable[[int, int], int]) -> PositionsByBroker:
     """Group partitions by `leader_of(topic_id, partition)`. Brokers are ordered by their first partition."""
     positions_by_broker: PositionsByBroker = {}
     for position, ref in enumerate(partitions):
@@ -63,7 +63,7 @@ def by_leader(partitions: Iterable[m.PartitionRef], leader_of: Callable[[int, in
     return positions_by_broker
 
 
-def cut(message: Any, positions: Sequence[int]) -> Any:
+def select_partitions(message: Any, positions: Sequence[int]) -> Any:
     """Return the request restricted to the partitions at `positions`."""
     partitions = message.partitions
     if len(positions) == len(partitions):
@@ -71,14 +71,14 @@ def cut(message: Any, positions: Sequence[int]) -> Any:
     return msgspec.structs.replace(message, partitions=[partitions[position] for position in positions])
 
 
-def failed(api: Api, message: Any, positions: Sequence[int], error: FlyqError) -> PartialResponse:
+def error_response(api: Api, message: Any, positions: Sequence[int], error: FlyqError) -> PartialResponse:
     """Return a response with `error` for every partition at `positions`."""
-    result, fields = SHAPES[api.key].result, error_fields(error)
+    result, fields = LEADER_APIS[api.key].result, error_fields(error)
     refs = [message.partitions[position] for position in positions]
     return PartialResponse([result(topic_id=ref.topic_id, partition=ref.partition, **fields) for ref in refs])
 
 
-def fitting(
+def check_response(
     api: Api, message: Any, positions: Sequence[int], response: PartialResponse, broker: int
 ) -> PartialResponse:
     """Return `response` if it matches the partitions requested from `broker`, or else a response with errors."""
@@ -92,7 +92,7 @@ def fitting(
     if matches:
         return response
     error = NotAvailable(f"the response of broker {broker} does not match the request", {"outcome": "unknown"})
-    return failed(api, message, positions, error)
+    return error_response(api, message, positions, error)
 
 
 def merge(
@@ -102,7 +102,9 @@ def merge(
     results: list[Any] = [None] * count
     payloads: list[Sequence[Buffer]] = [()] * count
     for positions, response in responses:
-        buffers = by_size(response.payload, [r.size for r in response.results]) if api in APIS_WITH_BATCHES else ()
+        buffers = (
+            split_by_sizes(response.payload, [r.size for r in response.results]) if api in APIS_WITH_BATCHES else ()
+        )
         for index, position in enumerate(positions):
             results[position] = response.results[index]
             if buffers:
@@ -110,7 +112,7 @@ def merge(
     return api.response(results), [buffer for buffers in payloads for buffer in buffers]
 
 
-def by_size(payload: Sequence[Buffer], sizes: Sequence[int]) -> list[list[Buffer]]:
+def split_by_sizes(payload: Sequence[Buffer], sizes: Sequence[int]) -> list[list[Buffer]]:
     """Split the payload into one buffer list per entry of `sizes`, which must sum to its length. Nothing is copied."""
     groups: list[list[Buffer]] = []
     remaining = list(reversed(payload))

@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 from typing import NamedTuple
 
-from flyq.broker.cluster.raft_view import RaftView, SingleRaft
+from flyq.broker.cluster.raft_view import RaftView, StandaloneRaftView
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.metadata import brokers
@@ -126,7 +126,7 @@ def _describe(broker: BrokerInfo, image: MetadataImage, counts: _Counts, voters:
 
 def raft_view_of(context: ClusterContext) -> RaftView:
     """Return the broker's view of Raft, also for a standalone broker."""
-    return context.raft if context.raft is not None else SingleRaft(context.consensus)
+    return context.raft if context.raft is not None else StandaloneRaftView(context.consensus)
 
 
 def describe_raft(context: ClusterContext, request: ServiceRequest[DescribeRaftRequest]) -> Reply[DescribeRaftResponse]:
@@ -149,10 +149,10 @@ async def transfer_raft(
     """Transfer Raft leadership, and wait for the election. Raises the errors of `RaftView.transfer`."""
     message, raft = request.message, raft_view_of(context)
     previous_leader = context.broker_id
-    heir = raft.heir(message.target)
+    successor = raft.successor(message.target)
     if not message.validate_only:
-        heir = await raft.transfer(message.target, message.timeout_ms / 1000)
-    return Reply(TransferRaftResponse(previous_leader, heir))
+        successor = await raft.transfer(message.target, message.timeout_ms / 1000)
+    return Reply(TransferRaftResponse(previous_leader, successor))
 
 
 def describe_configs(

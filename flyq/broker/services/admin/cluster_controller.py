@@ -18,7 +18,7 @@ from flyq.metadata.commands.commands import (
     AcknowledgeLoss,
     AlterClusterConfigs,
     ElectPreferred,
-    LedPartition,
+    PartitionAtEpoch,
     SetFeatureLevel,
     UncleanRecover,
 )
@@ -67,7 +67,7 @@ class ClusterController:
         """Elect each partition's preferred leader (M8). Returns one result per partition, in order."""
         image = self._context.image()
         results: list[ElectionResult] = []
-        moves: dict[int, LedPartition] = {}
+        moves: dict[int, PartitionAtEpoch] = {}
         for index, election in enumerate(elections):
             try:
                 state = check_election(image, election)
@@ -76,7 +76,7 @@ class ClusterController:
                 continue
             results.append(_result(election, leader=state.leader, leader_epoch=state.leader_epoch))
             if state.leader != state.replicas[0]:
-                moves[index] = LedPartition(election.topic_id, election.partition, state.leader_epoch)
+                moves[index] = PartitionAtEpoch(election.topic_id, election.partition, state.leader_epoch)
                 results[index].changed = dry_run
         if dry_run or not moves:
             return results
@@ -170,7 +170,7 @@ class ClusterController:
         check_strategies(configs)
         if not request.set_configs and not request.remove_configs:
             raise InvalidConfig("no cluster-wide configuration change was given")
-        active_level, required_level = self._context.image().feature_level, needed_level(configs, of_topic=False)
+        active_level, required_level = self._context.image().feature_level, needed_level(configs, for_topic=False)
         level = SetFeatureLevel(required_level) if active_level < required_level else None
         unsupported_keys = RECORD_SETTINGS if active_level < RECORD_SETTINGS_LEVEL else ()
         removed = [key for key in request.remove_configs if key not in unsupported_keys]

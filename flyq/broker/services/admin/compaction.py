@@ -28,7 +28,7 @@ from flyq.model.units import format_size
 from flyq.replica.maintenance.compaction_history import LogHistory
 from flyq.replica.maintenance.compactor import Compactor
 from flyq.replica.partition import Partition
-from flyq.storage.compaction.backlog import NOT_COMPACTED, CompactionBacklog, verdict
+from flyq.storage.compaction.backlog import NOT_COMPACTED, CompactionBacklog, compaction_status
 from flyq.storage.compaction.cleaner import PassReport
 
 PAGE_PARTITIONS = 500
@@ -73,7 +73,7 @@ async def _describe(
     compactor = context.compactor
     logs = [partition for partition in lookups if isinstance(partition, Partition)]
     backlog_by_log = (
-        dict(zip(map(id, logs), await compactor.outlooks(logs), strict=True)) if compactor is not None else {}
+        dict(zip(map(id, logs), await compactor.backlogs(logs), strict=True)) if compactor is not None else {}
     )
     infos = []
     for partition_id, partition in zip(partition_ids, lookups, strict=True):
@@ -141,10 +141,10 @@ def _fill_info(info: CompactionInfo, partition: Partition, backlog: CompactionBa
     info.held = [HeldBack(*held) for held in backlog.held]
     running = compactor.running
     if running is not None and running.partition_id == partition.id:
-        info.running = _pass_info(running.report, 0, compactor.seconds_since(running.began))
+        info.running = _pass_info(running.report, 0, compactor.seconds_since(running.started_at))
     if history.last is not None:
         info.last = _pass_info(history.last.report, history.last.ended_ms, history.last.seconds)
-    info.attempts, info.passes, info.failures = history.ended, history.passes, history.failures
+    info.attempts, info.passes, info.failures = history.attempts, history.passes, history.failures
     info.failure, info.failed_ms = history.failed[:_MAX_ERROR_CHARACTERS], history.failed_ms
     info.reclaimed_bytes, info.reclaimed_records = history.reclaimed_bytes, history.reclaimed_records
 
@@ -179,7 +179,7 @@ def _state(
     retry = compactor.retry_seconds(partition.id)
     if retry > 0 and partition.config.compacts:
         return FAILED, f"{history.failed[:_MAX_ERROR_CHARACTERS]}; retrying in {retry:.0f} s"
-    return verdict(backlog, partition.config)
+    return compaction_status(backlog, partition.config)
 
 
 async def run_compaction(
@@ -194,7 +194,7 @@ async def run_compaction(
     lookups = [_partition_or_error(context, PartitionId(ref.topic_id, ref.partition)) for ref in message.partitions]
     compactor = context.compactor
     logs = [partition for partition in lookups if isinstance(partition, Partition)]
-    backlogs_in_order = iter(await compactor.outlooks(logs) if compactor is not None else [])
+    backlogs_in_order = iter(await compactor.backlogs(logs) if compactor is not None else [])
     for ref, partition in zip(message.partitions, lookups, strict=True):
         result = CompactionAccepted(topic_id=ref.topic_id, partition=ref.partition)
         try:
@@ -225,4 +225,4 @@ def _queue_pass(
     result.state, result.reason = _state(partition, backlog, compactor, compactor.history.of(partition.id))
     result.cleanable_bytes, result.pass_bytes, result.pass_segments = backlog.cleanable, backlog.reach, backlog.segments
     if backlog.may_run:
-        result.attempt = compactor.history.of(partition.id).ended + 1 if dry_run else compactor.run(partition)
+        result.attempt = compactor.history.of(partition.id).attempts + 1 if dry_run else compactor.run(partition)

@@ -127,7 +127,7 @@ async def _read(
         raise LogTruncated(f"the log ends at offset {end}, before {offset}")
     if committed <= offset < end:
         raise NotReady(f"offsets {offset} to {end - 1} are not committed yet; check the in-sync replicas")
-    max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, context.answer_allowance())
+    max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, context.response_size_limit())
     read = partition.read(offset, max_bytes, message.leader_epoch, message.last_epoch)
     data = (await read if isinstance(read, asyncio.Future) else read).data
     if log.tombstone_horizon != horizon:

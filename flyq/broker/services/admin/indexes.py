@@ -26,7 +26,7 @@ def describe_indexes(
 ) -> Reply[i.DescribeIndexesResponse]:
     """Describe indexes from in-memory state, without disk I/O. See `DescribeIndexesResponse`."""
     message = request.message
-    now_ms, remaining_gaps = context.wall_ms(), i.MAX_GAPS_OF_ALL
+    now_ms, remaining_gaps = context.wall_ms(), i.MAX_GAPS_PER_RESPONSE
     infos: list[i.IndexInfo] = []
     for ref in message.partitions:
         for index in _describe(context, ref, now_ms):

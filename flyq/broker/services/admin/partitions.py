@@ -29,7 +29,7 @@ from flyq.model.request import Reply, ServiceRequest
 
 PAGE_PARTITIONS = 1_000
 """Partitions returned per page, at about 400 bytes each."""
-PAGE_LOOKED_AT = 5_000
+PAGE_MAX_EXAMINED = 5_000
 """Partitions examined per page, which limits a request to about 10 ms on the event loop."""
 _MAX_REASON_CHARACTERS = 1_000
 
@@ -50,7 +50,7 @@ def describe_partitions(
             description = _describe(context, image, topic, state, message.unhealthy_only)
             if description is not None:
                 descriptions.append(description)
-        if len(descriptions) >= PAGE_PARTITIONS or examined >= PAGE_LOOKED_AT:
+        if len(descriptions) >= PAGE_PARTITIONS or examined >= PAGE_MAX_EXAMINED:
             next_page = [topic.name, state.partition]
             break
     return Reply(DescribePartitionsResponse(image.index, descriptions, next_page))
@@ -74,7 +74,7 @@ def _describe(
     min_insync = image.min_insync(state)
     problems = partition_problems(image, state, min_insync, lags, offline=offline)
     if state.reassignment is not None:
-        problems += reassignment_problems(image, state, context.copies(state.id))
+        problems += reassignment_problems(image, state, context.new_replica_problems(state.id))
     if unhealthy_only and not problems:
         return None
     return PartitionDescription(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from flyq.broker.services.admin.partitions import PAGE_LOOKED_AT, select_partitions
+from flyq.broker.services.admin.partitions import PAGE_MAX_EXAMINED, select_partitions
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.commands.commands import PartitionTarget, ReassignPartitions, SetFeatureLevel
@@ -57,7 +57,7 @@ class ReassignmentHandlers:
                     assignment.throttle = state.reassignment.throttle or _kafka_throttle(image, state)
                     assignment.started_ms = state.reassignment.started_ms
                 response.partitions.append(assignment)
-            if count >= PAGE_LOOKED_AT:
+            if count >= PAGE_MAX_EXAMINED:
                 response.next_page = [topic.name, state.partition]
                 break
         return Reply(response)

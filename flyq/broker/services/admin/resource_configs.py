@@ -9,7 +9,7 @@ from contextlib import suppress
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.metadata import known_topic
 from flyq.broker.services.proposer import Proposer
-from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR, NUMBERS
+from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR, NUMERIC_CONFIGS
 from flyq.model.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS, UNLIMITED
 from flyq.model.errors import FlyqError
 from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS
@@ -21,7 +21,7 @@ from flyq.model.security import ResourceKind
 from flyq.model.topic_config import describe_config
 
 _REFRESH_SECONDS = 1.0
-_GROUP_DEFAULTS = {ASSIGNOR: DEFAULT_ASSIGNOR} | {key: str(default) for key, (default, _, _) in NUMBERS.items()}
+_GROUP_DEFAULTS = {ASSIGNOR: DEFAULT_ASSIGNOR} | {key: str(default) for key, (default, _, _) in NUMERIC_CONFIGS.items()}
 
 
 async def describe_resource_configs(

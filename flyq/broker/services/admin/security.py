@@ -42,7 +42,7 @@ from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import (
     ANONYMOUS,
     EVERY_USER,
-    LEAST_QUOTAS,
+    MIN_QUOTAS,
     MIN_SCRAM_ITERATIONS,
     QUOTA_LIMITS,
     USER_PREFIX,
@@ -158,7 +158,7 @@ class SecurityHandlers:
     def check_access(self, request: ServiceRequest[s.CheckAccessRequest]) -> Reply[s.CheckAccessResponse]:
         """Evaluate the current ACLs for a principal, whose user need not exist yet. Raises `InvalidName`."""
         message = request.message
-        principal = check_principal(message.principal, every=True)
+        principal = check_principal(message.principal, allow_wildcard=True)
         view = self._controller.view
         decision = decide(view, principal, message.operation, message.resource_kind, message.name)
         rule = None if decision.rule is None else _info(decision.rule)
@@ -330,7 +330,7 @@ class SecurityController:
         for name in change.set_limits:
             if name not in QUOTA_LIMITS:
                 raise InvalidRequest(f"there is no limit {name[:100]!r}{did_you_mean(name, QUOTA_LIMITS)}")
-        for name, minimum in LEAST_QUOTAS.items():
+        for name, minimum in MIN_QUOTAS.items():
             if change.set_limits.get(name, minimum) < minimum:
                 raise InvalidRequest(f"{name} must be at least {minimum}; to block a user, add a deny ACL")
         subject, level = canonical_subject(change.subject), SECURITY_LEVEL

@@ -32,7 +32,7 @@ from flyq.replica.peers.calls import Method
 VERSION = 1
 PAUSE_SECONDS = 0.1
 MAX_TIMEOUT_MS = 600_000
-AT_ONCE = 16
+MAX_CONCURRENT_WAITS = 16
 """The limit on concurrent local waits, each of which is rechecked at every partition change.
 
 Partitions are opened in creation order, so a wait that is queued behind earlier ones is not delayed by them.
@@ -69,7 +69,7 @@ class ServingWait:
         self._partitions = partitions
         self._image = image
         self._calls = calls
-        self._semaphore = asyncio.Semaphore(AT_ONCE)
+        self._semaphore = asyncio.Semaphore(MAX_CONCURRENT_WAITS)
 
     async def _wait_local(self, topic_id: int, count: int, timeout: float) -> None:
         deadline = asyncio.get_running_loop().time() + timeout
@@ -146,7 +146,7 @@ class ServingWait:
         topic = self._image().topic_by_id(topic_id)
         return topic is not None and any(state.leader == broker for state in topic.partitions[:count])
 
-    async def answer(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
+    async def handle_call(self, peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[Buffer]]:
         """Handle a WAIT_SERVING call from another broker.
 
         Raises `MalformedCbor`, `InvalidRequest`, `RequestTimedOut`, `PartitionOffline` or `BrokerShuttingDown`.

@@ -209,7 +209,7 @@ class TopicController:
             raise UnknownTopicId(f"there is no topic with id {topic_id}")
         await self._proposer.propose(DeleteTopic(topic.topic_id, self._context.wall_ms()), deadline=deadline)
         ids = [p.id for p in topic.partitions]
-        await self._partitions.wait_until_gone(ids, _remaining_seconds(deadline))
+        await self._partitions.wait_until_removed(ids, _remaining_seconds(deadline))
         self._context.metrics.forget_topic(name)
         return Change(topic.topic_id, len(ids))
 

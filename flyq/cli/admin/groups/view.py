@@ -158,7 +158,7 @@ def lag_seconds(measured: OffsetLag | None, now_ms: int) -> float | None:
         return None
     if not measured.lag:
         return 0.0
-    return None if measured.waiting_ms is None else max(0, now_ms - measured.waiting_ms) / 1000
+    return None if measured.next_timestamp_ms is None else max(0, now_ms - measured.next_timestamp_ms) / 1000
 
 
 def assigned_text(assigned: Sequence[Mapping[str, Any]]) -> str:

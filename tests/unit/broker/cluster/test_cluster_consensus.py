@@ -10,7 +10,7 @@ import pytest
 
 from flyq.broker.cluster import cluster_consensus
 from flyq.broker.cluster.cluster_consensus import ClusterConsensus
-from flyq.metadata.commands.reply import Reply, refusal
+from flyq.metadata.commands.reply import Reply, error_reply
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
 from flyq.model import cbor
@@ -59,7 +59,7 @@ class FakeNode:
     def applied_index(self) -> int:
         return self.index
 
-    async def led(self) -> int | None:
+    async def wait_for_leader(self) -> int | None:
         await self.known.wait()
         return self.leads
 
@@ -84,7 +84,7 @@ class FakeNode:
             raise self.script.pop(0)
         self.commands.append(command)
         self.apply(self.index + 1)
-        reply = refusal(TopicExists("there")) if command == b"again" else Reply({"at": self.index})
+        reply = error_reply(TopicExists("there")) if command == b"again" else Reply({"at": self.index})
         return Applied(self.index, Outcome(reply, (), IMAGE, IMAGE))
 
     async def barrier(self) -> int:
@@ -119,7 +119,7 @@ class FakeCalls:
                 return event, memoryview(b"")
             raise event
         other = self.others[peer]
-        answer = {Method.PROPOSE: other.answer_propose, Method.BARRIER: other.answer_barrier}[Method(method)]
+        answer = {Method.PROPOSE: other.handle_propose, Method.BARRIER: other.handle_barrier}[Method(method)]
         found: Awaitable[Any] = answer(9, body, memoryview(b"".join(payload)))
         async with asyncio.timeout(timeout):
             head, _ = await found
@@ -227,7 +227,7 @@ async def test_no_leader_until_the_deadline() -> None:
 
 
 async def test_retries_stop_before_a_distant_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cluster_consensus, "PATIENCE_SECONDS", 0.05)
+    monkeypatch.setattr(cluster_consensus, "LEADER_WAIT_SECONDS", 0.05)
     pair = Pair()
     pair.calls.script = [NotLeader("nobody leads")] * 100
     with pytest.raises(NotAvailable, match="broker 2: nobody leads"):
@@ -283,11 +283,11 @@ async def test_malformed_requests_are_refused() -> None:
     pair = Pair()
     for body in (b"", b"\xff", cbor.encode(1), cbor.encode([1, 2])):
         with pytest.raises(FlyqError):
-            await pair.consensus.answer_propose(2, body, memoryview(b"x"))
+            await pair.consensus.handle_propose(2, body, memoryview(b"x"))
         with pytest.raises(FlyqError):
-            await pair.consensus.answer_barrier(2, body, memoryview(b""))
+            await pair.consensus.handle_barrier(2, body, memoryview(b""))
     with pytest.raises(InvalidRequest):
-        await pair.consensus.answer_propose(2, cbor.encode([1]), memoryview(bytes(MAX_COMMAND_BYTES + 1)))
+        await pair.consensus.handle_propose(2, cbor.encode([1]), memoryview(bytes(MAX_COMMAND_BYTES + 1)))
     with pytest.raises(InvalidRequest):
         await pair.consensus.propose(bytes(MAX_COMMAND_BYTES + 1))
     assert pair.node.commands == []

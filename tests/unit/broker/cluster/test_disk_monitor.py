@@ -19,7 +19,7 @@ async def test_a_hung_probe_does_not_block_the_shutdown() -> None:
         loop.call_soon_threadsafe(probing.set)
         responds.wait()
 
-    node = Mock(node_id=1, disk=Mock(measure_sync=measure_sync), driver=Mock(waits_for_room=False))
+    node = Mock(node_id=1, disk=Mock(measure_sync=measure_sync), driver=Mock(waiting_for_space=False))
     monitor = DiskMonitor(node, ManualClock(), lambda: MetadataImage("cluster"), Mock())
     monitor.start(Mock(disk_full=False, oldest_write_age=lambda: 1.0), 1)
     try:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.cluster.membership import Membership, decode_beat
+from flyq.broker.cluster.membership import Membership, decode_heartbeat
 from flyq.metadata.commands.commands import (
     AlterIsr,
     BrokerEndpoint,
@@ -75,7 +75,7 @@ class World:
     def live(self, *brokers: int) -> None:
         for broker in brokers:
             self.leases[broker] = Lease(1)
-            self.members[broker].live(self.leases[broker])
+            self.members[broker].start_heartbeats(self.leases[broker])
 
     async def run(self, seconds: float, *running: int) -> list[Command]:
         """Ticks of 0.1 s of these brokers (default: all); what was proposed."""
@@ -113,10 +113,10 @@ class Calls:
     async def call(
         self, peer: int, method: int, body: bytes, payload: Sequence[Any] = (), *, timeout: float
     ) -> tuple[bytes, memoryview]:
-        assert method == Method.BEAT
+        assert method == Method.HEARTBEAT
         if {peer, self.sender} & self.world.cut:
             raise BrokerUnreachable()
-        head, _ = await self.world.members[peer].answer_beat(self.sender, body, memoryview(b""))
+        head, _ = await self.world.members[peer].handle_heartbeat(self.sender, body, memoryview(b""))
         return head, memoryview(b"")
 
 
@@ -173,9 +173,9 @@ async def test_an_unconfirmed_leader_neither_responds_nor_fences() -> None:
     await world.run(1)
     world.nodes[1].certain = False
     with pytest.raises(NotLeader):
-        world.members[1].answer_beat(2, cbor.encode([1, 1, 1, 1]), memoryview(b""))
+        world.members[1].handle_heartbeat(2, cbor.encode([1, 1, 1, 1]), memoryview(b""))
     with pytest.raises(NotLeader):
-        world.members[2].answer_beat(3, cbor.encode([1, 1, 1, 1]), memoryview(b""))
+        world.members[2].handle_heartbeat(3, cbor.encode([1, 1, 1, 1]), memoryview(b""))
     world.cut.update((2, 3))
     assert await world.run(5) == []
     assert not any(world.held(b) for b in (1, 2, 3))
@@ -196,7 +196,7 @@ async def test_a_stopping_broker_sends_no_more_heartbeats() -> None:
     world = World(1, 2, 3)
     world.live(1, 2, 3)
     await world.run(1)
-    world.members[3].fall_silent()
+    world.members[3].stop_heartbeats()
     assert await world.run(2.0) == [FenceBroker(3, 1)]
 
 
@@ -228,7 +228,7 @@ async def test_the_timer_runs_by_itself_and_stops() -> None:
     await member.stop()
     assert member._timer.cancelled()
     with pytest.raises(NotLeader):
-        member.answer_beat(1, cbor.encode([1, 1, 1, 1]), memoryview(b""))
+        member.handle_heartbeat(1, cbor.encode([1, 1, 1, 1]), memoryview(b""))
 
 
 @pytest.mark.parametrize("body", [b"", b"\xff", cbor.encode([1, 2, 3]), cbor.encode([2, 1, 1, 1]), cbor.encode(1),
@@ -236,7 +236,7 @@ async def test_the_timer_runs_by_itself_and_stops() -> None:
                                   cbor.encode([1, "1", 1, 1]), cbor.encode([1, True, 1, 1])])  # fmt: skip
 def test_an_invalid_heartbeat_is_refused(body: bytes) -> None:
     with pytest.raises(FlyqError):
-        decode_beat(body)
+        decode_heartbeat(body)
 
 
 async def test_a_broker_that_stops_applying_metadata_loses_its_lease_and_is_fenced() -> None:

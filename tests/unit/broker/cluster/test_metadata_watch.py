@@ -80,8 +80,8 @@ def test_a_subscriber_receives_every_later_change() -> None:
     world.commit(CreateTopic("b", 2, 1))
     world.commit(CreateTopic("b", 2, 1))  # refused: nothing changed
     world.commit(DeleteTopic(2))
-    assert [[p.topic.name for p in d.appeared] for _, d in world.told] == [["b", "b"], []]
-    assert [p.topic.name for p in world.told[1][1].vanished] == ["a"]
+    assert [[p.topic.name for p in d.created] for _, d in world.told] == [["b", "b"], []]
+    assert [p.topic.name for p in world.told[1][1].deleted] == ["a"]
     assert world.told[1][0] is world.machine.image
 
 
@@ -97,12 +97,12 @@ def test_after_a_snapshot_a_subscriber_receives_all_differences() -> None:
     other.commit(register(2, 3))
     world.install(other)
     ((image, delta),) = world.told
-    assert ([p.topic.name for p in delta.appeared], [p.topic.name for p in delta.vanished]) == (["b"], ["a"])
+    assert ([p.topic.name for p in delta.created], [p.topic.name for p in delta.deleted]) == (["b"], ["a"])
     assert delta.brokers == (2,)
     assert image == other.machine.image
     assert world.incarnations == [(1, 1), (2, 3)]
     world.commit(DeleteTopic(4))
-    assert [p.topic.name for p in world.told[1][1].vanished] == ["b"]
+    assert [p.topic.name for p in world.told[1][1].deleted] == ["b"]
 
 
 def test_incarnations_are_reported_once_they_rise() -> None:

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from flyq.broker.cluster.peer_dispatcher import PeerDispatcher
-from flyq.broker.cluster.proposals import MOST, Proposals
+from flyq.broker.cluster.proposals import MAX_IN_FLIGHT, Proposals
 from flyq.metadata.commands.commands import DeleteTopic, decode_command
-from flyq.metadata.commands.reply import refusal
+from flyq.metadata.commands.reply import error_reply
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import NotAvailable, NotReady, UnknownTopicId, UnsupportedVersion
@@ -70,7 +70,7 @@ async def test_command_outcomes_are_only_logged(caplog: pytest.LogCaptureFixture
         seen.append(decoded.topic_id)
         if decoded.topic_id == 1:
             raise NotAvailable("nobody leads")
-        return Applied(1, Outcome(refusal(UnknownTopicId("gone")), (), image, image))
+        return Applied(1, Outcome(error_reply(UnknownTopicId("gone")), (), image, image))
 
     proposals = Proposals(propose)
     for topic_id in (1, 2):
@@ -87,9 +87,9 @@ async def test_pending_commands_are_bounded_and_end_with_the_broker() -> None:
         raise AssertionError
 
     proposals = Proposals(propose)
-    for _ in range(MOST + 3):
+    for _ in range(MAX_IN_FLIGHT + 3):
         proposals(DeleteTopic(1))
-    assert (len(proposals._tasks), proposals.dropped) == (MOST, 3)
+    assert (len(proposals._tasks), proposals.dropped) == (MAX_IN_FLIGHT, 3)
     await proposals.stop()
     assert not proposals._tasks
     proposals(DeleteTopic(1))

@@ -15,7 +15,7 @@ from flyq.metadata.commands.commands import RegisterBroker, encode_command
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import FencedProducer, InvalidRequest
-from flyq.model.feature_levels import OWNERS_LEVEL, SECURITY_LEVEL
+from flyq.model.feature_levels import PRODUCER_OWNERS_LEVEL, SECURITY_LEVEL
 from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.model.messages.producer import InitProducerIdRequest
 from flyq.model.security import SecurityView
@@ -24,8 +24,8 @@ from flyq.protocol.request import Request
 from flyq.raft.interfaces import Applied
 
 NAMED = SecurityView(enabled=True, secret=b"s" * 32, index=1)
-OPEN = MetadataImage("c", feature_level=OWNERS_LEVEL)
-SECURE = MetadataImage("c", feature_level=OWNERS_LEVEL, security=NAMED)
+OPEN = MetadataImage("c", feature_level=PRODUCER_OWNERS_LEVEL)
+SECURE = MetadataImage("c", feature_level=PRODUCER_OWNERS_LEVEL, security=NAMED)
 
 
 def batches(*producer_ids: int) -> Any:
@@ -83,7 +83,7 @@ async def test_ids_have_owners_once_every_broker_supports_them(
     world: Any, make_request: Callable[..., Request]
 ) -> None:
     """An upgrade, broker by broker: until its end ids are what older brokers understand."""
-    consensus = world.cluster.consensus = Consensus(OWNERS_LEVEL, SECURITY_LEVEL)
+    consensus = world.cluster.consensus = Consensus(PRODUCER_OWNERS_LEVEL, SECURITY_LEVEL)
     world.configure(image=lambda: consensus.machine.image)
     handler = partial(init_producer_id, world.cluster, ProducerIds(world.cluster))
 
@@ -95,7 +95,7 @@ async def test_ids_have_owners_once_every_broker_supports_them(
 
     assert await ask() == (0, 0)
     check_owner(batches(0), "User:bob", consensus.machine.image)
-    consensus.register(2, OWNERS_LEVEL, life=2)
+    consensus.register(2, PRODUCER_OWNERS_LEVEL, life=2)
     assert await ask(0, 0) == (id_for(1, "User:ann", SECURE), 0), "an id without an owner is replaced"
     with pytest.raises(FencedProducer):
         check_owner(batches(0), "User:ann", consensus.machine.image)

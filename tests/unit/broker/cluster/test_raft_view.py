@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from flyq.broker.cluster.raft_view import NodeRaft
+from flyq.broker.cluster.raft_view import ClusterRaftView
 from flyq.model.errors import FlyqError, NotAvailable, NotLeader, RequestTimedOut, UnknownBroker
 from tests.support.raft_group import Companions, Group, Silent
 from tests.support.sim_filesystem import SimFileSystem
@@ -27,43 +27,43 @@ async def group() -> AsyncIterator[Group]:
 
 async def test_status(group: Group) -> None:
     applied = (await group.propose(b"x")).index
-    leader = NodeRaft(group.node).describe()
+    leader = ClusterRaftView(group.node).describe()
     assert (leader.node_id, leader.role, leader.leader, leader.has_lease, leader.full) == (0, "leader", 0, True, True)
     assert leader.applied == applied <= leader.commit <= leader.last
     assert [voter.node_id for voter in leader.voters] == [0, 1, 2]
     assert leader.voters[0].matched == leader.last
     assert max(voter.matched for voter in leader.voters[1:]) >= applied, "one more has what is committed"
-    follower = NodeRaft(group.others[0]).describe()
+    follower = ClusterRaftView(group.others[0]).describe()
     assert (follower.node_id, follower.role, follower.leader, follower.term) == (1, "follower", 0, leader.term)
     assert [voter.matched for voter in follower.voters] == [-1, -1, -1]
 
 
 async def test_transfer(group: Group) -> None:
     await group.propose(b"x")
-    raft = NodeRaft(group.node)
-    assert raft.heir(2) == 2
-    assert raft.heir(None) in (1, 2)
+    raft = ClusterRaftView(group.node)
+    assert raft.successor(2) == 2
+    assert raft.successor(None) in (1, 2)
     assert await raft.transfer(0, 1.0) == 0, "it leads already"
     assert group.is_leader()
     assert await raft.transfer(2, 20.0) == 2
     assert raft.describe().leader == 2
     with pytest.raises(NotLeader, match="broker 2 leads Raft") as caught:
-        raft.heir(1)
+        raft.successor(1)
     assert caught.value.details == {"leader": 2}
 
 
 async def test_ineligible_transfer_targets(group: Group) -> None:
-    raft = NodeRaft(group.node)
+    raft = ClusterRaftView(group.node)
     with pytest.raises(UnknownBroker, match="the voters are 0, 1, 2"):
-        raft.heir(9)
+        raft.successor(9)
     await group.others[1].stop()
-    await group.node.driver.until(lambda: not group.node.driver.engine.machine.peers[2].life)
+    await group.node.driver.until(lambda: not group.node.driver.engine.machine.peers[2].process_id)
     with pytest.raises(NotAvailable, match="broker 2 cannot lead"):
         await raft.transfer(2, 5.0)
-    assert raft.heir(None) == 1
+    assert raft.successor(None) == 1
     assert group.is_leader()
 
 
 async def test_a_transfer_that_takes_too_long(group: Group) -> None:
     with pytest.raises(RequestTimedOut):
-        await NodeRaft(group.node).transfer(1, 0.0)
+        await ClusterRaftView(group.node).transfer(1, 0.0)

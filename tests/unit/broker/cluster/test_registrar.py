@@ -74,7 +74,7 @@ class World:
             SystemClock(),
             self.propose,
             make_room=lambda: self.room,
-            on_raised=lambda life: self.raised.append(life.incarnation),
+            on_incarnation_increased=lambda incarnation_tracker: self.raised.append(incarnation_tracker.incarnation),
             **options,
         )
 
@@ -82,7 +82,7 @@ class World:
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(joining_module, "WAIT_SECONDS", 0.001)
-    monkeypatch.setattr(registration, "AGAIN_SECONDS", 0.002)
+    monkeypatch.setattr(registration, "RETRY_SECONDS", 0.002)
 
 
 async def test_a_registration_is_persisted() -> None:
@@ -92,11 +92,11 @@ async def test_a_registration_is_persisted() -> None:
     assert joining.reason
     await joining.join(ENDPOINTS, "a", OpenReport())
     known = world.machine.image.brokers[1]
-    assert (known.incarnation, known.nonce, known.rack) == (1, logs.life.nonce, "a")
+    assert (known.incarnation, known.nonce, known.rack) == (1, logs.incarnation_tracker.nonce, "a")
     assert joining.reason == "saving the registration to disk"
     logs.close_all(clean=False)
     again = world.logs()
-    assert again.life.tried == ((1, known.nonce), (2, again.life.nonce))
+    assert again.incarnation_tracker.tried == ((1, known.nonce), (2, again.incarnation_tracker.nonce))
 
 
 async def test_a_used_incarnation_number_is_raised(caplog: pytest.LogCaptureFixture) -> None:
@@ -105,7 +105,7 @@ async def test_a_used_incarnation_number_is_raised(caplog: pytest.LogCaptureFixt
     world.apply(encode_command(other))
     logs = world.logs()
     await world.joining(logs).join(ENDPOINTS, None, OpenReport())
-    assert world.machine.image.brokers[1].incarnation == logs.life.incarnation == 8
+    assert world.machine.image.brokers[1].incarnation == logs.incarnation_tracker.incarnation == 8
     assert world.raised == [8]
     assert "a later incarnation of broker 1, number 7: this data directory is outdated" in caplog.text
 
@@ -159,12 +159,12 @@ async def test_a_permanent_refusal_is_raised() -> None:
 async def test_a_full_disk_uses_the_reserve_or_stops_a_standalone_broker() -> None:
     world = World()
     world.script, world.room = [StorageFull("full")], True
-    await world.joining(world.logs(), patient=False).join(ENDPOINTS, None, OpenReport())
+    await world.joining(world.logs(), retry_errors=False).join(ENDPOINTS, None, OpenReport())
     assert 1 in world.machine.image.brokers
     world = World()
     world.script = [StorageFull("full")]
     with pytest.raises(StorageFull):
-        await world.joining(world.logs(), patient=False).join(ENDPOINTS, None, OpenReport())
+        await world.joining(world.logs(), retry_errors=False).join(ENDPOINTS, None, OpenReport())
     world = World()
     world.script = [StorageFull("full")]
     await world.joining(world.logs()).join(ENDPOINTS, None, OpenReport())
@@ -193,7 +193,7 @@ async def test_recording_the_incarnation_waits_for_space_unless_standalone() -> 
     await full(world).join(ENDPOINTS, None, OpenReport())
     assert world.machine.image.brokers[1].incarnation == 8
     alone = full(World())
-    alone._patient = False
+    alone._retry_errors = False
     with pytest.raises(StorageFull):
         await alone.join(ENDPOINTS, None, OpenReport())
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from flyq.broker.groups.driver import GroupDriver
-from flyq.groups.commits import Done
+from flyq.groups.commits import CommitResult
 from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import BrokerEndpoint, Command, RegisterBroker, decode_command, encode_command
 from flyq.metadata.commands.group_commands import (
@@ -68,7 +68,7 @@ def commit(offset: int = 1) -> Commit:
     return Commit(b"g", b"m", 5, offset, 9, [CommittedOffset(4, 0, offset)])
 
 
-def whole(done: Done) -> Done:
+def whole(done: CommitResult) -> CommitResult:
     return done
 
 

@@ -26,7 +26,12 @@ def not_healthy(facts: HealthFacts) -> list[str]:
 
 def test_reasons_have_codes() -> None:
     facts = changed(
-        failure="x", leader=None, apart=["y"], offline={PartitionId(1, 0): "z"}, damaged=["t-0"], disk_free=1
+        failure="x",
+        leader=None,
+        membership_problems=["y"],
+        offline={PartitionId(1, 0): "z"},
+        damaged=["t-0"],
+        disk_free=1,
     )
     assert [reason.code for reason in health.not_healthy(facts)] == [
         codes.BROKER_FAILED, codes.NO_CONTROLLER, codes.BROKER_APART, codes.OFFLINE, codes.DAMAGED_DATA,
@@ -72,9 +77,9 @@ def test_a_nearly_full_disk_is_not_healthy() -> None:
 
 
 def test_a_broker_isolated_from_its_cluster_is_not_ready() -> None:
-    facts = changed(apart=["the cluster counts this broker as gone"])
+    facts = changed(membership_problems=["the cluster counts this broker as gone"])
     assert not_alive(facts) == []
     assert not_ready(facts) == ["the cluster counts this broker as gone"]
-    starting = changed(started=False, apart=["it is not registered: nobody leads"])
+    starting = changed(started=False, membership_problems=["it is not registered: nobody leads"])
     assert not_ready(starting) == ["the broker is starting", "it is not registered: nobody leads"]
-    assert not_ready(changed(stopping=True, apart=["x"])) == ["the broker is shutting down"]
+    assert not_ready(changed(stopping=True, membership_problems=["x"])) == ["the broker is shutting down"]

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from flyq.broker.monitoring import history as history_module
-from flyq.broker.monitoring.history import KEPT_TREND, History, together
+from flyq.broker.monitoring.history import MAX_TREND_POINTS, History, sum_trends
 from flyq.broker.monitoring.lag import Lag
-from flyq.broker.monitoring.recent_events import ADMIN, KEPT, RecentEvents
+from flyq.broker.monitoring.recent_events import ADMIN, MAX_EVENTS_PER_KIND, RecentEvents
 from flyq.broker.monitoring.recent_metrics import Totals, quantile_us, read_totals, sample
 from flyq.broker.services.audit import Auditor
 from flyq.broker.services.operations import OPERATIONS
@@ -123,10 +123,10 @@ def test_slow_requests_are_merged_and_evict_no_other_events() -> None:
     events.request(apis.FETCH, 30.0, 0)
     events.request(apis.PRODUCE, 0.5, 0)
     assert texts(events) == ["kept", "50 produce requests took up to 1.5 s"]
-    for _ in range(2 * KEPT):
+    for _ in range(2 * MAX_EVENTS_PER_KIND):
         clock.advance(60)
         events.request(apis.PRODUCE, 2.0, 9)
-    assert len(texts(events)) == KEPT + 1
+    assert len(texts(events)) == MAX_EVENTS_PER_KIND + 1
     assert texts(events)[0] == "kept"
 
 
@@ -238,25 +238,25 @@ async def test_lag_history_covers_partitions_taken_over_from_another_leader() ->
     """The leader that died took that with it, and the group seemed to have had less lag."""
     lag: Any = SimpleNamespace(rows=[Lag(b"g", "t", 0, 30, None)])
     history = History(1, Metrics(), RecentEvents(lambda: 0), lag, lambda: 0)
-    for behind in (10, 20, 30):
-        history.remember({(b"g", "t", 0): behind, (b"g", "t", 1): 100 + behind})
-    assert await history.behind() == [GroupTrend(b"g", 1, 30, trend=[10, 20, 30])]
+    for group_trends in (10, 20, 30):
+        history.record_lags({(b"g", "t", 0): group_trends, (b"g", "t", 1): 100 + group_trends})
+    assert await history.group_trends() == [GroupTrend(b"g", 1, 30, trend=[10, 20, 30])]
     lag.rows.append(Lag(b"g", "t", 1, 130, 1.5))  # its leader is gone
-    assert await history.behind() == [GroupTrend(b"g", 2, 160, 1500, trend=[120, 140, 160])]
+    assert await history.group_trends() == [GroupTrend(b"g", 2, 160, 1500, trend=[120, 140, 160])]
 
 
 async def test_trends_are_bounded_in_length_and_number(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(history_module, "MOST_TRENDS", 2)
+    monkeypatch.setattr(history_module, "MAX_TRENDS", 2)
     lag: Any = SimpleNamespace(rows=[Lag(b"g", "t", n, 1, None) for n in range(3)])
     history = History(1, Metrics(), RecentEvents(lambda: 0), lag, lambda: 0)
-    for _ in range(KEPT_TREND + 5):
-        history.remember({(b"g", "t", n): 1 for n in range(3)})
-    assert [len(trend) for trend in history._trends.values()] == [KEPT_TREND] * 2
-    history.remember({})
+    for _ in range(MAX_TREND_POINTS + 5):
+        history.record_lags({(b"g", "t", n): 1 for n in range(3)})
+    assert [len(trend) for trend in history._trends.values()] == [MAX_TREND_POINTS] * 2
+    history.record_lags({})
     assert not history._trends
 
 
 def test_unknown_values_are_not_zero() -> None:
     """One that has just started knows no past of what it leads: that looked like a group that had fallen behind."""
-    assert together([5, 6, 7], [1]) == together([1], [5, 6, 7]) == [6, 7, 8]
-    assert together([], [1, 2]) == together([1, 2], []) == [1, 2]
+    assert sum_trends([5, 6, 7], [1]) == sum_trends([1], [5, 6, 7]) == [6, 7, 8]
+    assert sum_trends([], [1, 2]) == sum_trends([1, 2], []) == [1, 2]

@@ -156,14 +156,14 @@ async def test_an_offset_that_stays_is_looked_up_once(world: Any, lag: GroupLag,
 
 
 async def test_bounds(world: Any, lag: GroupLag, make_partition: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(group_lag, "MOST_ROWS", 5)
-    monkeypatch.setattr(group_lag, "MOST_READS", 2)
-    monkeypatch.setattr(group_lag, "MOST_TIMES", 1)
+    monkeypatch.setattr(group_lag, "MAX_ROWS", 5)
+    monkeypatch.setattr(group_lag, "MAX_READS", 2)
+    monkeypatch.setattr(group_lag, "MAX_CACHED_TIMESTAMPS", 1)
     world.add_topic("orders", 1, 1)
     records(make_partition(1, 0), *[NOW] * 10)
     committed(world, **{f"g{n}": {(1, 0): n} for n in range(8)})
     await lag.refresh()
-    assert (len(lag.rows), lag.left_out, len(lag._times)) == (5, 3, 1)
+    assert (len(lag.rows), lag.left_out, len(lag._timestamp_cache)) == (5, 3, 1)
     assert sum(row.seconds is None for row in lag.rows) == 3
     told = {snapshot.name: len(snapshot.samples) for snapshot in lag.snapshots() if snapshot is not None}
     assert told == {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flyq.broker.monitoring.slow_clients import PATIENCE_SECONDS, SlowClientEvictor
+from flyq.broker.monitoring.slow_clients import STALL_SECONDS, SlowClientEvictor
 from flyq.protocol.request import Peer
 
 
@@ -35,7 +35,7 @@ def test_no_client_is_closed_while_memory_is_available() -> None:
     connection = Connection(registry, 90)
     pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]
     for now in range(100):
-        assert pressure.look(float(now)) == 0
+        assert pressure.evict_stalled(float(now)) == 0
     assert not connection.aborted
 
 
@@ -45,11 +45,11 @@ def test_the_largest_stalled_clients_are_closed_until_half_is_free() -> None:
     registry.connections.remove(large)
     registry.held.add(large)  # an answer over HTTP
     pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]
-    assert pressure.look(0.0) == 0
-    assert pressure.look(PATIENCE_SECONDS - 0.1) == 0
-    assert pressure.look(PATIENCE_SECONDS) == 1
+    assert pressure.evict_stalled(0.0) == 0
+    assert pressure.evict_stalled(STALL_SECONDS - 0.1) == 0
+    assert pressure.evict_stalled(STALL_SECONDS) == 1
     assert (small.aborted, middle.aborted, large.aborted) == (False, False, True)
-    assert pressure.look(PATIENCE_SECONDS + 1) == 0
+    assert pressure.evict_stalled(STALL_SECONDS + 1) == 0
 
 
 def test_a_slow_reader_is_not_stalled() -> None:
@@ -58,5 +58,5 @@ def test_a_slow_reader_is_not_stalled() -> None:
     pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]
     for step in range(20):
         reading.unsent -= 1
-        pressure.look(step * 0.5)
+        pressure.evict_stalled(step * 0.5)
     assert stuck.aborted and not reading.aborted

@@ -141,7 +141,7 @@ def test_a_log_that_cannot_be_used_is_reported(cluster: MetadataCluster, world: 
 def test_pages_hold_every_partition_once(
     cluster: MetadataCluster, ask: Any, monkeypatch: pytest.MonkeyPatch, named: bool
 ) -> None:
-    monkeypatch.setattr(handlers, "PAGE_LOOKED_AT", 4)
+    monkeypatch.setattr(handlers, "PAGE_MAX_EXAMINED", 4)
     for name in ("a", "b", "c"):
         cluster.create(name, partitions=3)
     seen: list[tuple[str, int]] = []

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 import pytest
 
-from flyq.broker.native.forwarding.split import OF_BROKERS
+from flyq.broker.native.forwarding.split import NAMED_BROKER_APIS
 from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.operations import OPERATIONS
 from flyq.broker.telemetry import BrokerMetrics
@@ -188,7 +188,7 @@ def refused(world: World, api: Api, message: m.Message, peer: Peer | None = None
     if world.reached or each is None:
         return False
     assert isinstance(reply, Reply)
-    results = getattr(reply.message, each.answers)
+    results = getattr(reply.message, each.results)
     return bool(results) and all(result.error == NotAuthorized.code for result in results)
 
 
@@ -384,7 +384,7 @@ def test_a_refusal_caused_by_the_token_says_so() -> None:
 def test_requests_for_another_broker_do_not_depend_on_token_scopes() -> None:
     """It knows the principal and not the token's scopes, so these must not matter for what it answers."""
     for api in APIS.values():
-        if api.key in OF_BROKERS:
+        if api.key in NAMED_BROKER_APIS:
             assert {operation for operation, *_ in CASES[api].rules} == {OP.DESCRIBE}
     world = World(allow(OP.DESCRIBE, KIND.TOPIC, "orders"))
 

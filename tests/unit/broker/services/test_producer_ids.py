@@ -48,7 +48,7 @@ def consensus(world: Any) -> Consensus:
 
 async def test_every_id_is_given_once(world: Any, consensus: Consensus) -> None:
     one, other = ProducerIds(world.cluster, 8), ProducerIds(world.cluster, 8)
-    taken = await asyncio.gather(*(ids.take() for ids in (one, other) for _ in range(30)))
+    taken = await asyncio.gather(*(ids.allocate() for ids in (one, other) for _ in range(30)))
     assert len(set(taken)) == 60
     assert consensus.index <= 12
 
@@ -56,30 +56,30 @@ async def test_every_id_is_given_once(world: Any, consensus: Consensus) -> None:
 async def test_the_next_block_is_fetched_early(world: Any, consensus: Consensus) -> None:
     ids = ProducerIds(world.cluster, 8)
     for _ in range(5):
-        await ids.take()
+        await ids.allocate()
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     assert consensus.index == 2
     consensus.gate = asyncio.Event()
     for _ in range(11):
         async with asyncio.timeout(HANG_SECONDS):
-            await ids.take()
+            await ids.allocate()
     consensus.gate.set()
-    await ids.take()
+    await ids.allocate()
 
 
 async def test_a_failed_refill_is_reported_and_retried(world: Any, consensus: Consensus) -> None:
     ids = ProducerIds(world.cluster, 8)
     consensus.errors = [BrokerBusy("later")]
-    found = await asyncio.gather(ids.take(), ids.take(), return_exceptions=True)
+    found = await asyncio.gather(ids.allocate(), ids.allocate(), return_exceptions=True)
     assert [type(one) for one in found] == [BrokerBusy, BrokerBusy]
-    assert await ids.take() == 0
+    assert await ids.allocate() == 0
 
 
 async def test_an_unknown_outcome_costs_a_block(world: Any, consensus: Consensus) -> None:
     ids = ProducerIds(world.cluster, 8)
     consensus.errors = [OutcomeUnknown(""), OutcomeUnknown("")]
-    assert await ids.take() == 0
+    assert await ids.allocate() == 0
     consensus.errors = [OutcomeUnknown("")] * 3
     with pytest.raises(OutcomeUnknown):
         await ids.bump(0, 0)

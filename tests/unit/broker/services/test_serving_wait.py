@@ -68,7 +68,7 @@ class World:
         self.calls += 1
         if self.script[peer]:
             raise self.script[peer].pop(0)
-        head, _ = await self.sides[peer].answer(1, body, memoryview(b""))
+        head, _ = await self.sides[peer].handle_call(1, body, memoryview(b""))
         return head, memoryview(b"")
 
     async def wait(self, seconds: float) -> None:
@@ -136,15 +136,17 @@ async def test_an_offline_leader_is_reported_but_not_an_offline_follower() -> No
 async def test_concurrent_checks_are_bounded_and_all_have_a_deadline() -> None:
     world = World()
     end = asyncio.get_running_loop().time()
-    waits = [asyncio.ensure_future(world.sides[1].wait(99, 1, end + 5)) for _ in range(serving_wait.AT_ONCE)]
+    waits = [
+        asyncio.ensure_future(world.sides[1].wait(99, 1, end + 5)) for _ in range(serving_wait.MAX_CONCURRENT_WAITS)
+    ]
     late = asyncio.ensure_future(world.sides[1].wait(99, 1, end + 0.02))
     with pytest.raises(RequestTimedOut):
         await late
-    assert len(world.waits[1].asked) == serving_wait.AT_ONCE
+    assert len(world.waits[1].asked) == serving_wait.MAX_CONCURRENT_WAITS
     more = asyncio.ensure_future(world.sides[1].wait(99, 1, end + 5))
     world.waits[1].served.set()
     await asyncio.gather(*waits, more)
-    assert len(world.waits[1].asked) == serving_wait.AT_ONCE + 1
+    assert len(world.waits[1].asked) == serving_wait.MAX_CONCURRENT_WAITS + 1
 
 
 async def test_a_standalone_broker_checks_locally() -> None:
@@ -160,5 +162,5 @@ async def test_a_standalone_broker_checks_locally() -> None:
 async def test_a_malformed_request_is_refused(fields: Any) -> None:
     world = World()
     with pytest.raises(FlyqError):
-        await world.sides[2].answer(1, cbor.encode(fields), memoryview(b""))
+        await world.sides[2].handle_call(1, cbor.encode(fields), memoryview(b""))
     assert world.waits[2].asked == []

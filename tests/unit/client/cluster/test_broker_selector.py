@@ -25,36 +25,36 @@ def test_open_connections_come_first(selector: BrokerSelector) -> None:
 
 
 def test_brokers_are_tried_in_turn(selector: BrokerSelector) -> None:
-    asked = []
+    record_request = []
     for now in range(1, 7):
         broker = selector.order([1, 2, 3], frozenset((1, 2, 3)), NOBODY, float(now))[0]
-        selector.asked(broker, float(now))
-        selector.answered(broker)
-        asked.append(broker)
-    assert asked[:3] == asked[3:] and sorted(asked[:3]) == [1, 2, 3]
+        selector.record_request(broker, float(now))
+        selector.record_response(broker)
+        record_request.append(broker)
+    assert record_request[:3] == record_request[3:] and sorted(record_request[:3]) == [1, 2, 3]
 
 
 def test_a_silent_broker_comes_last_until_it_responds(selector: BrokerSelector) -> None:
-    selector.asked(1, 10.0)
-    assert not selector.is_silent(1, 10.4) and selector.is_silent(1, 10.5)
+    selector.record_request(1, 10.0)
+    assert not selector.is_unresponsive(1, 10.4) and selector.is_unresponsive(1, 10.5)
     assert selector.order([1, 2], frozenset((1,)), NOBODY, 11.0) == [2, 1]
-    selector.asked(1, 12.0)
-    assert selector.is_silent(1, 12.0), "the first question is still open"
-    selector.answered(1)
-    assert not selector.is_silent(1, 99.0)
+    selector.record_request(1, 12.0)
+    assert selector.is_unresponsive(1, 12.0), "the first question is still open"
+    selector.record_response(1)
+    assert not selector.is_unresponsive(1, 99.0)
 
 
 def test_a_late_response_still_counts(selector: BrokerSelector) -> None:
-    selector.asked(1, 10.0)
-    selector.heard(1, 10.0)
-    selector.heard(2, 10.0)
-    assert selector.is_silent(1, 11.0)
-    selector.heard(1, 10.8)
-    assert not selector.is_silent(1, 11.0)
+    selector.record_request(1, 10.0)
+    selector.record_contact(1, 10.0)
+    selector.record_contact(2, 10.0)
+    assert selector.is_unresponsive(1, 11.0)
+    selector.record_contact(1, 10.8)
+    assert not selector.is_unresponsive(1, 11.0)
 
 
 def test_avoided_brokers_come_last(selector: BrokerSelector) -> None:
-    selector.asked(2, 0.0)
+    selector.record_request(2, 0.0)
     assert selector.order([1, 2, 3], frozenset((1,)), frozenset((1,)), 9.0) == [3, 2, 1]
 
 
@@ -72,7 +72,7 @@ def test_the_attempt_timeout_is_part_of_the_request_timeout() -> None:
 def test_an_order_holds_every_broker_once(history: list[tuple[str, int]], avoid: set[int]) -> None:
     selector = BrokerSelector(Random(1), 30.0)
     for now, (kind, broker) in enumerate(history):
-        selector.asked(broker, float(now)) if kind == "q" else selector.answered(broker)
+        selector.record_request(broker, float(now)) if kind == "q" else selector.record_response(broker)
     order = selector.order(range(1, 6), frozenset((1, 2)), frozenset(avoid), 100.0)
     assert sorted(order) == [1, 2, 3, 4, 5]
     assert set(order[len(order) - len(avoid) :]) == avoid

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from flyq.client.cluster.leader_watch import LeaderWatch, NewLeaderBackoff, is_leadership
+from flyq.client.cluster.leader_watch import LeaderWatch, NewLeaderBackoff, is_leadership_error
 from flyq.client.cluster.metadata import MetadataCache
 from flyq.client.retry import Backoff
 from flyq.model import errors as e
@@ -73,7 +73,7 @@ async def test_polling_stops_when_the_leader_recovers() -> None:
     await asyncio.sleep(0.01)
     assert cluster.asked == []
     cluster.watch.found(TP)
-    cluster.watch._earlier.set()
+    cluster.watch._schedule_changed.set()
     await cluster.ended()
     assert cluster.asked == [] and not cluster.told.is_set()
 
@@ -109,12 +109,12 @@ async def test_silence_is_detected_within_half_a_request_timeout() -> None:
 
 @pytest.mark.parametrize("error", [e.NotLeader, e.ConnectionLost, e.LeaseExpired, e.FencedLeaderEpoch])
 def test_errors_that_a_leader_change_may_fix(error: type[e.FlyqError]) -> None:
-    assert is_leadership(error())
+    assert is_leadership_error(error())
 
 
 @pytest.mark.parametrize("error", [e.NotEnoughReplicas, e.StorageFull, e.RecordTooLarge, e.BrokerBusy])
 def test_errors_that_a_leader_change_cannot_fix(error: type[e.FlyqError]) -> None:
-    assert not is_leadership(error())
+    assert not is_leadership_error(error())
 
 
 def test_a_broker_that_is_behind_is_retried_soon() -> None:
@@ -133,10 +133,10 @@ def test_hints_bring_addresses() -> None:
     cache = MetadataCache()
     info = TopicInfo(name="t", topic_id=1, partitions=[PartitionInfo(0, 1, 5, [1], [1])])
     cache.apply(MetadataResponse("c", 1, 1, [BrokerInfo(1, "h", 1)], [info]))
-    assert not cache.take_hint("t", 0, {"leader": 2, "leader_epoch": 6}), "nobody knows where it is"
+    assert not cache.apply_leader_hint("t", 0, {"leader": 2, "leader_epoch": 6}), "nobody knows where it is"
     for details in ({"leader": "2", "leader_epoch": 6}, {"leader": 2}, {"leader": None, "leader_epoch": 6}):
-        assert not cache.take_hint("t", 0, details)
-    assert not cache.take_hint("t", 0, {"leader": 2, "leader_epoch": 6, "host": "h2", "port": 99_999})
-    assert cache.take_hint("t", 0, {"leader": 2, "leader_epoch": 6, "host": "h2", "port": 7171})
+        assert not cache.apply_leader_hint("t", 0, details)
+    assert not cache.apply_leader_hint("t", 0, {"leader": 2, "leader_epoch": 6, "host": "h2", "port": 99_999})
+    assert cache.apply_leader_hint("t", 0, {"leader": 2, "leader_epoch": 6, "host": "h2", "port": 7171})
     assert cache.leader("t", 0) == (2, 6) and str(cache.brokers[2]) == "h2:7171"
-    assert not cache.take_hint("t", 0, {"leader": 1, "leader_epoch": 5, "host": "h", "port": 1})
+    assert not cache.apply_leader_hint("t", 0, {"leader": 1, "leader_epoch": 5, "host": "h", "port": 1})

@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from flyq.client.cluster.bootstrap import Address
-from flyq.client.cluster.login import LONGEST_SECONDS, LoginBackoff
+from flyq.client.cluster.login import MAX_BACKOFF_SECONDS, LoginBackoff
 from flyq.model.errors import AuthenticationFailed, BrokerUnreachable, FlyqError
 
 HERE, THERE = Address("a", 1), Address("b", 1)
@@ -37,13 +37,13 @@ async def test_a_refused_login_is_tried_less_and_less_often() -> None:
     """An old password in one program kept out all others of its user on the same machine."""
     broker = Broker()
     connect = LoginBackoff(broker, lambda: broker.now)
-    while broker.now < 3 * LONGEST_SECONDS:
+    while broker.now < 3 * MAX_BACKOFF_SECONDS:
         with pytest.raises(AuthenticationFailed, match="the password is wrong"):
             await connect(HERE)
         broker.now += 0.5
     times = [at for at, _ in broker.asked]
     pauses = [later - earlier for earlier, later in pairwise(times)]
-    assert pauses[:4] == [1, 2, 4, 8] and pauses[-1] == LONGEST_SECONDS
+    assert pauses[:4] == [1, 2, 4, 8] and pauses[-1] == MAX_BACKOFF_SECONDS
 
 
 async def test_a_client_tries_once_and_not_once_for_each_of_its_connections() -> None:

@@ -7,7 +7,7 @@ import tracemalloc
 
 import pytest
 
-from flyq.client.consumer.decode import check, is_heavy, to_records
+from flyq.client.consumer.decode import check, needs_thread, to_records
 from flyq.model.errors import CorruptBatch
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.compression import codec_number
@@ -43,7 +43,7 @@ def test_codecs(codec: str) -> None:
     data = encode_batch([1] * 100, None, [b"v" * 100] * 100, codec=codec_number(codec))
     header = parse_header(data)
     check(data, header, check_crc=True, max_decompressed=20_000)
-    assert not is_heavy(data, header)
+    assert not needs_thread(data, header)
     assert [r.value for r in to_records("t", 0, data, header, 0)] == [b"v" * 100] * 100
     with pytest.raises(CorruptBatch, match="max_decompressed_bytes=1000") as caught:
         check(data, header, check_crc=True, max_decompressed=1000)
@@ -86,6 +86,6 @@ def test_a_body_that_inflates_beyond_its_claim_is_refused() -> None:
 
 def test_a_heavy_batch_is_recognised() -> None:
     data = encode_batch([1] * 4, None, [bytes(1 << 20)] * 4, codec=codec_number("zstd"))
-    assert is_heavy(data, parse_header(data))
+    assert needs_thread(data, parse_header(data))
     plain = encode_batch([1] * 4, None, [bytes(1 << 20)] * 4)
-    assert not is_heavy(plain, parse_header(plain))
+    assert not needs_thread(plain, parse_header(plain))

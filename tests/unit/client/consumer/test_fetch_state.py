@@ -39,7 +39,7 @@ def leader(tp: TopicPartition) -> PartitionView:
 
 
 def start(fetch: FetchState, now: float = 0.0) -> FetchPlan:
-    (plan,) = fetch.wanted(now, leader).values()
+    (plan,) = fetch.plan_fetches(now, leader).values()
     fetch.started(1, plan)
     return plan
 
@@ -51,7 +51,7 @@ def answer(fetch: FetchState, plan: FetchPlan, *data: bytes) -> list[bool]:
         fetch.received(
             ticket, FetchResult(size=len(part), high_watermark=99, log_start_offset=0), memoryview(part), frame
         )
-        for ticket, part in zip(plan.tickets, data, strict=True)
+        for ticket, part in zip(plan.entries, data, strict=True)
     ]
 
 
@@ -72,7 +72,7 @@ def test_one_request_covers_all_partitions_of_a_broker() -> None:
         (9, 0, 0, 3),
         (9, 1, 0, 3),
     ]
-    assert fetch.wanted(0.0, leader) == {}, "each partition is asked for once at a time"
+    assert fetch.plan_fetches(0.0, leader) == {}, "each partition is asked for once at a time"
 
 
 def test_the_next_fetch_continues_from_the_last_offset_and_epoch() -> None:
@@ -119,7 +119,7 @@ def test_fetches_of_a_broker_are_bounded() -> None:
         fetch.move(state_of(fetch), offset)
         start(fetch)
     fetch.move(state_of(fetch), 9)
-    assert fetch.wanted(0.0, leader) == {}
+    assert fetch.plan_fetches(0.0, leader) == {}
 
 
 def test_nothing_is_fetched_while_enough_is_buffered() -> None:
@@ -129,7 +129,7 @@ def test_nothing_is_fetched_while_enough_is_buffered() -> None:
     assert [p.partition for p in start(fetch).request.partitions] == [1]
     fetch = machine(A, B, prefetch_bytes=2000)
     answer(fetch, start(fetch), batch(0, 20, 100), b"")
-    assert fetch.wanted(0.0, leader) == {}
+    assert fetch.plan_fetches(0.0, leader) == {}
     take(fetch, state_of(fetch))
     assert len(start(fetch).request.partitions) == 2
 
@@ -182,10 +182,10 @@ def test_buffers_of_paused_partitions_are_kept_while_there_is_room() -> None:
     held = state.buffered
     plan = start(fetch)
     assert 0 < held == fetch.buffered < 2000, "there is room for both"
-    assert fetch.wanted(0.0, leader) == {} and state.buffered == held, "all the others are asked for"
+    assert fetch.plan_fetches(0.0, leader) == {} and state.buffered == held, "all the others are asked for"
     answer(fetch, plan, batch(0, 50, 100))
     assert state_of(fetch, B).buffered > 2000
-    assert fetch.wanted(0.0, leader) == {} and state.buffered == held, "it would make no room"
+    assert fetch.plan_fetches(0.0, leader) == {} and state.buffered == held, "it would make no room"
 
 
 def test_only_as_much_is_evicted_as_needed() -> None:
@@ -194,7 +194,7 @@ def test_only_as_much_is_evicted_as_needed() -> None:
     answer(fetch, start(fetch), batch(0, 9, 100), batch(0, 15, 100), b"")
     for tp in (A, B):
         state_of(fetch, tp).paused = True
-    assert [t.state.tp for t in start(fetch).tickets] == [c]
+    assert [t.state.tp for t in start(fetch).entries] == [c]
     assert (state_of(fetch, A).buffered > 0, state_of(fetch, B).buffered) == (True, 0), "the largest goes first"
 
 
@@ -203,7 +203,7 @@ def test_a_reset_or_a_seek_is_distinguished_from_a_refetch() -> None:
     state = state_of(fetch)
     answer(fetch, start(fetch), batch(0, 5))
     before = (state.moves, state.generation)
-    fetch.read_again(state)
+    fetch.refetch(state)
     assert (state.moves, state.generation) == (before[0], before[1] + 1)
     fetch.look_up(state, Reset(AT_EARLIEST))
     fetch.move(state, 0)
@@ -216,7 +216,7 @@ def test_a_small_piece_does_not_hold_a_large_frame() -> None:
     frame = memoryview(batch(0, 1) + batch(0, 1, 100_000))
     fetch.finished(1, plan)
     small = len(batch(0, 1))
-    for ticket, data in zip(plan.tickets, (frame[:small], frame[small:]), strict=True):
+    for ticket, data in zip(plan.entries, (frame[:small], frame[small:]), strict=True):
         fetch.received(ticket, FetchResult(size=len(data)), data, len(frame))
     assert state_of(fetch, A).ready[0].obj is not frame.obj
     assert state_of(fetch, B).ready[0].obj is frame.obj, "large payloads are sliced, not copied"
@@ -240,7 +240,7 @@ def test_damage_is_named_and_can_be_skipped(data: bytes, good: int, skip_to: int
     state = state_of(fetch)
     assert len(state.ready) == good
     assert isinstance(state.error, CorruptBatch) and state.error.details["last_offset"] == last
-    assert fetch.wanted(9.0, leader) == {}
+    assert fetch.plan_fetches(9.0, leader) == {}
     for _ in range(good):
         take(fetch, state)
     assert fetch.next_ready() is state
@@ -254,7 +254,7 @@ def test_a_batch_that_cannot_be_decoded_is_skipped_behind_its_end() -> None:
     answer(fetch, start(fetch), batch(0, 5) + batch(5, 5))
     state = state_of(fetch)
     plan = start(fetch)
-    fetch.damaged(state, CorruptBatch("bad"), parse_header(state.ready[0]))
+    fetch.mark_corrupt(state, CorruptBatch("bad"), parse_header(state.ready[0]))
     assert fetch.buffered == 0 and fetch.next_ready() is state
     assert answer(fetch, plan, batch(10, 1)) == [False]
     assert fetch.skip(state) == 5
@@ -265,19 +265,19 @@ def test_retriable_errors_are_retried() -> None:
     fetch = machine()
     plan = start(fetch)
     fetch.finished(1, plan)
-    assert fetch.failed(plan.tickets[0], NotLeader("moved"), 5.0)
-    assert fetch.wanted(5.01, leader) == {} and state_of(fetch).error is None
+    assert fetch.failed(plan.entries[0], NotLeader("moved"), 5.0)
+    assert fetch.plan_fetches(5.01, leader) == {} and state_of(fetch).error is None
     assert 5.08 <= fetch.next_retry(5.0) <= 5.12
     answer(fetch, start(fetch, 5.2), b"")
-    assert state_of(fetch).attempts == 0 and state_of(fetch).trouble is None
+    assert state_of(fetch).attempts == 0 and state_of(fetch).last_retriable_error is None
 
 
 def test_non_retriable_errors_reach_the_user() -> None:
     fetch = machine()
     plan = start(fetch)
     fetch.finished(1, plan)
-    fetch.failed(plan.tickets[0], UnknownTopic(), 5.0)
-    assert fetch.next_ready() is state_of(fetch) and fetch.wanted(99.0, leader) == {}
+    fetch.failed(plan.entries[0], UnknownTopic(), 5.0)
+    assert fetch.next_ready() is state_of(fetch) and fetch.plan_fetches(99.0, leader) == {}
 
 
 def test_leaderless_partitions_are_distinguished() -> None:
@@ -287,10 +287,10 @@ def test_leaderless_partitions_are_distinguished() -> None:
         return leader(tp) if tp == B else PartitionView(None, 4)
 
     leaderless: list[PartitionState] = []
-    assert [t.state.tp for t in fetch.wanted(0.0, only_b, leaderless)[1].tickets] == [B]
+    assert [t.state.tp for t in fetch.plan_fetches(0.0, only_b, leaderless)[1].entries] == [B]
     assert [state.tp for state in leaderless] == [A]
     leaderless.clear()
-    assert fetch.wanted(0.0, lambda tp: None, leaderless) == {} and len(leaderless) == 2
+    assert fetch.plan_fetches(0.0, lambda tp: None, leaderless) == {} and len(leaderless) == 2
 
 
 def test_assign_keeps_retained_partitions_and_forgets_removed_ones() -> None:
@@ -327,7 +327,7 @@ def test_delivered_records_have_no_gaps_for_any_history(history: list[tuple[str,
     expected = 0
     for kind, number in history:
         if kind == "fetch":
-            for plan in fetch.wanted(0.0, leader).values():
+            for plan in fetch.plan_fetches(0.0, leader).values():
                 fetch.started(1, plan)
                 plans.append(plan)
         elif kind == "answer" and plans:
@@ -343,10 +343,10 @@ def test_delivered_records_have_no_gaps_for_any_history(history: list[tuple[str,
             fetch.move(state, number)
             expected = number
         elif kind == "read again":
-            fetch.read_again(state)
+            fetch.refetch(state)
         assert state.error is None
         assert fetch.buffered == state.buffered == sum(map(len, state.ready))
-        assert state.in_flight == sum(p.tickets[0].generation == state.generation for p in plans) <= 1
+        assert state.in_flight == sum(p.entries[0].generation == state.generation for p in plans) <= 1
 
 
 @pytest.mark.parametrize("paused", [False, True])
@@ -359,7 +359,7 @@ def test_partitions_at_their_end_do_not_take_the_last_request_from_one_with_a_ba
         take(fetch, state_of(fetch, tp))
         start(fetch)
     take(fetch, state_of(fetch, ending[2]))
-    assert fetch.wanted(0.0, leader) == {}
+    assert fetch.plan_fetches(0.0, leader) == {}
     if paused:
         state_of(fetch, busy).paused = True
     else:
@@ -382,8 +382,8 @@ def test_requests_are_trimmed_to_the_backlog_without_starving_any_partition() ->
     polled_at = []
     for step in range(49):
         plan = start(fetch, now := step / 16)
-        asked = [ticket.state.tp for ticket in plan.tickets]
-        assert len(asked) <= 4 and fetch.wanted(now, leader) == {}
+        asked = [ticket.state.tp for ticket in plan.entries]
+        assert len(asked) <= 4 and fetch.plan_fetches(now, leader) == {}
         polled_at += [step] * (A in asked)
         served = next(tp for tp in asked if tp != A)
         answer(fetch, plan, *[batch(0, 2, 100) if tp == served else b"" for tp in asked])
@@ -396,9 +396,9 @@ def test_a_backlog_that_a_new_leader_cannot_serve_yet_does_not_block_other_parti
     answer(fetch, start(fetch), batch(0, 2, 100), *[b""] * 49)
     plan = start(fetch)
     fetch.finished(1, plan)
-    for ticket in plan.tickets:
+    for ticket in plan.entries:
         fetch.received(ticket, FetchResult(high_watermark=0), memoryview(b""), 0)
-    assert set(start(fetch).tickets).isdisjoint(plan.tickets)
+    assert set(start(fetch).entries).isdisjoint(plan.entries)
 
 
 def test_requests_shrink_as_the_buffer_fills() -> None:

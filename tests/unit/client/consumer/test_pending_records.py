@@ -42,13 +42,13 @@ def test_a_chunk_forgets_the_list_it_has_given_away() -> None:
 
 def test_a_chunk_is_valid_until_a_seek_or_refetch() -> None:
     fetch, state = machine()
-    read_again, moved = chunk(state, 3, end=4), chunk(state, 3, end=4)
-    assert read_again.is_valid
-    fetch.read_again(state)
+    refetch, moved = chunk(state, 3, end=4), chunk(state, 3, end=4)
+    assert refetch.is_valid
+    fetch.refetch(state)
     moved.generation = state.generation
     assert moved.is_valid
     fetch.move(state, 3)
-    assert [part for part in (read_again, moved) if part.is_valid] == [], "also when it goes to where it stands"
+    assert [part for part in (refetch, moved) if part.is_valid] == [], "also when it goes to where it stands"
 
 
 def test_collected_records_can_be_put_back() -> None:
@@ -58,7 +58,7 @@ def test_collected_records_can_be_put_back() -> None:
     found.add(chunk(state, 7, 8, end=9), 1)
     assert (found.count, [r.offset for r in found.records[A]], state.position) == (3, [3, 5, 7], 8)
     state.position = 20  # over a hole
-    fetch.read_again(state)
+    fetch.refetch(state)
     assert list(found.starts()) == [(state, 3)]
 
 

@@ -13,28 +13,28 @@ T0 = TopicPartition("t", 0)
 def placed(committed: int | None = None, position: int = -1) -> tuple[AssignmentState, AssignedPartition]:
     assignments, owned = AssignmentState(), AssignedPartition((7, 0), 1)
     assignments.add(owned)
-    owned.begin_at(None if committed is None else OffsetAndMetadata(committed), 0)
+    owned.start_from_committed(None if committed is None else OffsetAndMetadata(committed), 0)
     state = PartitionState(T0, 7)
     state.move(committed if committed is not None else position)
-    assignments.place(owned, T0, state)
+    assignments.attach(owned, T0, state)
     return assignments, owned
 
 
-def hand_out(assignments: AssignmentState, owned: AssignedPartition, first: int, behind: int) -> None:
-    owned.hand_out(first, behind, 3)
-    assignments.in_hand[owned] = None
+def mark_delivered(assignments: AssignmentState, owned: AssignedPartition, first: int, behind: int) -> None:
+    owned.mark_delivered(first, behind, 3)
+    assignments.processing[owned] = None
 
 
 def test_records_count_as_processed_at_the_next_call() -> None:
     assignments, owned = placed(10)
     assert assignments.due() == {}
-    hand_out(assignments, owned, 10, 12)
+    mark_delivered(assignments, owned, 10, 12)
     assert assignments.due() == {}
-    assert not owned.is_settled
+    assert not owned.is_drained
     assert assignments.finish()
     assert not assignments.finish()
     assert assignments.due() == {owned: OffsetAndMetadata(12, "", 3)}
-    assert owned.is_settled
+    assert owned.is_drained
     owned.committed = owned.done
     assert assignments.due() == {}
 
@@ -48,14 +48,14 @@ def test_the_start_position_is_committed_if_there_was_no_commit() -> None:
     assert assignments.due() == {owned: OffsetAndMetadata(40)}, "a call has taken records and not handed them out"
     assignments, owned = placed(None)
     assert assignments.due() == {}, "the position is still looked up"
-    hand_out(assignments, owned, 40, 45)
+    mark_delivered(assignments, owned, 40, 45)
     assert assignments.due() == {owned: OffsetAndMetadata(40)}, "handed out before anybody looked"
 
 
 def test_a_seek_overrides_records_in_progress() -> None:
     assignments, owned = placed(10)
-    hand_out(assignments, owned, 10, 12)
-    owned.moved(5)
+    mark_delivered(assignments, owned, 10, 12)
+    owned.record_seek(5)
     assignments.finish()
     assert assignments.due() == {owned: OffsetAndMetadata(5)}
 
@@ -65,26 +65,26 @@ def test_the_handlers_of_run_are_tracked() -> None:
     owned.tracker = CommitTracker()
     for offset in (10, 11, 12):
         owned.tracker.added(offset)
-    owned.at_work, owned.top = 1, 11
+    owned.running_count, owned.highest_started = 1, 11
     owned.tracker.finished(11, 4)
     assert assignments.due() == {}
-    owned.at_work = 0
-    assert not owned.is_settled, "10 comes before 11, which is done"
+    owned.running_count = 0
+    assert not owned.is_drained, "10 comes before 11, which is done"
     owned.tracker.finished(10, 4)
-    assert owned.is_settled
+    assert owned.is_drained
     assert assignments.due() == {owned: OffsetAndMetadata(12, "", 4)}
 
 
 def test_a_partition_is_lost_with_records_in_progress() -> None:
     assignments, owned = placed(10)
-    hand_out(assignments, owned, 10, 12)
+    mark_delivered(assignments, owned, 10, 12)
     assert assignments.matching({(7, 0): 2}) == []
     assert assignments.matching({(7, 0): 1, (7, 1): 1}) == [owned]
     assignments.remove([owned], lost=True)
-    assert owned.gone
-    assert list(assignments.lost_in_hand) == [T0]
+    assert owned.is_removed
+    assert list(assignments.lost_uncommitted) == [T0]
     assert assignments.due() == {}
-    assert not assignments.in_hand
+    assert not assignments.processing
     again = AssignedPartition((7, 0), 2)
     assignments.add(again)
     assignments.remove([owned], lost=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import count
 from typing import Any
 
-from flyq.client.group.member import Adopted, Find, GroupMember, Lost, Refused, Revoked, Send, State
+from flyq.client.group.member import Assigned, FindCoordinator, GroupMember, Lost, Rejected, Revoked, Send, State
 from flyq.model.errors import FencedMember, GroupFull, LeaseExpired, NotAuthorized, NotCoordinator, UnknownMember
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 
@@ -34,7 +34,7 @@ class Bench:
             seq=request.seq, leader_epoch=le, epoch=epoch, assigned=list(assigned), session_ms=10_000,
             heartbeat_ms=3_000, error=error.code if error else 0,
         )  # fmt: skip
-        self.member.answered(request, response, self.now)
+        self.member.on_response(request, response, self.now)
         return self.member.take()
 
 
@@ -53,31 +53,31 @@ def test_join_adopt_and_hand_out() -> None:
     assert bench.member.state is State.MEMBER
     again = bench.sent()  # at once: what it owns in this epoch is waited for
     assert again.epoch == 5
-    assert bench.answer(again, 6, A, B) == [Adopted((A, B), 6)]
-    assert bench.member.may_hand_out(A, bench.now)
-    assert not bench.member.may_hand_out(C, bench.now)
+    assert bench.answer(again, 6, A, B) == [Assigned((A, B), 6)]
+    assert bench.member.may_deliver(A, bench.now)
+    assert not bench.member.may_deliver(C, bench.now)
     assert bench.sent().owned == [A, B]
     assert bench.tick(0.5) == []
-    assert bench.member.commit_stamp() == (b"m1", 6, 1)
-    assert bench.member.commit_stamp() == (b"m1", 6, 2)
+    assert bench.member.next_commit_identity() == (b"m1", 6, 1)
+    assert bench.member.next_commit_identity() == (b"m1", 6, 2)
 
 
 def test_o4_within_an_epoch_the_assignment_only_shrinks() -> None:
     bench = joined(A, B)
     assert bench.answer(bench.sent(), 6, A, C) == [Revoked((B,))]
-    assert not bench.member.may_hand_out(B, bench.now)
+    assert not bench.member.may_deliver(B, bench.now)
     assert bench.member.owned == {A, B}
     assert bench.answer(bench.sent(3.1), 6, A, B) == []  # it is being released all the same
     bench.member.released([B], bench.now)
     request = bench.sent()
     assert (request.owned, request.epoch) == ([A], 6)
-    assert bench.answer(request, 7, A, C) == [Adopted((C,), 7)]
+    assert bench.answer(request, 7, A, C) == [Assigned((C,), 7)]
 
 
 def test_o4_old_responses_are_ignored() -> None:
     bench = joined(A)
     first, second = bench.sent(), bench.sent(3.1)
-    assert bench.answer(second, 7, A, B, le=2) == [Adopted((B,), 7)]
+    assert bench.answer(second, 7, A, B, le=2) == [Assigned((B,), 7)]
     third = bench.sent()
     assert bench.answer(first, 9, C, le=2) == []  # an older heartbeat
     assert bench.answer(third, 9, C, le=1) == []  # an older coordinator
@@ -95,7 +95,7 @@ def test_o3_the_session_counts_from_the_heartbeat_send_time() -> None:
     assert bench.member.holds_session(bench.now + 5.9)
     assert not bench.member.holds_session(bench.now + 6)
     bench.now += 6
-    assert not bench.member.may_hand_out(A, bench.now)
+    assert not bench.member.may_deliver(A, bench.now)
     lost, new = bench.tick()
     assert isinstance(lost, Lost)
     assert lost.partitions == (A,)
@@ -128,17 +128,17 @@ def test_retriable_refusals_are_retried() -> None:
     bench = joined(A)
     assert bench.answer(bench.sent(), 0, error=LeaseExpired) == []
     assert bench.tick(0.2) == []
-    assert bench.answer(bench.sent(0.2), 0, error=NotCoordinator) == [Find()]
-    bench.member.coordinator_is(4, bench.now)
+    assert bench.answer(bench.sent(0.2), 0, error=NotCoordinator) == [FindCoordinator()]
+    bench.member.coordinator_found(4, bench.now)
     assert bench.sent().leader_epoch == 4
-    bench.member.no_answer(bench.sent(3.1), bench.now)
-    assert bench.member.take() == [Find()]
+    bench.member.on_no_response(bench.sent(3.1), bench.now)
+    assert bench.member.take() == [FindCoordinator()]
 
 
 def test_a_member_refused_by_a_full_group_retries_slowly() -> None:
     bench = Bench()
     [refused] = bench.answer(bench.sent(), 0, error=GroupFull)
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, Rejected)
     assert bench.tick(9) == []
     assert bench.sent(2).member == b"m1"
 
@@ -146,7 +146,7 @@ def test_a_member_refused_by_a_full_group_retries_slowly() -> None:
 def test_a_member_without_read_permission_releases_its_partitions() -> None:
     bench = joined(A)
     lost, leave, refused = bench.answer(bench.sent(), 0, error=NotAuthorized)
-    assert isinstance(lost, Lost) and isinstance(refused, Refused)
+    assert isinstance(lost, Lost) and isinstance(refused, Rejected)
     assert isinstance(refused.error, NotAuthorized)
     assert (leave.request.member, leave.request.epoch) == (b"m1", -1)
     assert bench.tick(9) == []
@@ -211,11 +211,11 @@ def test_subscriptions_travel_with_every_heartbeat() -> None:
 
 def test_a_static_member_pauses_without_its_lease_and_keeps_its_partitions() -> None:
     bench = joined(A, instance=b"i")
-    assert bench.member.may_hand_out(A, bench.now + 5.9)
+    assert bench.member.may_deliver(A, bench.now + 5.9)
     late = bench.sent()
     bench.tick(7)
-    assert not bench.member.may_hand_out(A, bench.now)
+    assert not bench.member.may_deliver(A, bench.now)
     assert bench.answer(late, 7, A, B) == []
-    assert not bench.member.may_hand_out(A, bench.now)
-    assert bench.answer(bench.sent(), 7, A, B) == [Adopted((B,), 7)]
-    assert bench.member.may_hand_out(A, bench.now)
+    assert not bench.member.may_deliver(A, bench.now)
+    assert bench.answer(bench.sent(), 7, A, B) == [Assigned((B,), 7)]
+    assert bench.member.may_deliver(A, bench.now)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import count
 from typing import Any
 
-from flyq.client.group.member import Find, GroupMember, Send
+from flyq.client.group.member import FindCoordinator, GroupMember, Send
 from flyq.client.group.membership import (
     Event,
     HeartbeatFailed,
@@ -33,7 +33,7 @@ class Bench:
         self.kicks = 0
         member = GroupMember(b"g", ["t"], self.now, lambda: b"m%d" % next(ids), **more)
         self.membership = Membership(member, lambda: self.now, self.events.extend)
-        self.membership.kick = self._kick
+        self.membership.wake_driver = self._kick
 
     def _kick(self) -> None:
         self.kicks += 1
@@ -42,7 +42,7 @@ class Bench:
         heard, self.events[:] = list(self.events), []
         return heard
 
-    def step(self, seconds: float = 0.0) -> list[Send | Find]:
+    def step(self, seconds: float = 0.0) -> list[Send | FindCoordinator]:
         self.now += seconds
         return self.membership.step()[0]
 
@@ -55,7 +55,7 @@ class Bench:
             seq=request.seq, leader_epoch=1, epoch=epoch, assigned=list(assigned), session_ms=10_000,
             heartbeat_ms=3_000, error=error.code if error else 0,
         )  # fmt: skip
-        self.membership.answered(request, response)
+        self.membership.on_response(request, response)
         return self.heard()
 
     def join(self, *assigned: Any) -> dict[Any, int]:
@@ -70,12 +70,12 @@ def test_partitions_are_assigned_revoked_and_released() -> None:
     assert bench.answer(bench.sent(), 5) == [Joined(b"m1"), Progress(frozenset({"t"}), ASSIGNED)]
     assert bench.answer(bench.sent(), 6, A, B) == [PartitionsAssigned({A: 1, B: 2})]
     m = bench.membership
-    assert m.may_hand_out(A, 1)
-    assert not m.may_hand_out(A, 2)
+    assert m.may_deliver(A, 1)
+    assert not m.may_deliver(A, 2)
     assert bench.answer(bench.sent(), 6, B) == [PartitionsRevoked({A: 1})]
-    assert not m.may_hand_out(A, 1)
+    assert not m.may_deliver(A, 1)
     assert m.may_finish(A, 1)
-    assert m.stamp({A: 1}).held == {A}, "what is done may be committed until the release"
+    assert m.commit_identity({A: 1}).held == {A}, "what is done may be committed until the release"
     m.released({A: 7})
     assert m.may_finish(A, 1), "another adoption was meant"
     m.released({A: 1})
@@ -83,7 +83,7 @@ def test_partitions_are_assigned_revoked_and_released() -> None:
     assert not m.may_finish(A, 1)
     assert bench.sent().owned == [B]
     bench.now += 10
-    assert not m.may_hand_out(B, 2), "the session is over, whatever was heard since"
+    assert not m.may_deliver(B, 2), "the session is over, whatever was heard since"
 
 
 def test_an_earlier_adoption_is_not_the_present_one() -> None:
@@ -97,17 +97,17 @@ def test_an_earlier_adoption_is_not_the_present_one() -> None:
     assert bench.answer(bench.sent(), 8) == [Joined(b"m2")]
     assert bench.answer(bench.sent(), 9, A) == [PartitionsAssigned({A: 2})]
     m = bench.membership
-    assert not m.may_hand_out(A, 1)
-    assert m.stamp({A: 1}) == (b"m2", 0, 0, frozenset())
-    assert m.stamp({A: 2}) == (b"m2", 9, 1, {A})
-    assert m.stamp({A: 2}).seq == 2
+    assert not m.may_deliver(A, 1)
+    assert m.commit_identity({A: 1}) == (b"m2", 0, 0, frozenset())
+    assert m.commit_identity({A: 2}) == (b"m2", 9, 1, {A})
+    assert m.commit_identity({A: 2}).seq == 2
 
 
 def test_max_poll_counts_from_the_last_call_and_waiting_is_polling() -> None:
     bench = Bench(rebalance_timeout_ms=5_000)
     bench.join(A)
     m = bench.membership
-    m.is_waiting()
+    m.mark_waiting()
     for _ in range(8):
         assert bench.answer(bench.sent(3.1), 6, A) == []
     m.is_busy()
@@ -138,13 +138,13 @@ def test_errors_are_reported_once() -> None:
     bench = Bench()
     request = bench.sent()
     for error in (RequestTimedOut(), RequestTimedOut()):
-        assert [type(out) for out in bench.membership.failed(request, error)] == [Find]
-    bench.membership.troubled(NotAvailable())
+        assert [type(out) for out in bench.membership.failed(request, error)] == [FindCoordinator]
+    bench.membership.lookup_failed(NotAvailable())
     assert [type(event.error) for event in bench.heard() if isinstance(event, HeartbeatFailed)] == [
         RequestTimedOut, NotAvailable,
     ]  # fmt: skip
     bench.answer(request, 5)
-    bench.membership.troubled(NotAvailable())
+    bench.membership.lookup_failed(NotAvailable())
     assert len(bench.heard()) == 1
     [refused] = bench.answer(bench.sent(5.0), 0, error=GroupFull())
     assert isinstance(refused, HeartbeatFailed)

@@ -12,33 +12,33 @@ from flyq.client.group.scheduler import KeyedScheduler
 @given(st.lists(st.integers(0, 4), max_size=60), st.integers(1, 6), st.randoms(use_true_random=False), st.booleans())
 def test_order_and_concurrency(lanes_of: list[int], concurrency: int, random: object, give_back: bool) -> None:
     lanes: KeyedScheduler[int] = KeyedScheduler(concurrency)
-    at_work: dict[object, int] = {}
+    running_count: dict[object, int] = {}
     done: dict[object, list[int]] = {}
     added = 0
-    while added < len(lanes_of) or lanes.waiting or at_work:
+    while added < len(lanes_of) or lanes.waiting or running_count:
         choice = random.randrange(4)  # type: ignore[attr-defined]
         if choice == 0 and added < len(lanes_of):
             lanes.add(lanes_of[added], added)
             added += 1
-        elif choice == 1 and at_work:
-            lane = random.choice(sorted(at_work, key=str))  # type: ignore[attr-defined]
-            done.setdefault(lane, []).append(at_work.pop(lane))
+        elif choice == 1 and running_count:
+            lane = random.choice(sorted(running_count, key=str))  # type: ignore[attr-defined]
+            done.setdefault(lane, []).append(running_count.pop(lane))
             lanes.done(lane)
         else:
             found = lanes.take()
             if found is None:
-                busy = set(at_work)
+                busy = set(running_count)
                 ended = {item for items in done.values() for item in items}
                 free = {lane for n, lane in enumerate(lanes_of[:added]) if n not in ended} - busy
-                assert len(at_work) == concurrency or not free, "work waits though there is room"
+                assert len(running_count) == concurrency or not free, "work waits though there is room"
                 continue
             lane, item = found
-            assert lane not in at_work
+            assert lane not in running_count
             if give_back and random.random() < 0.3:  # type: ignore[attr-defined]
-                lanes.back(lane, item)
+                lanes.put_back(lane, item)
             else:
-                at_work[lane] = item
-        assert lanes.at_work == len(at_work) <= concurrency
+                running_count[lane] = item
+        assert lanes.running_count == len(running_count) <= concurrency
     assert done == {lane: [n for n, of in enumerate(lanes_of) if of == lane] for lane in set(lanes_of)}
 
 

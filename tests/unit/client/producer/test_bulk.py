@@ -98,7 +98,7 @@ def test_the_same_records_arrive_in_order(
     columns = bulk.as_columns(records)
     assert columns is not None
     held = acc.buffered
-    groups = bulk.spread(topic, columns, None)
+    groups = bulk.group_by_partition(topic, columns, None)
     found: list[Any] = [None] * len(records)
     if groups is None:
         spans = bulk.extend_sticky(acc, topic, columns, 7, 0.0)
@@ -125,7 +125,7 @@ def test_the_same_records_arrive_in_order(
 def test_a_given_partition_takes_all() -> None:
     _, topic = set_up(4)
     columns = bulk.as_columns([(b"a", b""), (b"b", b"")])
-    assert columns is not None and bulk.spread(topic, columns, 2) == {2: None}
+    assert columns is not None and bulk.group_by_partition(topic, columns, 2) == {2: None}
 
 
 def test_values_without_keys_fill_batches_in_turn() -> None:

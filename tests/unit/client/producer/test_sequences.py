@@ -79,7 +79,7 @@ def numbers(batch: Batch) -> Numbers:
 @pytest.fixture
 def rig() -> Rig:
     made = Rig()
-    made.sequencer.learned(Identity(7, 0))
+    made.sequencer.set_identity(Identity(7, 0))
     return made
 
 
@@ -87,9 +87,9 @@ def test_nothing_is_sent_without_a_producer_id() -> None:
     rig = Rig()
     assert not rig.acc.lacks_identity, "an idle producer asks for none"
     rig.put(b"a")
-    assert rig.acc.ready(1.0) == [] and rig.acc.lacks_identity and rig.sequencer.to_raise is None
+    assert rig.acc.ready(1.0) == [] and rig.acc.lacks_identity and rig.sequencer.identity_to_bump is None
     assert rig.acc.next_wakeup() == 10.0, "only the deadline is left to wait for"
-    rig.sequencer.learned(Identity(7, 0))
+    rig.sequencer.set_identity(Identity(7, 0))
     assert rig.acc.ready(1.0) == [rig.queue] and not rig.acc.lacks_identity
     assert rig.take() == [(7, 0, 0)]
 
@@ -97,7 +97,7 @@ def test_nothing_is_sent_without_a_producer_id() -> None:
 def test_records_fail_when_no_producer_id_is_available() -> None:
     rig = Rig()
     (batch,) = rig.put(b"a")
-    assert rig.acc.refuse(NotLeader("no")) == [batch]
+    assert rig.acc.fail_blocked(NotLeader("no")) == [batch]
     assert isinstance(batch.error, NotLeader) and rig.acc.buffered == 0
 
 
@@ -137,7 +137,7 @@ def test_sequences_of_unwritten_batches_are_reused(rig: Rig, error: FlyqError) -
     assert rig.fail(error) == [bad]
     rig.put(b"good")
     assert rig.take() == [(7, 0, 0)]
-    assert not rig.sequencer.wanted
+    assert not rig.sequencer.needs_identity
 
 
 def test_a_batch_that_ran_out_of_time_leaves_no_gap(rig: Rig) -> None:
@@ -159,9 +159,9 @@ def test_a_batch_abandoned_with_an_unknown_outcome(rig: Rig) -> None:
     assert rig.acc.expire(10.5) == [first, second]
     assert isinstance(first.error, DeliveryTimeout) and isinstance(second.error, DeliveryUnknown)
     assert {b.error.details["outcome"] for b in (first, second) if b.error} == {"unknown"}
-    assert rig.acc.lacks_identity and rig.sequencer.to_raise == (7, 0)
+    assert rig.acc.lacks_identity and rig.sequencer.identity_to_bump == (7, 0)
     assert rig.acc.ready(11.0) == [] and not third.done
-    rig.sequencer.learned(Identity(7, 1))
+    rig.sequencer.set_identity(Identity(7, 1))
     assert rig.take(11.0) == [(7, 1, 0)]
 
 
@@ -173,7 +173,7 @@ def test_a_final_refusal_with_an_unknown_outcome(rig: Rig) -> None:
     assert isinstance(batch.error, StorageFailed) and batch.error.details == {"outcome": "unknown"}
     rig.put(b"b")
     assert rig.acc.ready(1.0) == [] and rig.acc.lacks_identity
-    rig.sequencer.learned(Identity(7, 1))
+    rig.sequencer.set_identity(Identity(7, 1))
     assert rig.take(1.0) == [(7, 1, 0)]
 
 
@@ -181,7 +181,7 @@ def test_timeout_while_the_request_is_in_flight(rig: Rig) -> None:
     """The late answer decides what became of the numbers."""
     for answer, following in (("written", (7, 0, 1)), ("refused", (7, 0, 0)), ("lost", None)):
         rig = Rig()
-        rig.sequencer.learned(Identity(7, 0))
+        rig.sequencer.set_identity(Identity(7, 0))
         (batch,) = rig.put(b"a")
         rig.take()
         assert rig.acc.expire(10.5) == [batch]
@@ -191,7 +191,7 @@ def test_timeout_while_the_request_is_in_flight(rig: Rig) -> None:
         else:
             rig.fail(NotLeader() if answer == "refused" else ConnectionLost(), unknown=answer == "lost", now=10.5)
         assert rig.take(12.0) == ([] if following is None else [following]) or rig.acc.ready(12.0) == []
-        assert rig.sequencer.wanted == (following is None)
+        assert rig.sequencer.needs_identity == (following is None)
 
 
 def test_a_forgotten_partition_needs_a_new_producer_id(rig: Rig) -> None:
@@ -199,13 +199,13 @@ def test_a_forgotten_partition_needs_a_new_producer_id(rig: Rig) -> None:
     rig.put(b"a")
     rig.take()
     rig.acc.succeeded(rig.queue, 0)
-    rig.sequencer.forgot()
+    rig.sequencer.require_new_producer_id()
     rig.put(b"b")
     assert not rig.acc.lacks_identity and rig.take() == [(7, 0, 1)]
     again = rig.acc.topic(rig.topic.view, rig.topic.partitioner)
     rig.acc.append(again, None, b"c", None, 1, 0, 0.0)
-    assert rig.acc.ready(0.0) == [] and rig.acc.lacks_identity and rig.sequencer.to_raise is None
-    rig.sequencer.learned(Identity(8, 0))
+    assert rig.acc.ready(0.0) == [] and rig.acc.lacks_identity and rig.sequencer.identity_to_bump is None
+    rig.sequencer.set_identity(Identity(8, 0))
     assert [numbers(batch) for batch in rig.acc.take(again.queues[0], 10**5, 0.0)] == [(8, 0, 0)]
 
 
@@ -216,8 +216,8 @@ def test_a_broken_sequence(rig: Rig, error: FlyqError) -> None:
     rig.take()
     assert rig.fail(error) == []
     assert rig.acc.ready(9.0) == []
-    assert rig.sequencer.to_raise == (None if isinstance(error, FencedProducer) else (7, 0))
-    rig.sequencer.learned(Identity(8, 0))
+    assert rig.sequencer.identity_to_bump == (None if isinstance(error, FencedProducer) else (7, 0))
+    rig.sequencer.set_identity(Identity(8, 0))
     assert rig.take(9.0) == [(8, 0, 0), (8, 0, 1)]
     rig.acc.succeeded(rig.queue, 0)
     assert all(batch.done and batch.error is None for batch in batches)
@@ -230,7 +230,7 @@ def test_a_broken_sequence_after_a_lost_response(rig: Rig) -> None:
     rig.take(1.0)
     assert rig.fail(UnknownProducer("gone"), now=1.0) == [batches[0]]
     assert isinstance(batches[0].error, DeliveryUnknown)
-    rig.sequencer.learned(Identity(7, 1))
+    rig.sequencer.set_identity(Identity(7, 1))
     assert rig.take(9.0) == [(7, 1, 0)]
 
 
@@ -250,7 +250,7 @@ def test_partitions_have_their_own_sequences() -> None:
     rig = Rig()
     view = TopicView("t", 1, (PartitionView(1, 1),) * 2, "", 1 << 20)
     topic = rig.acc.topic(view, PARTITIONERS.get("sticky-key-hash")(Random(1)))
-    rig.sequencer.learned(Identity(7, 0))
+    rig.sequencer.set_identity(Identity(7, 0))
     for partition in (0, 1):
         for _ in range(2):
             rig.acc.append(topic, None, b"v".ljust(150), None, 1, partition, 0.0)
@@ -258,12 +258,12 @@ def test_partitions_have_their_own_sequences() -> None:
     assert [numbers(b) for b in rig.acc.take(one, 300, 0.0)] == [(7, 0, 0)]
     assert [numbers(b) for b in rig.acc.take(two, 300, 0.0)] == [(7, 0, 0)]
     rig.acc.failed(one, UnknownProducer(), unknown=False, now=0.0)
-    rig.sequencer.learned(Identity(7, 1))
+    rig.sequencer.set_identity(Identity(7, 1))
     rig.acc.succeeded(two, 0)
     assert [numbers(b) for b in rig.acc.take(two, 300, 9.0)] == [(7, 0, 1)]
     assert [numbers(b) for b in rig.acc.take(one, 300, 9.0)] == [(7, 1, 0)]
     rig.acc.failed(two, UnknownProducer(), unknown=False, now=9.0)
-    assert not rig.sequencer.wanted, "there is a newer identity already"
+    assert not rig.sequencer.needs_identity, "there is a newer identity already"
     assert [numbers(b) for b in rig.acc.take(two, 300, 99.0)] == [(7, 1, 0)]
 
 
@@ -327,11 +327,11 @@ class Run:
         rig.acc.expire(self.now)
 
     def identify(self) -> None:
-        before = self.rig.sequencer.to_raise
+        before = self.rig.sequencer.identity_to_bump
         if before is None:
             self.broker.next_pid += 1
             before = Identity(self.broker.next_pid, -1)
-        self.rig.sequencer.learned(Identity(before.producer_id, before.epoch + 1))
+        self.rig.sequencer.set_identity(Identity(before.producer_id, before.epoch + 1))
 
     def answer(self) -> None:
         rig, kind = self.rig, self.rng.random()
@@ -396,12 +396,12 @@ def test_the_check_can_fail(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the newer epoch, or with one that sends again what may be there, records come twice or go missing."""
 
     def careless(self: Sequencer, queue: PartitionQueue, error: FlyqError | None = None) -> list[Batch]:
-        queue.stale, self.wanted = True, True
+        queue.stale, self.needs_identity = True, True
         for batch in queue.batches:
             batch.sequence = -1
         return []
 
-    monkeypatch.setattr(Sequencer, "start_over", careless)
+    monkeypatch.setattr(Sequencer, "restart_sequence", careless)
     with pytest.raises(AssertionError, match="times"):
         for seed in range(150):
             Run(seed, forgetful=False).run(150)
@@ -410,7 +410,7 @@ def test_the_check_can_fail(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_headers_are_whole_batches() -> None:
     """`iter_headers` sees what a request of several batches holds."""
     rig = Rig()
-    rig.sequencer.learned(Identity(1, 0))
+    rig.sequencer.set_identity(Identity(1, 0))
     rig.put(b"a", b"b", b"c")
     taken = rig.acc.take(rig.queue, 10**5, 0.0)
     data = b"".join(bytes(batch.sealed or b"") for batch in taken)

@@ -52,7 +52,7 @@ def topics(number: int, filling: int = 0) -> Reply:
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """A second is a twentieth of one."""
     monkeypatch.setattr(live, "number", lambda text, *_: int(text) / 20)
-    monkeypatch.setattr(live, "SHARED_SECONDS", live.SHARED_SECONDS / 20)
+    monkeypatch.setattr(live, "RESPONSE_REUSE_SECONDS", live.RESPONSE_REUSE_SECONDS / 20)
 
 
 @pytest.mark.usefixtures("quick")
@@ -104,7 +104,7 @@ async def test_streams_are_bounded(door: Any, monkeypatch: pytest.MonkeyPatch) -
 
 
 async def test_one_user_cannot_take_all_streams(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(live, "MOST_OF_ONE", 1)
+    monkeypatch.setattr(live, "MAX_STREAMS_PER_USER", 1)
     session = Session("User:ann", Credential.PASSWORD, "ann")
     monkeypatch.setattr(live, "session_of", lambda request: session)
     readers = [await Reader.open(door, "path=/v1/topics")]
@@ -131,7 +131,7 @@ async def test_streams_count_towards_quotas(door: Any) -> None:
 
 @pytest.mark.usefixtures("quick")
 async def test_a_client_that_never_reads_is_dropped(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(live, "PATIENCE_SECONDS", 0.5)
+    monkeypatch.setattr(live, "WRITE_TIMEOUT_SECONDS", 0.5)
     size = 200_000
     at = 0
 

@@ -21,7 +21,7 @@ from flyq.metadata.commands.commands import (
     ElectPreferred,
     FenceBroker,
     IsrProposal,
-    LedPartition,
+    PartitionAtEpoch,
     RegisterBroker,
     Resign,
     SetFeatureLevel,
@@ -76,9 +76,9 @@ class Cluster:
         assert found is not None
         return found
 
-    def led(self, number: int = 0, **other: int) -> LedPartition:
+    def led(self, number: int = 0, **other: int) -> PartitionAtEpoch:
         epoch = other.get("leader_epoch", self.partition(number).leader_epoch)
-        return LedPartition(self.topic, number, epoch)
+        return PartitionAtEpoch(self.topic, number, epoch)
 
     def propose(self, isr: list[int], incarnations: dict[str, int] | None = None, **other: int) -> Outcome:
         p = self.partition()
@@ -397,7 +397,7 @@ INCARNATION = st.integers(1, 4)
 EPOCH = st.integers(0, 8)
 TOPIC = st.integers(3, 6)
 NUMBER = st.integers(0, 2)
-LED = st.builds(LedPartition, TOPIC, NUMBER, EPOCH)
+LED = st.builds(PartitionAtEpoch, TOPIC, NUMBER, EPOCH)
 NAMES = st.lists(st.tuples(TOPIC, NUMBER), max_size=3)
 HISTORY = st.lists(
     st.one_of(

@@ -72,7 +72,7 @@ def test_preferred_elections_wait_for_its_recovery(cluster):
     first = cluster.state().leader
     cluster.set_disk_state(first, full=True)
     state = cluster.state()
-    election = c.ElectPreferred([c.LedPartition(state.topic_id, 0, state.leader_epoch)])
+    election = c.ElectPreferred([c.PartitionAtEpoch(state.topic_id, 0, state.leader_epoch)])
     assert not may_move(cluster.image, state)
     assert cluster.do(election)["changed"] == [False]
     cluster.set_disk_state(first)

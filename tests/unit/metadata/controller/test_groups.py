@@ -37,7 +37,7 @@ from flyq.metadata.commands.group_commands import (
 )
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.image.delta import groups_delta
-from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry, whole_cost
+from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry, total_group_cost
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import GroupsChanged
 from flyq.metadata.machine import MetadataMachine, Outcome
@@ -518,7 +518,7 @@ def check_groups(image: MetadataImage, folded: dict[int, Folded]) -> None:
             for key, entry in group.offsets.items()
         }
         assert there == live
-        assert partition.size == sum(whole_cost(group_id, group) for group_id, group in partition.groups.items())
+        assert partition.size == sum(total_group_cost(group_id, group) for group_id, group in partition.groups.items())
         for group in partition.groups.values():
             assert group.members or len(group.offsets)
             owned = [(key, m.member_id) for m in group.members.values() for key in m.assigned]

@@ -7,7 +7,7 @@ from collections import Counter
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.metadata.controller.placement import place, place_behind
+from flyq.metadata.controller.placement import place, position_after_leader
 from flyq.metadata.image.image import BrokerState
 
 
@@ -54,6 +54,6 @@ def test_added_partitions_continue_after_the_last_leader() -> None:
     nodes = brokers([None] * 3)
     for last in (10, 11, 12):
         for at_least in range(7):
-            first = place_behind(nodes, last, at_least)
+            first = position_after_leader(nodes, last, at_least)
             assert at_least <= first < at_least + 3
             assert place(nodes, first, 1, 1)[0][0] == 10 + (last - 10 + 1) % 3

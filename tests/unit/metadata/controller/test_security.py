@@ -20,7 +20,7 @@ from flyq.metadata.commands.security_commands import (
     Scram,
     SwitchSecurity,
 )
-from flyq.metadata.controller.security import EXPIRED_FOR_MS
+from flyq.metadata.controller.security import EXPIRED_TOKEN_RETENTION_MS
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import (
     FlyqError,
@@ -199,7 +199,7 @@ def test_tokens_that_expired_long_ago_make_room(monkeypatch: pytest.MonkeyPatch)
     metadata = guarded()
     metadata.do(CreateUser("ann", 1))
     metadata.do(CreateToken("0" * 16, "ann", SECRET, 5, 100), CreateToken("1" * 16, "ann", SECRET, 5))
-    late = 101 + EXPIRED_FOR_MS
+    late = 101 + EXPIRED_TOKEN_RETENTION_MS
     assert "at most 2 tokens" in metadata.refused(CreateToken("2" * 16, "ann", SECRET, late - 1), InvalidRequest)
     metadata.do(CreateToken("2" * 16, "ann", SECRET, late))
     assert list(metadata.view.tokens) == ["1" * 16, "2" * 16]

@@ -5,13 +5,13 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.metadata.image.delta import Delta, Placed, joined
+from flyq.metadata.image.delta import Delta, TopicAndPartition, merge_deltas
 from flyq.metadata.image.image import PartitionState, TopicState
 
 
-def placed(number: int) -> Placed:
+def placed(number: int) -> TopicAndPartition:
     state = PartitionState(number + 1, 0, (1,), (1,), (), 1, 1, 1)
-    return Placed(TopicState(f"t{number}", number + 1, {}, (state,)), state)
+    return TopicAndPartition(TopicState(f"t{number}", number + 1, {}, (state,)), state)
 
 
 deltas = st.builds(
@@ -26,7 +26,7 @@ def folded(found: list[Delta]) -> list[tuple[str, str]]:
     return [
         (what, each.topic.name)
         for delta in found
-        for what, places in (("go", delta.vanished), ("come", delta.appeared))
+        for what, places in (("go", delta.deleted), ("come", delta.created))
         for each in places
     ]
 
@@ -34,12 +34,12 @@ def folded(found: list[Delta]) -> list[tuple[str, str]]:
 @settings(deadline=None, max_examples=200)
 @given(st.lists(deltas, max_size=12), st.integers(1, 6))
 def test_joined_deltas_do_the_same_in_the_same_order(found: list[Delta], most: int) -> None:
-    together = joined(found, most)
+    together = merge_deltas(found, most)
     assert folded(together) == folded(found)
     assert len(together) <= len(found)
-    assert all(len(delta.appeared) < most + 3 for delta in together)
+    assert all(len(delta.created) < most + 3 for delta in together)
 
 
 def test_many_topics_are_one_piece_of_work() -> None:
     single = [Delta((placed(number),), (), (), (), ()) for number in range(100)]
-    assert [len(delta.appeared) for delta in joined(single, 64)] == [64, 36]
+    assert [len(delta.created) for delta in merge_deltas(single, 64)] == [64, 36]

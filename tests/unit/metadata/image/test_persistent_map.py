@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.metadata.image import tombstones as module
-from flyq.metadata.image.persistent_map import MOST, PersistentMap
+from flyq.metadata.image.persistent_map import MAX_KEYS_PER_SLOT, PersistentMap
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
 
 CHANGES = st.lists(st.dictionaries(st.integers(0, 400), st.one_of(st.none(), st.integers()), max_size=150), max_size=12)
@@ -54,7 +54,7 @@ def test_a_change_touches_few_dictionaries() -> None:
     after = big.changed({5: 6, 100_001: 1})
     shared = sum(a is b for a, b in zip(big._slots, after._slots, strict=True))
     assert len(big._slots) - shared == 2
-    assert len(big._slots) * MOST >= 100_000
+    assert len(big._slots) * MAX_KEYS_PER_SLOT >= 100_000
     assert len(big.changed(dict.fromkeys(range(99_990)))._slots) == 1
 
 
@@ -65,7 +65,7 @@ def test_tombstones_are_a_list_in_log_order(changes: list[tuple[int, int]]) -> N
     for more, below in changes:
         newer = [Tombstone(b"g", 1, 0, end + n, 0) for n in range(more)]
         end += more
-        kept, model = kept.with_more(newer), model + newer
+        kept, model = kept.with_appended(newer), model + newer
         assert list(kept) == model
         kept, model = kept.without_below(below), [t for t in model if t.log_offset >= below]
         assert list(kept) == model
@@ -77,6 +77,6 @@ def test_tombstones_have_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_OFFSETS_TOMBSTONES", 1_000)
     kept = Tombstones()
     for at in range(0, 5_000, 100):
-        kept = kept.with_more([Tombstone(b"g", 1, 0, at + n, 0) for n in range(100)])
+        kept = kept.with_appended([Tombstone(b"g", 1, 0, at + n, 0) for n in range(100)])
     assert 1_000 <= len(kept) < 1_000 + module.CHUNK
     assert [t.log_offset for t in kept] == list(range(5_000 - len(kept), 5_000))

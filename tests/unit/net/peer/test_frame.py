@@ -160,7 +160,7 @@ def test_growing_the_buffer_keeps_its_content() -> None:
     reader = FrameReader(1024, 64)
     data = encode_frame(KIND_MESSAGE, bytes(range(30)))
     reader.add(data[:20])
-    reader.make_room(4096)
+    reader.grow_buffer(4096)
     assert len(reader.get_buffer()) > 4000
     reader.add(data[20:])
     assert reader.next() == (KIND_MESSAGE, bytes(range(30)))

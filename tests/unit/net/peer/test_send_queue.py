@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.net.peer.send_queue import Outgoing
+from flyq.net.peer.send_queue import SendQueue
 
 
 class System:
@@ -20,7 +20,7 @@ class System:
         self.writes: list[Any] = []
         self.waiting = 0
         self.most_waiting = 0
-        self.out: Outgoing | None = None
+        self.out: SendQueue | None = None
 
     def set_write_buffer_limits(self, high: int) -> None:
         assert high == 0
@@ -55,9 +55,9 @@ class System:
         return b"".join(self.writes)
 
 
-def joined(room: int) -> tuple[Outgoing, System, asyncio.AbstractEventLoop]:
+def joined(room: int) -> tuple[SendQueue, System, asyncio.AbstractEventLoop]:
     loop = asyncio.new_event_loop()
-    out, system = Outgoing(loop, None), System(room)
+    out, system = SendQueue(loop, None), System(room)
     system.out = out
     out.begin(cast(asyncio.Transport, system))
     return out, system, loop

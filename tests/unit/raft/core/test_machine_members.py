@@ -6,7 +6,7 @@ import pytest
 
 from flyq.model.errors import ConfigError
 from flyq.model.limits import MAX_COMMAND_BYTES
-from flyq.raft.core.rejoin import ALONE_MS, UNSEEN_TERMS
+from flyq.raft.core.rejoin import FORCED_REJOIN_DELAY_MS, FORCED_REJOIN_SKIPPED_TERMS
 from flyq.raft.machine_types import (
     AppendGroup,
     LoadedState,
@@ -238,25 +238,25 @@ def test_an_operator_can_end_a_rejoin_for_which_one_broker_is_missing() -> None:
     bench = Bench(boot=LoadedState(full=False, loss_accepted=True))
     bench.wait(1)
     tell(bench, 1, 6)
-    bench.wait(ALONE_MS - 100)
+    bench.wait(FORCED_REJOIN_DELAY_MS - 100)
     bench.write()
     assert not bench.machine.full
     bench.wait(1000)
     bench.write()
-    assert (bench.machine.full, bench.machine.term, bench.machine.vote) == (True, 6 + UNSEEN_TERMS, 0)
+    assert (bench.machine.full, bench.machine.term, bench.machine.vote) == (True, 6 + FORCED_REJOIN_SKIPPED_TERMS, 0)
 
 
 def test_an_operator_override_still_needs_a_copy_of_the_metadata() -> None:
     """With nobody, or only with others that lost theirs, a new cluster would begin in the place of the old one."""
     bench = Bench(boot=LoadedState(full=False, loss_accepted=True))
-    bench.wait(ALONE_MS + 1000)
+    bench.wait(FORCED_REJOIN_DELAY_MS + 1000)
     tell(bench, 1, 6, rejoin=True)
-    bench.wait(ALONE_MS)
+    bench.wait(FORCED_REJOIN_DELAY_MS)
     bench.write()
     assert not bench.machine.full
     tell(bench, 2, 6)
     bench.give(PeerDown(2))  # it had one, and is gone again
-    bench.wait(ALONE_MS)
+    bench.wait(FORCED_REJOIN_DELAY_MS)
     bench.write()
     assert not bench.machine.full
 
@@ -266,7 +266,7 @@ def test_under_a_leader_a_rejoin_without_all_catches_up_first() -> None:
     bench.wait(1)
     for peer in (1, 2, 3):
         tell(bench, peer, 6)
-    bench.wait(ALONE_MS - 100)
+    bench.wait(FORCED_REJOIN_DELAY_MS - 100)
     bench.append(1, 6, (0, 0), last=2)
     bench.wait(500)
     bench.write()
@@ -282,7 +282,7 @@ def test_a_rejoin_without_all_does_not_wait_for_a_leader_that_fell_silent() -> N
     bench = Bench(boot=LoadedState(full=False, loss_accepted=True))
     bench.wait(1)
     tell(bench, 1, 6)
-    bench.wait(ALONE_MS - 100)
+    bench.wait(FORCED_REJOIN_DELAY_MS - 100)
     bench.append(1, 6, (0, 0), last=2)
     bench.wait(500)
     bench.write()

@@ -13,7 +13,7 @@ from flyq.app.config_cluster import PeerSection
 from flyq.model.limits import MIB
 from flyq.replica.core import links
 from flyq.replica.core.engine import ReplicationEngine
-from flyq.replica.core.links import CATCH_UP_BYTES, ROOM_SECONDS, TURN_SECONDS, Link
+from flyq.replica.core.links import BACKLOG_RETRY_SECONDS, CATCH_UP_BYTES, RETRY_SPACING_SECONDS, Link
 from flyq.replica.core.messages import GAP, PartitionPush, PeerFrame, pushed_batches
 from flyq.replica.core.outputs import Now
 from flyq.replica.core.progress import RESEND_SECONDS
@@ -38,7 +38,7 @@ def lagging(rate: int) -> Bench:
         bench.ack(2, number + 1)
     for peer in (2, 3):
         bench.pushes(peer)
-    bench.ack(3, -1, -1, code=GAP, at=0)
+    bench.ack(3, -1, -1, code=GAP, hint=0)
     return bench
 
 
@@ -93,7 +93,7 @@ def test_a_nearly_in_sync_follower_is_not_throttled() -> None:
     bench.ack(2, 1)
     spend(bench, BURST - 1)
     bench.pushes(3)
-    bench.ack(3, -1, -1, code=GAP, at=0)
+    bench.ack(3, -1, -1, code=GAP, hint=0)
     assert [len(push.data) > 0 for push in bench.pushes(3)] == [True]
     bench.produce("b")
     bench.run()
@@ -117,7 +117,7 @@ def test_bytes_for_a_follower_count_before_they_are_read() -> None:
     bench.run()
     spend(bench, BURST - 1)
     bench.pushes(3)
-    bench.ack(3, -1, -1, code=GAP, at=0)
+    bench.ack(3, -1, -1, code=GAP, hint=0)
     assert len(bench.out.steps) == 1 and bench.shared.throttle.is_exhausted(bench.now.seconds)
     bench.run()
     assert [len(push.data) > 0 for push in bench.pushes(3)] == [True]
@@ -146,7 +146,7 @@ def test_a_slow_follower_is_not_sent_the_same_data_repeatedly() -> None:
         while coming:
             push = coming.popleft()
             if push.prev_offset >= have:
-                bench.ack(3, -1, -1, code=GAP, at=have, round=push.round)
+                bench.ack(3, -1, -1, code=GAP, hint=have, round=push.round)
             else:
                 have = max([have, *(header.next_offset for _, header in pushed_batches(push))])
                 bench.ack(3, have, round=push.round)
@@ -161,13 +161,13 @@ def test_a_follower_is_probed_only_after_it_has_processed_earlier_pushes() -> No
     """Over TCP nothing is lost but with the connection: what is not answered yet waits its turn there."""
     bench = lagging(0)
     link = bench.shared.links[3] = Link(1, 1, 0.0)
-    bench.ack(3, -1, -1, code=GAP, at=0, round=1)
+    bench.ack(3, -1, -1, code=GAP, hint=0, round=1)
     bench.pushes(3)
     [frame] = link.frames([], [], bench.now.seconds)
     for _ in range(100):
         bench.later(0.1)
     assert bench.pushes(3) == []
-    assert link.heard(PeerFrame(3, 1, 1, frame.seq))
+    assert link.record_frame(PeerFrame(3, 1, 1, frame.seq))
     bench.later(0.1)
     bench.run()
     assert [push.prev_offset for push in bench.pushes(3)] == [-1]
@@ -177,14 +177,14 @@ def test_a_peer_with_a_large_backlog_is_sent_no_more() -> None:
     bench = lagging(0)
     bench.run()
     link = bench.shared.links[3] = Link(1, 1, 0.0)
-    link.pushed(CATCH_UP_BYTES)
+    link.add_catch_up_bytes(CATCH_UP_BYTES)
     [frame] = link.frames([PartitionPush(*[0] * 11, data=bytes(CATCH_UP_BYTES))], [], bench.now.seconds)
     bench.pushes(3)
     bench.ack(3, 0, round=1)
     bench.run()
     assert not any(push.data for push in bench.pushes(3))
-    assert link.heard(PeerFrame(3, 1, 1, frame.seq))
-    bench.later(ROOM_SECONDS)
+    assert link.record_frame(PeerFrame(3, 1, 1, frame.seq))
+    bench.later(BACKLOG_RETRY_SECONDS)
     bench.run()
     assert any(push.data for push in bench.pushes(3))
 
@@ -202,8 +202,8 @@ def test_awaited_pushes_do_not_use_the_catch_up_budget(monkeypatch: pytest.Monke
     bench.ack(3, 1, round=1)
     assert MIB <= take_in(bench) <= MIB + 2 * RECORD and not link.has_room()
     [frame] = link.frames([PartitionPush(*[0] * 11, data=bytes(2 * MIB))], [], bench.now.seconds)
-    assert link.heard(PeerFrame(3, 1, 1, frame.seq))
-    bench.later(ROOM_SECONDS)
+    assert link.record_frame(PeerFrame(3, 1, 1, frame.seq))
+    bench.later(BACKLOG_RETRY_SECONDS)
     assert take_in(bench) >= MIB
 
 
@@ -226,11 +226,13 @@ def test_an_unreachable_follower_is_checked_only_occasionally(monkeypatch: pytes
 def test_partitions_waiting_for_a_peer_retry_at_staggered_times() -> None:
     """It may never answer, and thousands may wait for it."""
     link = Link(1, 1, 0.0)
-    turns = [link.next_turn(5.0) for _ in range(3_000)]
-    assert turns[0] == 5.0 + ROOM_SECONDS and turns[-1] == pytest.approx(turns[0] + 2_999 * TURN_SECONDS)
-    assert link.next_turn(9.0) == 9.0 + ROOM_SECONDS, "nobody waits longer than those before take"
+    turns = [link.next_retry_at(5.0) for _ in range(3_000)]
+    assert turns[0] == 5.0 + BACKLOG_RETRY_SECONDS and turns[-1] == pytest.approx(
+        turns[0] + 2_999 * RETRY_SPACING_SECONDS
+    )
+    assert link.next_retry_at(9.0) == 9.0 + BACKLOG_RETRY_SECONDS, "nobody waits longer than those before take"
     link.lost()
-    assert link.next_turn(8.0) == 8.0 + ROOM_SECONDS, "another connection begins anew"
+    assert link.next_retry_at(8.0) == 8.0 + BACKLOG_RETRY_SECONDS, "another connection begins anew"
 
 
 def test_partitions_waiting_for_the_throttle_retry_at_staggered_times() -> None:
@@ -242,9 +244,9 @@ def test_partitions_waiting_for_the_throttle_retry_at_staggered_times() -> None:
         bench.produce("a")
         bench.run()
         spend(bench, BURST + MIB)
-        bench.ack(3, -1, -1, code=GAP, at=0)
+        bench.ack(3, -1, -1, code=GAP, hint=0)
         due.append(bench.replica.next_due() - bench.now.seconds)
-    assert due == pytest.approx([ROOM_SECONDS + number * TURN_SECONDS for number in range(3)])
+    assert due == pytest.approx([BACKLOG_RETRY_SECONDS + number * RETRY_SPACING_SECONDS for number in range(3)])
 
 
 def test_data_that_a_worker_is_deleting_is_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -265,7 +267,7 @@ def test_data_that_a_worker_is_deleting_is_not_read(monkeypatch: pytest.MonkeyPa
         perform(bench.log, bench.manager, move, 0)
 
     monkeypatch.setattr(bench.replica.leader.pusher.tail, "read", switched)
-    bench.ack(3, 4, code=GAP, at=4)
+    bench.ack(3, 4, code=GAP, hint=4)
     assert bench.pushes(3) == []
     assert [type(step).__name__ for step in bench.run()][:2] == ["MoveStart", "ReadAhead"]
     push, *_ = bench.pushes(3)

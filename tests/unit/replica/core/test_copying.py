@@ -24,7 +24,7 @@ def leader(policy="group"):
 
 def add_replica(bench, throttle=0):
     bench.show(replicas=(1, 2), reassignment=Reassignment((1,), (1, 2), throttle))
-    bench.ack(2, -1, code=GAP, at=0)
+    bench.ack(2, -1, code=GAP, hint=0)
     bench.run()
     return bench.replica.leader.pusher.followers[2]
 
@@ -40,8 +40,8 @@ def copied_bytes(bench, progress, seconds):
 def test_the_throttle_sets_the_rate_and_changes_at_once():
     bench = leader()
     progress = add_replica(bench, throttle=1)
-    assert copied_bytes(bench, progress, 2) <= 4096 and progress.copy.problem(bench.now.seconds) == ""
-    assert "throttle" in progress.copy.problem(bench.now.seconds + STALLED_SECONDS)
+    assert copied_bytes(bench, progress, 2) <= 4096 and progress.new_replica.problem(bench.now.seconds) == ""
+    assert "throttle" in progress.new_replica.problem(bench.now.seconds + STALLED_SECONDS)
     bench.show(reassignment=Reassignment((1,), (1, 2), 10_000))
     assert copied_bytes(bench, progress, 5) == pytest.approx(50_000, abs=5_000)
 
@@ -51,10 +51,10 @@ def test_a_corrupt_sole_replica_keeps_serving(cold):
     bench = leader()
     bench.fs.flip_bit(min(path for path in bench.fs.all_files() if path.endswith(".log")), 500)
     bench.fs.cold_chance = cold
-    assert "corrupt" in add_replica(bench).copy.problem(bench.now.seconds)
+    assert "corrupt" in add_replica(bench).new_replica.problem(bench.now.seconds)
     bench.produce("later")
     bench.run()
-    assert bench.answers()["later"] == (RECORDS, RECORDS + 1) and not bench.out.drops
+    assert bench.outcomes()["later"] == (RECORDS, RECORDS + 1) and not bench.out.drops
 
 
 def nearly_in_sync():
@@ -67,19 +67,19 @@ def nearly_in_sync():
     bench.ack(2, RECORDS)
     bench.produce("during", acks=1)
     bench.run()
-    assert "during" not in bench.answers() and not bench.out.isr_proposals
+    assert "during" not in bench.outcomes() and not bench.out.isr_proposals
     return bench
 
 
 def test_a_replica_that_always_trails_joins_with_every_acknowledged_record():
     bench = nearly_in_sync()
     bench.ack(2, RECORDS + 1)
-    assert [proposal.isr for proposal in bench.out.isr_proposals] == [[1, 2]] and not bench.answers()
+    assert [proposal.isr for proposal in bench.out.isr_proposals] == [[1, 2]] and not bench.outcomes()
     bench.ack(2, RECORDS + 2)
-    assert "during" in bench.answers()
+    assert "during" in bench.outcomes()
 
 
 def test_writes_resume_if_that_replica_goes_silent():
     bench = nearly_in_sync()
     bench.later(HOLD_SECONDS)
-    assert "during" in bench.answers() and bench.log.high_watermark == RECORDS + 2 and not bench.out.isr_proposals
+    assert "during" in bench.outcomes() and bench.log.high_watermark == RECORDS + 2 and not bench.out.isr_proposals

@@ -19,7 +19,7 @@ from flyq.records.header import stamp_producer
 from flyq.records.message import Message
 from flyq.records.reader import read_records
 from flyq.records.validation import check_produced
-from flyq.replica.core.leader import FULL_SECONDS
+from flyq.replica.core.leader import DISK_FULL_BACKOFF_SECONDS
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.partition import Partition
 from tests.unit.replica.conftest import Bench
@@ -76,8 +76,8 @@ async def test_a_duplicate_is_acknowledged_like_the_original(bench: Bench) -> No
     await asyncio.sleep(0)
     pending = [original, later, duplicate]
     assert all(isinstance(one, asyncio.Future) and not one.done() for one in pending)
-    partition.replica.leader.produce_queue.reached(2, 2)
-    bench.driver.act()
+    partition.replica.leader.produce_queue.complete_up_to(2, 2)
+    bench.driver.execute_outputs()
     assert isinstance(duplicate, asyncio.Future) and isinstance(later, asyncio.Future)
     assert (duplicate.done(), later.done()) == (True, False)
     bench.flusher.release()
@@ -159,7 +159,7 @@ async def test_queued_appends_are_validated_in_their_turn(bench: Bench) -> None:
     gate = threading.Event()
     partition.log.roll = lambda: gate.wait(5)  # type: ignore[method-assign, assignment, return-value]
     partition.replica.roll()
-    bench.driver.act()
+    bench.driver.execute_outputs()
     await asyncio.sleep(0)
     waiting = [produce(partition, numbered(1)), produce(partition, numbered(1)), produce(partition, numbered(2)),
                produce(partition, numbered(9))]  # fmt: skip
@@ -185,7 +185,7 @@ async def test_housekeeping_forgets_idle_producers(bench: Bench) -> None:
 async def test_a_failed_write_changes_no_state(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     partition = await bench.partition()
     await outcome(produce(partition, numbered(0)))
-    before = partition.log.producers.facts()
+    before = partition.log.producers.replicated_state()
 
     def full(*_: object) -> int:
         raise OSError(28, "no space")
@@ -194,6 +194,6 @@ async def test_a_failed_write_changes_no_state(bench: Bench, monkeypatch: pytest
     with pytest.raises(Exception, match="free space"):
         produce(partition, numbered(1))
     monkeypatch.undo()
-    assert partition.log.producers.facts() == before
-    bench.clock.advance(FULL_SECONDS)
+    assert partition.log.producers.replicated_state() == before
+    bench.clock.advance(DISK_FULL_BACKOFF_SECONDS)
     assert await outcome(produce(partition, numbered(1))) == at(1, 2)

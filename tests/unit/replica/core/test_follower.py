@@ -8,7 +8,7 @@ import pytest
 
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import hole_batch
-from flyq.replica.core.engine import MAX_EARLY, SWEEP_SECONDS, ReplicationEngine
+from flyq.replica.core.engine import MAX_EARLY_PUSHES, SWEEP_SECONDS, ReplicationEngine
 from flyq.replica.core.follower import Follower
 from flyq.replica.core.messages import DIVERGED, FENCED, GAP, NOT_READY, OK, PartitionPush, PeerFrame
 from flyq.replica.core.outputs import (
@@ -78,7 +78,7 @@ def test_f1_other_epochs_and_senders_are_refused(bench: Bench) -> None:
 def test_f2_records_beyond_leso_are_truncated(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1, 3))
     bench.show(leader_epoch=2)
-    bench.push(prev=(0, 1), epoch=2, first_own=1)
+    bench.push(prev=(0, 1), epoch=2, epoch_start=1)
     assert isinstance(bench.run()[0], Truncate)
     assert bench.log.log_end_offset == 1 and bench.acks()[-1].matched == 1
 
@@ -87,22 +87,22 @@ def test_f3_a_gap_is_reported(bench: Bench) -> None:
     filled(bench, batch(0, 1))
     bench.push(batch(5, 1), prev=(4, 1))
     [ack] = bench.acks()
-    assert (ack.code, ack.at, ack.asked) == (GAP, 1, 4)
+    assert (ack.code, ack.hint, ack.rejected_offset) == (GAP, 1, 4)
 
 
 def test_f3_divergence_is_reported_with_the_run_and_its_epoch(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), batch(2, 1))
     bench.show(leader_epoch=3)
-    bench.push(batch(3, 3), prev=(2, 2), epoch=3, first_own=3)
+    bench.push(batch(3, 3), prev=(2, 2), epoch=3, epoch_start=3)
     [ack] = bench.acks()
-    assert (ack.code, ack.at, ack.epoch) == (DIVERGED, 0, 1)
+    assert (ack.code, ack.hint, ack.epoch) == (DIVERGED, 0, 1)
     assert bench.log.log_end_offset == 3
 
 
 def test_f4_existing_batches_are_skipped_and_other_epochs_truncated(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), batch(2, 1))
     bench.show(leader_epoch=3)
-    bench.push(batch(0, 1), batch(1, 2), batch(2, 3), epoch=3, first_own=2)
+    bench.push(batch(0, 1), batch(1, 2), batch(2, 3), epoch=3, epoch_start=2)
     bench.run()
     assert [tuple(entry) for entry in bench.log.leader_epochs.entries] == [(1, 0), (2, 1), (3, 2)]
     assert bench.acks()[-1].matched == 3
@@ -117,7 +117,7 @@ def test_f4_nothing_is_truncated_because_a_push_is_short(bench: Bench) -> None:
 
 def test_f4_several_epochs_in_one_push(bench: Bench) -> None:
     bench.show(leader_epoch=5)
-    bench.push(batch(0, 1), batch(1, 3), batch(2, 3), batch(3, 5), epoch=5, first_own=3)
+    bench.push(batch(0, 1), batch(1, 3), batch(2, 3), batch(3, 5), epoch=5, epoch_start=3)
     bench.run()
     assert [tuple(entry) for entry in bench.log.leader_epochs.entries] == [(1, 0), (3, 1), (5, 3)]
 
@@ -126,7 +126,7 @@ def test_an_empty_epoch_is_replaced(bench: Bench) -> None:
     filled(bench, batch(0, 1))
     bench.log.begin_epoch(4)
     bench.show(leader_epoch=5)
-    bench.push(batch(1, 2), prev=(0, 1), epoch=5, first_own=2)
+    bench.push(batch(1, 2), prev=(0, 1), epoch=5, epoch_start=2)
     assert isinstance(bench.run()[0], ForgetEpochs)
     assert [tuple(entry) for entry in bench.log.leader_epochs.entries] == [(1, 0), (2, 1)]
 
@@ -134,7 +134,7 @@ def test_an_empty_epoch_is_replaced(bench: Bench) -> None:
 def test_f5_truncation_below_the_high_watermark_ends_the_process(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), watermark=2)
     bench.show(leader_epoch=2)
-    bench.push(prev=(0, 1), epoch=2, first_own=1)
+    bench.push(prev=(0, 1), epoch=2, epoch_start=1)
     assert bench.out.steps == [] and bench.out.fatal is not None
     assert bench.log.log_end_offset == 2
 
@@ -144,7 +144,7 @@ def test_f5_a_damaged_header_is_not_fatal(bench: Bench) -> None:
     at = len(batch(0, 1)) + 24  # last_offset_delta of the second batch: it seems to reach beyond the cut
     bench.fs.overwrite(f"{bench.log.directory}/{0:020d}.log", at, b"\x01")
     bench.show(leader_epoch=2)
-    bench.push(batch(2, 2), prev=(1, 1), epoch=2, first_own=2)
+    bench.push(batch(2, 2), prev=(1, 1), epoch=2, epoch_start=2)
     assert isinstance(bench.step(), Truncate)
     assert bench.out.fatal is None and bench.replica.damage is not None
     assert bench.log.log_end_offset == 3
@@ -190,7 +190,7 @@ def test_f6_a_push_without_records_does_not_say_at_which_batch_to_begin(bench: B
     """The leader's start, 87, lies within its batch of 85 to 89: a log that begins at 87 could not take it."""
     bench.push(prev=(86, 1), log_start=87, high_watermark=90)
     assert bench.run() == []
-    assert [(ack.code, ack.at) for ack in bench.acks()] == [(GAP, 0)]
+    assert [(ack.code, ack.hint) for ack in bench.acks()] == [(GAP, 0)]
     bench.push(batch(85, 1, 5), prev=(84, -1), log_start=87, high_watermark=90)
     steps = bench.run()
     assert isinstance(steps[0], Reset) and steps[0].offset == 85
@@ -233,10 +233,10 @@ def test_f3_a_hole_is_matched_offset_by_offset(bench: Bench) -> None:
     """Within what the leader's hole covers the log here parts from it: what is not the leader's goes first."""
     filled(bench, batch(0, 1), batch(1, 1))
     bench.show(leader_epoch=2)
-    bench.push(batch(2, 2), epoch=2, first_own=2, prev=(1, 1))
+    bench.push(batch(2, 2), epoch=2, epoch_start=2, prev=(1, 1))
     bench.run()
     bench.show(leader_epoch=3)
-    bench.push(bytes(hole_batch(0, 5, 1)), batch(6, 3), epoch=3, first_own=6, high_watermark=6)
+    bench.push(bytes(hole_batch(0, 5, 1)), batch(6, 3), epoch=3, epoch_start=6, high_watermark=6)
     steps = bench.run()
     assert [step.offset for step in steps if isinstance(step, Truncate)] == [2]
     assert bench.log.log_end_offset == 7 and bench.acks()[-1].matched == 7
@@ -275,7 +275,7 @@ def test_a_flush_from_before_a_truncation_is_ignored() -> None:
     bench.out.steps.clear()
     end = bench.log.sync()  # done, but not told yet
     bench.show(leader_epoch=2)
-    bench.push(batch(1, 2, 2), prev=(0, 1), epoch=2, first_own=1)
+    bench.push(batch(1, 2, 2), prev=(0, 1), epoch=2, epoch_start=1)
     while not isinstance(bench.step(), BeginEpoch):
         pass
     assert bench.log.log_end_offset == 3
@@ -296,7 +296,7 @@ def test_a_flush_reported_during_a_truncation_is_ignored(full: bool) -> None:
     bench.out.steps.clear()
     end = bench.log.sync()
     bench.show(leader_epoch=2)
-    bench.push(batch(1, 2, 2), prev=(0, 1), epoch=2, first_own=1)
+    bench.push(batch(1, 2, 2), prev=(0, 1), epoch=2, epoch_start=1)
     assert [step for _, step in bench.out.steps] == [Truncate(1)]
     bench.replica.step_done(sync, end, bench.now)
     assert bench.log.flushed_offset == 1
@@ -315,11 +315,11 @@ def test_a_truncation_interrupted_by_a_full_disk_is_resumed(lacking: tuple[str, 
     bench = Bench(2)
     filled(bench, batch(0, 1), batch(1, 1))
     bench.show(leader_epoch=3)
-    bench.push(batch(2, 3, 2), prev=(1, 1), epoch=3, first_own=2)
+    bench.push(batch(2, 3, 2), prev=(1, 1), epoch=3, epoch_start=2)
     bench.run()
     assert bench.acks()[-1].matched == 4
     bench.show(leader_epoch=4)
-    bench.push(batch(2, 4), prev=(1, 1), epoch=4, first_own=2)
+    bench.push(batch(2, 4), prev=(1, 1), epoch=4, epoch_start=2)
     for path in lacking:  # the decision is the first to be written there
         bench.fs.fail("create", nth=1 + (path == "log.state"), path=path, error=errno.ENOSPC)
     bench.run()
@@ -371,7 +371,7 @@ def test_few_and_small_early_pushes_are_kept_and_not_for_long(bench: Bench) -> N
         engine.received(PeerFrame(1, 1, 1, 0, (early,)), bench.now)
 
     push(TP.topic_id, size=10)
-    for topic_id in range(100, 100 + MAX_EARLY):
+    for topic_id in range(100, 100 + MAX_EARLY_PUSHES):
         push(topic_id)
     payload.append(0)  # a buffer that somebody looks at cannot grow
     push(TP.topic_id)

@@ -22,7 +22,7 @@ def leader(**options):
     for peer in (2, 3):
         bench.ack(peer, 3)
         bench.pushes(peer)
-    assert len(bench.answers()) == 3
+    assert len(bench.outcomes()) == 3
     return bench
 
 
@@ -111,13 +111,13 @@ def test_l10_delete_records_waits_for_every_member_of_the_elr():
     bench.produce("only on the leader", acks=0)
     bench.later(6)
     bench.show(isr=(1,), elr=(2, 3), partition_epoch=9)
-    bench.answers()
+    bench.outcomes()
     delete(bench, 2)
     assert bench.log.log_start_offset == 2
     bench.ack(2, 3, log_start=2)
-    assert bench.answers() == {}
+    assert bench.outcomes() == {}
     bench.ack(3, 3, log_start=2)
-    assert bench.answers() == {"delete": (2, 2)}
+    assert bench.outcomes() == {"delete": (2, 2)}
 
 
 def test_l10_delete_records_needs_m_replicas_in_the_isr_and_elr():
@@ -125,11 +125,11 @@ def test_l10_delete_records_needs_m_replicas_in_the_isr_and_elr():
     bench.produce("only on the leader", acks=0)
     bench.later(6)
     bench.show(isr=(1,), elr=(2,), partition_epoch=9)
-    bench.answers()
+    bench.outcomes()
     delete(bench, 2)
     for peer in (2, 3):
         bench.ack(peer, 3, log_start=2)
-    assert bench.answers() == {}
+    assert bench.outcomes() == {}
 
 
 @pytest.mark.parametrize("refused_by", ["reserve", "disk"])
@@ -158,7 +158,7 @@ def test_s7_a_follower_that_refuses_records_does_not_match_a_divergent_tail():
     bench.run()
     bench.show(leader_epoch=2)
     bench.shared.admit = lambda size: False
-    bench.push(batch(1, 2), batch(2, 2), prev=(0, 1), epoch=2, first_own=1, high_watermark=3)
+    bench.push(batch(1, 2), batch(2, 2), prev=(0, 1), epoch=2, epoch_start=1, high_watermark=3)
     bench.run()
     assert (bench.replica.role.matched, bench.log.high_watermark, bench.log.log_end_offset) == (1, 1, 1)
 
@@ -196,9 +196,9 @@ def test_i19_a_follower_of_an_emptied_log_converges_without_a_write(has):
     assert (first.log.log_start_offset, second.log.log_end_offset) == (5, has)
     exchange(first, second)
     assert (second.log.log_start_offset, second.log.high_watermark, second.log.log_end_offset) == (5, 5, 5)
-    assert second.log.producers.facts() == first.log.producers.facts() != {}
+    assert second.log.producers.replicated_state() == first.log.producers.replicated_state() != {}
     pusher = first.replica.leader.pusher
-    assert pusher.is_settled(pusher.followers[2])
+    assert pusher.is_fully_acknowledged(pusher.followers[2])
 
 
 def test_s8_a_follower_is_catching_up_while_it_is_live_and_advances_outside_the_quorum():

@@ -41,57 +41,57 @@ def bench() -> Bench:
 def test_acks_all_waits_for_the_disks_of_the_isr(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
-    assert bench.log.flushed_offset == 1 and bench.answers() == {}
+    assert bench.log.flushed_offset == 1 and bench.outcomes() == {}
     bench.ack(2, 1)
-    assert bench.answers() == {}
+    assert bench.outcomes() == {}
     bench.ack(3, 1)
-    assert bench.answers() == {"a": (0, 1)} and bench.log.high_watermark == 1
+    assert bench.outcomes() == {"a": (0, 1)} and bench.log.high_watermark == 1
 
 
 def test_acks_one_waits_for_the_own_disk_and_needs_the_lease(bench: Bench) -> None:
     with pytest.raises(LeaseExpired):
         bench.produce("a", 1)
-    beat = bench.shared.lease.beat(bench.now.seconds, 0)
+    beat = bench.shared.lease.next_heartbeat(bench.now.seconds, 0)
     assert beat is not None
-    bench.shared.lease.answered(beat.number)
+    bench.shared.lease.acknowledged(beat.number)
     bench.produce("a", 1)
-    assert bench.answers() == {}
+    assert bench.outcomes() == {}
     bench.run()
-    assert bench.answers() == {"a": (0, 1)}
+    assert bench.outcomes() == {"a": (0, 1)}
 
 
 def test_p3_a_repeated_batch_gets_the_original_response(bench: Bench) -> None:
     for _ in range(2):
         bench.produce("a", producer=(7, 0, 0))
     bench.run()
-    assert bench.log.log_end_offset == 1 and bench.answers() == {}  # L6: it waits for the high watermark too
+    assert bench.log.log_end_offset == 1 and bench.outcomes() == {}  # L6: it waits for the high watermark too
     bench.ack(2, 1)
     bench.ack(3, 1)
-    assert [(a.request, a.base_offset, a.next_offset) for a in bench.out.answers] == [("a", 0, 1)] * 2
-    bench.out.answers.clear()
+    assert [(a.request, a.base_offset, a.next_offset) for a in bench.out.outcomes] == [("a", 0, 1)] * 2
+    bench.out.outcomes.clear()
     bench.produce("gap", producer=(7, 0, 5))
-    assert bench.answers() == {"gap": "OutOfOrderSequence"}
+    assert bench.outcomes() == {"gap": "OutOfOrderSequence"}
 
 
 def test_p3_a_new_leader_acknowledges_a_duplicate_only_once_committed(bench: Bench) -> None:
     bench.produce("a", producer=(7, 0, 0))
     bench.run()
     bench.show(leader_epoch=2)
-    bench.out.answers.clear()
+    bench.out.outcomes.clear()
     bench.produce("a", producer=(7, 0, 0))
     bench.run()
-    assert bench.answers() == {} and bench.log.log_end_offset == 1
+    assert bench.outcomes() == {} and bench.log.log_end_offset == 1
     for peer in (2, 3):
         bench.ack(peer, 1)
-    assert bench.answers() == {"a": (0, 1)}
+    assert bench.outcomes() == {"a": (0, 1)}
 
 
 def test_acks_zero_is_settled_when_the_bytes_are_free(bench: Bench) -> None:
     """Whoever sent it hears nothing (L6); whoever holds its bytes does."""
     bench.produce("a", 0)
-    assert bench.answers() == {}, "the active file is not open yet"
+    assert bench.outcomes() == {}, "the active file is not open yet"
     bench.run()
-    assert bench.answers() == {"a": (0, 1)}
+    assert bench.outcomes() == {"a": (0, 1)}
     bench.ack(2, 1)
     bench.ack(3, 1)
     assert bench.log.high_watermark == 1
@@ -110,7 +110,7 @@ def test_l2_a_full_disk_refuses_and_resigns(bench: Bench) -> None:
     bench.fs.limit_space(10)
     bench.produce("b")
     bench.run()
-    assert bench.answers() == {"b": "StorageFull"}
+    assert bench.outcomes() == {"b": "StorageFull"}
     assert [led.leader_epoch for led in bench.out.resigns] == [1]
     with pytest.raises(StorageFull):
         bench.produce("c")
@@ -125,7 +125,7 @@ def test_l1_waiters_get_an_unknown_outcome(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.show(leader_epoch=2, leader=2)
-    [answer] = bench.out.answers
+    [answer] = bench.out.outcomes
     assert isinstance(answer.error, NotLeader) and answer.error.details == {"outcome": "unknown"}
     with pytest.raises(NotLeader):
         bench.produce("b")
@@ -160,7 +160,7 @@ def test_l3_a_watermark_that_keeps_moving_travels_with_the_records_and_the_last_
         bench.run()
         for peer in (2, 3):
             bench.ack(peer, end)
-    assert set(bench.answers()) == {"a", "b", "c"}
+    assert set(bench.outcomes()) == {"a", "b", "c"}
     told = [(push.high_watermark, bool(push.data)) for push in bench.pushes(2)]
     assert told == [(0, True), (1, False), (1, True), (2, True)]
     assert bench.replica.next_due() == bench.now.seconds + WATERMARK_SECONDS
@@ -187,7 +187,7 @@ def test_l3_a_fresh_append_is_pushed_unchanged(bench: Bench) -> None:
     [two], [three] = bench.pushes(2), bench.pushes(3)
     assert two.data is three.data and len(two.data)
     assert bench.shared.tails.size == 0  # everybody was sent it
-    bench.ack(2, -1, -1, code=GAP, at=0)
+    bench.ack(2, -1, -1, code=GAP, hint=0)
     [again] = bench.pushes(2)
     assert bytes(again.data) == bytes(two.data) and again.data is not two.data
 
@@ -212,7 +212,7 @@ def test_l3_an_unacknowledged_push_is_retried(bench: Bench) -> None:
     bench.later(0.6)
     [question] = bench.pushes(2)
     assert (question.prev_offset, len(question.data)) == (0, 0)  # shows a gap, sends nothing twice
-    bench.ack(2, -1, -1, code=GAP, at=0, asked=0)
+    bench.ack(2, -1, -1, code=GAP, hint=0, rejected_offset=0)
     assert [(push.prev_offset, len(push.data) > 0, push.round) for push in bench.pushes(2)] == [(-1, True, 1)]
 
 
@@ -224,18 +224,18 @@ def test_f3_the_leader_resumes_where_the_epochs_diverge(bench: Bench) -> None:
     bench.produce("c")
     bench.run()
     bench.pushes(2)
-    bench.ack(2, -1, -1, code=DIVERGED, at=0, epoch=1, asked=2)
+    bench.ack(2, -1, -1, code=DIVERGED, hint=0, epoch=1, rejected_offset=2)
     push = bench.pushes(2)[0]
-    assert (push.prev_offset, push.prev_epoch, push.first_own) == (1, 1, 2)
+    assert (push.prev_offset, push.prev_epoch, push.epoch_start) == (1, 1, 2)
 
 
 def test_a_nack_of_an_earlier_round_moves_nothing(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.pushes(2)
-    bench.ack(2, -1, -1, code=GAP, at=0, round=0)
+    bench.ack(2, -1, -1, code=GAP, hint=0, round=0)
     assert len(bench.pushes(2)) == 1
-    bench.ack(2, -1, -1, code=GAP, at=0, round=0)
+    bench.ack(2, -1, -1, code=GAP, hint=0, round=0)
     assert bench.pushes(2) == []
 
 
@@ -246,9 +246,9 @@ def test_l4_acks_of_other_epochs_and_incarnations_do_not_count(bench: Bench) -> 
     bench.ack(3, 1, leader_epoch=0)
     bench.ack(3, 1, incarnation=2)
     bench.ack(3, 99)
-    assert bench.answers() == {}
+    assert bench.outcomes() == {}
     bench.ack(3, 1)
-    assert bench.answers() == {"a": (0, 1)}
+    assert bench.outcomes() == {"a": (0, 1)}
 
 
 def test_l4_match_is_the_flushed_offset(bench: Bench) -> None:
@@ -272,7 +272,7 @@ def test_l5_an_unresolved_proposal_counts(bench: Bench) -> None:
     bench.later(1.1)
     assert bench.out.isr_proposals == [proposal, proposal]  # the same one again
     bench.show(isr=(1, 2), partition_epoch=10)  # refused
-    assert bench.log.high_watermark == 1 and bench.answers() == {"a": (0, 1)}
+    assert bench.log.high_watermark == 1 and bench.outcomes() == {"a": (0, 1)}
 
 
 def test_l7_a_follower_lagging_five_seconds_leaves_the_isr(bench: Bench) -> None:
@@ -310,15 +310,15 @@ def test_l6_after_a_change_to_group_flushes_are_requested() -> None:
     bench.produce("b")
     for peer in (2, 3):
         bench.ack(peer, 1, 0)
-    assert bench.answers() == {"a": (0, 1)}
+    assert bench.outcomes() == {"a": (0, 1)}
     bench.replica.configure(type(bench.log.config)(flush_policy="group", segment_bytes=4096), bench.now)
     bench.run()
     for peer in (2, 3):
         bench.ack(peer, 2, 1)
-    assert bench.answers() == {}
+    assert bench.outcomes() == {}
     for peer in (2, 3):
         bench.ack(peer, 2, 2)
-    assert bench.answers() == {"b": (1, 2)}
+    assert bench.outcomes() == {"b": (1, 2)}
 
 
 def test_l6_a_duplicate_is_acknowledged_only_while_m_are_in_sync() -> None:
@@ -328,15 +328,15 @@ def test_l6_a_duplicate_is_acknowledged_only_while_m_are_in_sync() -> None:
     bench.produce("a", producer=(7, 0, 0))
     bench.run()
     bench.ack(2, 1)
-    assert bench.answers() == {"a": (0, 1)}
+    assert bench.outcomes() == {"a": (0, 1)}
     bench.replica.configure(type(bench.log.config)(flush_policy="os", segment_bytes=8192), bench.now)
     bench.produce("a", producer=(7, 0, 0))  # waits for the step
     bench.replica.apply(bench.replica.state, 3, bench.now)
     bench.run()
-    assert bench.answers() == {}
+    assert bench.outcomes() == {}
     bench.ack(3, 1)
     bench.show(isr=(1, 2, 3), partition_epoch=6)
-    assert bench.answers() == {"a": (0, 1)}
+    assert bench.outcomes() == {"a": (0, 1)}
 
 
 def test_f6_a_push_from_the_log_start_carries_producer_state(bench: Bench) -> None:
@@ -351,7 +351,7 @@ def test_f6_a_push_from_the_log_start_carries_producer_state(bench: Bench) -> No
     bench.replica.leader.move_start(2, bench.now)  # within the second batch
     bench.run()
     bench.pushes(2)
-    bench.ack(2, 0, code=GAP, at=0)
+    bench.ack(2, 0, code=GAP, hint=0)
     assert bench.pushes(2) == []
     assert [type(step).__name__ for step in bench.run()] == ["ReadAhead"]
     [push] = bench.pushes(2)
@@ -387,15 +387,15 @@ def test_l10_delete_records_waits_for_all_replicas(bench: Bench) -> None:
     bench.run()
     for peer in (2, 3):
         bench.ack(peer, 3)
-    bench.answers()
+    bench.outcomes()
     with pytest.raises(OffsetOutOfRange):
         bench.replica.leader.delete_records("x", 4, bench.now)
     bench.replica.leader.delete_records("d", -1, bench.now)
     bench.run()
     bench.ack(2, 3, log_start=3)
-    assert bench.answers() == {}
+    assert bench.outcomes() == {}
     bench.ack(3, 3, log_start=3)
-    assert bench.answers() == {"d": (3, 3)}
+    assert bench.outcomes() == {"d": (3, 3)}
 
 
 def test_c1_c3_fetches_are_checked(bench: Bench) -> None:
@@ -421,9 +421,9 @@ def test_c2_a_new_leader_does_not_know_the_end_yet(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.show(leader_epoch=2)
-    beat = bench.shared.lease.beat(bench.now.seconds, 0)
+    beat = bench.shared.lease.next_heartbeat(bench.now.seconds, 0)
     assert beat is not None
-    bench.shared.lease.answered(beat.number)
+    bench.shared.lease.acknowledged(beat.number)
     leader = bench.replica.leader
     assert leader.check_fetch(1, 2, -1) == 0
     with pytest.raises(NotAvailable):
@@ -441,7 +441,7 @@ def test_s5_corruption_stops_the_leader_until_no_replica_depends_on_it(bench: Be
     bench.run()
     bench.log.checkpoint()
     bench.fs.flip_bit(f"{bench.log.directory}/{0:020d}.log", 65)
-    bench.ack(2, -1, -1, code=GAP, at=0)
+    bench.ack(2, -1, -1, code=GAP, hint=0)
     with pytest.raises(PartitionOffline):
         bench.produce("b")
     assert isinstance(bench.step(), MarkDamaged)

@@ -32,7 +32,7 @@ pushes = st.builds(
     topic_id=st.integers(1, 2**62),
     partition=st.integers(0, 9999),
     leader_epoch=epochs,
-    first_own=offsets,
+    epoch_start=offsets,
     prev_offset=maybe,
     prev_epoch=st.integers(-1, 2**31 - 1),
     high_watermark=offsets,
@@ -54,9 +54,9 @@ acks = st.builds(
     flushed=maybe,
     log_start=maybe,
     high_watermark=maybe,
-    at=maybe,
+    hint=maybe,
     epoch=st.integers(-1, 2**31 - 1),
-    asked=maybe,
+    rejected_offset=maybe,
 )
 
 
@@ -195,5 +195,5 @@ def test_batches_that_no_leader_sends(push: PartitionPush) -> None:
 
 
 def test_nacks_say_where_to_resume() -> None:
-    ack = PartitionAck(1, 0, 3, 5, DIVERGED, at=4, epoch=2, asked=9)
+    ack = PartitionAck(1, 0, 3, 5, DIVERGED, hint=4, epoch=2, rejected_offset=9)
     assert ack.matched == ack.flushed == -1 and ack.id == (1, 0)

@@ -28,7 +28,7 @@ from flyq.replica.maintenance.compactor import CompactionSettings
 from flyq.replica.manager import PartitionManager
 from flyq.replica.partition import Partition
 from flyq.storage.compaction import cleaner
-from flyq.storage.datadir.disk_reserve import BALLAST_FILE, DiskReserve
+from flyq.storage.datadir.disk_reserve import RESERVE_FILE, DiskReserve
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.manager import LogManager
 from tests.support.clock import ManualClock
@@ -79,7 +79,7 @@ class Broker:
             compaction=settings,
         )
         await self.manager.open(self.image)
-        await self.manager.settle(self.image)
+        await self.manager.start(self.image)
         try:
             yield self.manager
         finally:
@@ -212,7 +212,7 @@ async def test_a_topic_deleted_meanwhile(broker: Broker, monkeypatch: pytest.Mon
         await manager.housekeeping()
         await asyncio.sleep(0)
         broker.apply(DeleteTopic(partition.id.topic_id))
-        await manager.wait_until_gone([partition.id], 10)
+        await manager.wait_until_removed([partition.id], 10)
         await manager.wait_applied(10)
         await manager.compactor.idle()
         assert manager.compactor.passes == 0
@@ -231,7 +231,7 @@ async def test_a_full_disk_is_reported_and_waited_for(
             raise StorageFull("no room")
 
         with monkeypatch.context() as patch:
-            patch.setattr(cleaner.CompactionPass, "_check_room", full)
+            patch.setattr(cleaner.CompactionPass, "_check_disk_space", full)
             await broker.round()
         assert "compaction of t-0 failed: no room" in caplog.text
         await broker.round()  # left alone for a while
@@ -280,7 +280,7 @@ async def test_a_requested_pass_overrides_the_strategy(broker: Broker) -> None:
         assert compactor.is_queued(partition.id)
         await compactor.idle()
         found = history.of(partition.id)
-        assert (found.ended, found.passes, found.failed) == (number, 2, "")
+        assert (found.attempts, found.passes, found.failed) == (number, 2, "")
         assert found.last is not None
         assert found.last.report.size_before - found.last.report.size_after == size - partition.log.size_bytes
         assert found.reclaimed_records > 0
@@ -297,7 +297,7 @@ async def test_a_requested_pass_skips_young_segments(broker: Broker) -> None:
         number = manager.compactor.run(partition)
         await manager.compactor.idle()
         found = manager.compactor.history.of(partition.id)
-        assert (found.ended, found.passes, found.failures) == (number, 0, 0)
+        assert (found.attempts, found.passes, found.failures) == (number, 0, 0)
         assert partition.log.size_bytes == size
 
 
@@ -310,7 +310,7 @@ async def test_requested_passes_come_first_and_one_at_a_time(broker: Broker) -> 
         await manager.housekeeping()
         number = compactor.run(second)
         await compactor.idle()
-        assert compactor.history.of(second.id).ended == number
+        assert compactor.history.of(second.id).attempts == number
         assert compactor.history.of(first.id).passes == compactor.history.of(second.id).passes == 1
         assert compactor.passes == 2
 
@@ -325,10 +325,10 @@ async def test_a_failure_has_its_reason_until_a_pass_succeeds(broker: Broker, mo
 
         compactor = manager.compactor
         with monkeypatch.context() as patch:
-            patch.setattr(cleaner.CompactionPass, "_check_room", full)
+            patch.setattr(cleaner.CompactionPass, "_check_disk_space", full)
             await broker.round()
         found = compactor.history.of(partition.id)
-        assert (found.failed, found.failures, found.ended) == ("no room", 1, 1)
+        assert (found.failed, found.failures, found.attempts) == ("no room", 1, 1)
         assert compactor.retry_seconds(partition.id) > 50
         assert compactor.run(partition) == 2  # who asks does not wait
         await compactor.idle()
@@ -342,14 +342,14 @@ async def test_a_failed_scan_does_not_end_a_requested_pass(broker: Broker, monke
         await fill(partition, 120)
         compactor, numbers = manager.compactor, []
 
-        async def look(partition: Partition) -> None:
+        async def refresh(partition: Partition) -> None:
             numbers.append(compactor.run(partition))
             raise StorageFull("no room")
 
-        monkeypatch.setattr(compactor, "_look", look)
+        monkeypatch.setattr(compactor, "_measure_backlog", refresh)
         await broker.round()
         found = compactor.history.of(partition.id)
-        assert ([found.ended], found.passes, found.failures) == (numbers, 1, 1)
+        assert ([found.attempts], found.passes, found.failures) == (numbers, 1, 1)
 
 
 async def test_logs_that_are_gone_are_forgotten(broker: Broker) -> None:
@@ -361,7 +361,7 @@ async def test_logs_that_are_gone_are_forgotten(broker: Broker) -> None:
         broker.apply(DeleteTopic(partition.id.topic_id))
         await manager.wait_applied(10)
         await broker.round()
-        assert manager.compactor.history.of(partition.id).ended == 0
+        assert manager.compactor.history.of(partition.id).attempts == 0
 
 
 async def test_bandwidth_use_is_reported(broker: Broker) -> None:
@@ -372,7 +372,7 @@ async def test_bandwidth_use_is_reported(broker: Broker) -> None:
         manager.compactor._throttle.wait_until(0)
         manager.compactor._throttle.take(1 << 30)
         assert manager.compactor.bandwidth_is_used_up()
-        [outlook] = await manager.compactor.outlooks([partition])
+        [outlook] = await manager.compactor.backlogs([partition])
         assert not isinstance(outlook, Exception)
         assert outlook.may_run
 
@@ -429,10 +429,10 @@ async def test_a_trim_releases_the_reserve_only_on_a_full_disk(
 ) -> None:
     async with broker.running() as manager:
         await mostly_deleted(broker)
-        room = manager.context.room = DiskReserve(broker.fs, str(broker.directory), 2 * MIB)
-        room.look()
-        room.full = full
+        disk_reserve = manager.context.disk_reserve = DiskReserve(broker.fs, str(broker.directory), 2 * MIB)
+        disk_reserve.refresh()
+        disk_reserve.full = full
         monkeypatch.setattr(broker.fs, "disk_usage", lambda path: DiskUsage(100 * MIB, MIB))
         await broker.round()
-        assert room.full == full
-        assert (broker.directory / BALLAST_FILE).exists() != full
+        assert disk_reserve.full == full
+        assert (broker.directory / RESERVE_FILE).exists() != full

@@ -168,7 +168,7 @@ async def test_a_disconnect_ends_calls_as_unknown_and_a_late_response_is_dropped
     wires.peers.mend(1, 2)
     assert await one.next() == ("connected", 2, None)
     answers: list[object] = []
-    one.network._calls.answered = lambda *answer: answers.append(answer)  # type: ignore[method-assign]
+    one.network._calls.complete = lambda *answer: answers.append(answer)  # type: ignore[method-assign]
     gate.set()
     assert two.network.send_frame(1, frame(2))
     assert (await one.next())[0] == "frame"
@@ -261,10 +261,10 @@ def parts_of(each: PeerFrame) -> list[Buffer]:
     return encode_message(PeerKind.FRAME, 0, 0, head, payload)
 
 
-@pytest.mark.parametrize("kind", [PeerKind.ANSWER, PeerKind.ERROR])
+@pytest.mark.parametrize("kind", [PeerKind.RESPONSE, PeerKind.ERROR])
 async def test_unsolicited_responses_are_ignored(wires: Wires, kind: PeerKind) -> None:
     network = wires.brokers[1].network
-    head = b"" if kind is PeerKind.ANSWER else b"\xa1dcode\x01"
+    head = b"" if kind is PeerKind.RESPONSE else b"\xa1dcode\x01"
     network.peer_message(2, b"".join(encode_message(kind, 77, 1, head)))
     with pytest.raises(FlyqError):
         network.peer_message(2, b"".join(encode_message(PeerKind.ERROR, 77, 1, b"\xd8\x23\x60")))
@@ -277,8 +277,8 @@ async def test_only_the_called_peer_can_respond(wires: Wires) -> None:
     wires.peers.muted.add((2, 1))
     call = asyncio.create_task(network.call(2, 1, b"", timeout=TIMEOUT))
     await asyncio.sleep(0)
-    network.peer_message(3, b"".join(encode_message(PeerKind.ANSWER, 1, 1, b"forged")))
-    network.peer_message(2, b"".join(encode_message(PeerKind.ANSWER, 1, 1, b"true")))
+    network.peer_message(3, b"".join(encode_message(PeerKind.RESPONSE, 1, 1, b"forged")))
+    network.peer_message(2, b"".join(encode_message(PeerKind.RESPONSE, 1, 1, b"true")))
     assert (await call)[0] == b"true"
 
 
@@ -318,7 +318,7 @@ def test_a_quota_is_acquired_and_released() -> None:
     assert quota.take(MAX_PEER_CALL_BYTES)
     assert not quota.take(1)
     assert quota.take(0)
-    quota.give(MAX_PEER_CALL_BYTES)
+    quota.release(MAX_PEER_CALL_BYTES)
     assert quota.take(1)
     assert (quota.count, quota.size) == (2, 1)
 

@@ -22,7 +22,7 @@ from flyq.replica.peers.wire import MAX_PEER_MESSAGE, PeerKind, decode_message, 
 from flyq.storage.producers.snapshot import encode_snapshot
 from flyq.storage.producers.state import ENTRY_SIZE, WINDOW
 
-WITH_PAYLOAD = [PeerKind.FRAME, PeerKind.CALL, PeerKind.ANSWER]
+WITH_PAYLOAD = [PeerKind.FRAME, PeerKind.CALL, PeerKind.RESPONSE]
 
 
 @given(

@@ -11,13 +11,13 @@ import pytest
 from flyq.security.audit.files import FILES, MAX_QUEUED, AuditLog, contents, files_of
 from flyq.security.audit.log import (
     CHANGE,
+    DEDUPLICATION_MS,
     DENIED,
     LOGIN,
     LOST,
-    MOST_REFUSED,
+    MAX_DISTINCT_REFUSALS,
     STARTED,
     STOPPED,
-    TOGETHER_MS,
     Chain,
     Event,
     EventDeduplicator,
@@ -169,7 +169,7 @@ def test_a_flood_of_refusals_is_two_lines() -> None:
     for port in range(1_000):
         rig.note(Event(DENIED, "User:bob", f"10.0.0.9:{port}", "fetch secrets"))
     assert rig.events() == [DENIED]
-    rig.now += TOGETHER_MS
+    rig.now += DEDUPLICATION_MS
     rig.note(Event(CHANGE, about="orders"))
     assert [(line.event, line.times) for line in rig.lines()] == [(DENIED, 1), (DENIED, 999), (CHANGE, 1)]
 
@@ -181,22 +181,22 @@ def test_a_flood_of_other_names_does_not_fill_the_log() -> None:
         rig.note(Event(LOGIN, f"nobody{number}", f"10.0.0.9:{number}", outcome="refused"))
     rig.note(Event(LOGIN, "ann", "10.0.0.9:5"), Event(LOGIN, "bob", "10.0.0.10:5", outcome="refused"))
     lines = rig.lines()
-    assert len(lines) == MOST_REFUSED + 3
-    assert "different ones within a minute" in lines[MOST_REFUSED].outcome
+    assert len(lines) == MAX_DISTINCT_REFUSALS + 3
+    assert "different ones within a minute" in lines[MAX_DISTINCT_REFUSALS].outcome
     assert [line.who for line in lines[-2:]] == ["ann", "bob"]  # who got in, and others, are told as ever
-    rig.now += TOGETHER_MS
+    rig.now += DEDUPLICATION_MS
     rig.note(Event(LOGIN, "eve", "10.0.0.9:7", outcome="refused"))
     counted, eve = rig.lines()[-2:]
-    assert (counted.times, eve.who) == (2_000 - MOST_REFUSED - 1, "eve")
+    assert (counted.times, eve.who) == (2_000 - MAX_DISTINCT_REFUSALS - 1, "eve")
     assert not rig.log._repeats._refused.keys() - {("10.0.0.9", "")}
 
 
 def test_a_repeatedly_refused_user_hides_no_other_user() -> None:
     rig = Rig()
-    for number in range(2 * MOST_REFUSED):
+    for number in range(2 * MAX_DISTINCT_REFUSALS):
         rig.note(Event(DENIED, "User:bob", "10.0.0.9:1", "fetch", f"User:bob may not read topic t{number}"))
     rig.note(Event(DENIED, "User:eve", "10.0.0.9:1", "fetch", "User:eve may not read topic secrets"))
-    assert len(rig.lines()) == MOST_REFUSED + 2
+    assert len(rig.lines()) == MAX_DISTINCT_REFUSALS + 2
     assert [line.who for line in rig.lines()[-2:]] == ["User:bob", "User:eve"]
 
 

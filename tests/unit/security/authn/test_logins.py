@@ -19,8 +19,8 @@ from flyq.model.security import (
     Token,
     User,
 )
-from flyq.security.authn.attempts import FREE, FREE_OF_ALL, INTERVAL, MAX_REMEMBERED, LoginBackoff, source_network
-from flyq.security.authn.logins import PAGE_SECONDS, Logins
+from flyq.security.authn.attempts import ADDRESS_BURST, BURST, INTERVAL, MAX_ENTRIES, LoginBackoff, source_network
+from flyq.security.authn.logins import COOKIE_SECONDS, Logins
 from flyq.security.authn.principal_rules import parse_rule
 from flyq.security.authn.scram import make_credential
 from flyq.security.authn.tokens import secret_hash, token_text
@@ -48,7 +48,7 @@ class Cluster:
             lambda: self.now,
             rules=[parse_rule("CN=*")],
             session_ms=1000,
-            told=lambda outcome, _, name: self.told.append((outcome, name)),
+            observer=lambda outcome, _, name: self.told.append((outcome, name)),
         )
 
     def enter(self) -> Session:
@@ -69,38 +69,38 @@ def sessions(cluster: Cluster) -> dict[Credential, Session]:
     assert certified is not None
     found = (cluster.enter(), cluster.logins.by_token(HERE, TOKEN), certified)
     assert {session.principal for session in found} == {"User:anna"}
-    assert not any(map(cluster.logins.over, found))
+    assert not any(map(cluster.logins.end_reason, found))
     return {session.credential: session for session in found}
 
 
-def over(cluster: Cluster, of: dict[Credential, Session]) -> set[str]:
-    return {credential.value for credential, session in of.items() if cluster.logins.over(session)}
+def end_reason(cluster: Cluster, of: dict[Credential, Session]) -> set[str]:
+    return {credential.value for credential, session in of.items() if cluster.logins.end_reason(session)}
 
 
 def test_a_login_lasts_as_long_as_its_credential(cluster: Cluster) -> None:
     open_ones = sessions(cluster)
     anna = cluster.view.users["anna"]
     cluster.change(users={"anna": msgspec.structs.replace(anna, changed_index=10)})
-    assert over(cluster, open_ones) == {"password"}
+    assert end_reason(cluster, open_ones) == {"password"}
     cluster.change(users={"anna": msgspec.structs.replace(anna, created_ms=6)})  # another one of this name
-    assert over(cluster, open_ones) == {"certificate"}
+    assert end_reason(cluster, open_ones) == {"certificate"}
     cluster.change(users={}, tokens={})
-    assert over(cluster, open_ones) == {"password", "certificate", "token"}
+    assert end_reason(cluster, open_ones) == {"password", "certificate", "token"}
 
 
 def test_a_login_ends_with_its_time(cluster: Cluster) -> None:
     open_ones = sessions(cluster)
     cluster.wall_ms += 1000
-    assert over(cluster, open_ones) == {"password"}
+    assert end_reason(cluster, open_ones) == {"password"}
     cluster.wall_ms = 1_900_000_000_000
-    assert over(cluster, open_ones) == {"password", "certificate"}
+    assert end_reason(cluster, open_ones) == {"password", "certificate"}
 
 
 def test_reducing_a_tokens_scopes_ends_its_sessions(cluster: Cluster) -> None:
     open_ones = sessions(cluster)
     token = cluster.view.tokens["ab" * 8]
     cluster.change(tokens={token.token_id: msgspec.structs.replace(token, scopes=(Operation.DESCRIBE,))})
-    assert over(cluster, open_ones) == {"token"}
+    assert end_reason(cluster, open_ones) == {"token"}
 
 
 def test_a_certificate_of_an_unknown_user_gives_no_login(cluster: Cluster) -> None:
@@ -128,7 +128,7 @@ def test_a_cookie_stands_for_a_login_and_cannot_be_made_up(cluster: Cluster) -> 
             "ü" * 50,
         ):
             assert logins.by_cookie(false) is None, false
-        cluster.wall_ms += PAGE_SECONDS * 1000
+        cluster.wall_ms += COOKIE_SECONDS * 1000
         assert logins.by_cookie(cookie) is None
     cookie = logins.cookie(cluster.enter())
     cluster.change(users={"anna": msgspec.structs.replace(cluster.view.users["anna"], changed_index=10)})
@@ -141,22 +141,22 @@ def test_no_cookie_is_good_without_a_secret(cluster: Cluster) -> None:
 
 
 def test_anonymous_clients_must_log_in_unless_acls_cover_them(cluster: Cluster) -> None:
-    assert cluster.logins.asks()
+    assert cluster.logins.requires_login()
     cluster.change(acls=(*cluster.view.acls, Acl(ANONYMOUS, Operation.READ, ResourceKind.TOPIC, "news")))
-    assert not cluster.logins.asks()
+    assert not cluster.logins.requires_login()
     cluster.change(enabled=False, acls=())
-    assert not cluster.logins.asks()
+    assert not cluster.logins.requires_login()
 
 
 def test_access_to_cluster_status(cluster: Cluster) -> None:
     logins = cluster.logins
-    assert logins.sees_cluster(cluster.enter())
-    assert not logins.sees_cluster(None)
+    assert logins.can_describe_cluster(cluster.enter())
+    assert not logins.can_describe_cluster(None)
     reading = logins.by_token(HERE, TOKEN)  # reading includes to describe
-    assert logins.sees_cluster(reading)
-    assert not logins.sees_cluster(msgspec.structs.replace(reading, scopes=(Operation.CREATE,)))
+    assert logins.can_describe_cluster(reading)
+    assert not logins.can_describe_cluster(msgspec.structs.replace(reading, scopes=(Operation.CREATE,)))
     cluster.change(acls=(Acl("User:anna", Operation.READ, ResourceKind.TOPIC, "*"),))
-    assert not logins.sees_cluster(cluster.enter())
+    assert not logins.can_describe_cluster(cluster.enter())
 
 
 def test_a_starting_broker_does_not_treat_unloaded_acls_as_none(cluster: Cluster) -> None:
@@ -167,18 +167,18 @@ def test_a_starting_broker_does_not_treat_unloaded_acls_as_none(cluster: Cluster
         Logins(lambda: cluster.view, lambda: cluster.wall_ms, lambda: 0.0, starting=lambda: starting, private=private)
         for private in (True, False)
     ]
-    assert [one.sees_cluster(None) for one in logins] == [False, True]
+    assert [one.can_describe_cluster(None) for one in logins] == [False, True]
     with pytest.raises(NotReady, match="cannot verify the token yet"):
         logins[0].by_token(HERE, TOKEN)
     cluster.view = known
-    assert logins[0].sees_cluster(logins[0].by_token(HERE, TOKEN))
+    assert logins[0].can_describe_cluster(logins[0].by_token(HERE, TOKEN))
     starting, cluster.view = False, NO_SECURITY
-    assert logins[0].sees_cluster(None)
+    assert logins[0].can_describe_cluster(None)
 
 
 def test_failures_delay_logins_from_their_source(cluster: Cluster) -> None:
     logins = cluster.logins
-    for _ in range(FREE):
+    for _ in range(BURST):
         logins.failed(HERE, "anna")
     with pytest.raises(BrokerBusy, match="too many failed logins"):
         logins.check_pause("10.0.0.1:6000", "anna")
@@ -208,14 +208,14 @@ def test_pauses_grow_to_a_bound_and_are_forgotten() -> None:
         attempts.failed(HERE, "anna", now)
         waits.append(attempts.wait(HERE, "anna", now))
         now += waits[-1]
-    assert waits[: FREE - 1] == [0.0] * (FREE - 1)
+    assert waits[: BURST - 1] == [0.0] * (BURST - 1)
     assert waits == sorted(waits) and waits[-1] == INTERVAL
     attempts.failed(HERE, "anna", now + 1000)
     assert attempts.wait(HERE, "anna", now + 1000) == 0
-    for _ in range(2 * FREE_OF_ALL):
+    for _ in range(2 * ADDRESS_BURST):
         attempts.failed("10.0.0.9:1", "a program", 0.0)
     assert attempts.wait("10.0.0.9:1", "somebody", 0.0) == 0
-    for number in range(FREE_OF_ALL):
+    for number in range(ADDRESS_BURST):
         attempts.failed("10.0.0.9:1", f"user-{number}", 0.0)
     assert attempts.wait("10.0.0.9:1", "somebody", 0.0) > 0
 
@@ -232,18 +232,18 @@ def test_users_behind_a_proxy_cannot_be_locked_out() -> None:
     """All have its address. A stranger behind it who fails now and then shut everybody out."""
     attempts = LoginBackoff()
     attempts.succeeded("10.0.0.9:1", "anna")
-    for number in range(2 * FREE_OF_ALL):
+    for number in range(2 * ADDRESS_BURST):
         attempts.failed("10.0.0.9:1", f"user-{number}", 0.0)
     assert attempts.wait("10.0.0.9:2", "somebody", 0.0) > 0
     assert attempts.wait("10.0.0.9:2", "anna", 0.0) == 0
-    for _ in range(FREE):
+    for _ in range(BURST):
         attempts.failed("10.0.0.9:1", "anna", 0.0)
     assert attempts.wait("10.0.0.9:2", "anna", 0.0) > 0  # her own password is no easier to guess
 
 
 def test_an_empty_user_name_does_not_pause_other_users() -> None:
     attempts = LoginBackoff()
-    for _ in range(FREE):
+    for _ in range(BURST):
         attempts.failed("10.0.0.1:1", "", 0.0)
     assert attempts.wait("10.0.0.1:1", "", 0.0) == INTERVAL
     assert attempts.wait("10.0.0.1:1", "ann", 0.0) == 0
@@ -251,20 +251,20 @@ def test_an_empty_user_name_does_not_pause_other_users() -> None:
 
 def test_failures_take_a_bounded_amount_of_memory() -> None:
     attempts = LoginBackoff()
-    for number in range(MAX_REMEMBERED):
+    for number in range(MAX_ENTRIES):
         attempts.failed(f"host-{number}:1", "anna", 0.0)
         attempts.succeeded(f"host-{number}:1", "bob")
     attempts.succeeded("another:1", "bob")
-    assert len(attempts._known) == len(attempts._welcome) == MAX_REMEMBERED
+    assert len(attempts._failures) == len(attempts._logged_in) == MAX_ENTRIES
 
 
 def test_impossible_names_are_not_stored_in_full(cluster: Cluster) -> None:
     """Strangers choose them, and ten thousand of 4,000 characters are a lot of memory."""
-    for _ in range(FREE):
+    for _ in range(BURST):
         cluster.logins.failed(HERE, "\U0001f600" * 4_000)
     with pytest.raises(BrokerBusy):
         cluster.logins.check_pause(HERE, "\U0001f600" * 4_000)
-    names = [name for _, name in (*cluster.logins._attempts._known, *cluster.told) if name]
+    names = [name for _, name in (*cluster.logins._attempts._failures, *cluster.told) if name]
     assert max(map(len, names)) == MAX_USER_NAME + 1
 
 

@@ -17,7 +17,7 @@ from flyq.model.security import (
     resource_name,
 )
 from flyq.security.authz import authorizer as authorizer_module
-from flyq.security.authz.authorizer import Authorizer, decide, may_somewhere
+from flyq.security.authz.authorizer import Authorizer, allows_on_any_resource, decide
 
 TOPIC, GROUP = ResourceKind.TOPIC, ResourceKind.GROUP
 READ, WRITE, DESCRIBE = Operation.READ, Operation.WRITE, Operation.DESCRIBE
@@ -91,13 +91,13 @@ def test_permission_on_any_resource() -> None:
     one = view(
         Acl(ANN, WRITE, TOPIC, "orders"), Acl(BOB, Operation.ALL, TOPIC, "*"), Acl(BOB, WRITE, TOPIC, "x", False, False)
     )
-    assert may_somewhere(one, ANN, WRITE, TOPIC)
-    assert may_somewhere(one, BOB, WRITE, TOPIC)
-    assert not may_somewhere(one, ANN, READ, TOPIC)
-    assert not may_somewhere(one, ANONYMOUS, WRITE, TOPIC)
-    assert may_somewhere(NO_SECURITY, ANONYMOUS, WRITE, TOPIC)
+    assert allows_on_any_resource(one, ANN, WRITE, TOPIC)
+    assert allows_on_any_resource(one, BOB, WRITE, TOPIC)
+    assert not allows_on_any_resource(one, ANN, READ, TOPIC)
+    assert not allows_on_any_resource(one, ANONYMOUS, WRITE, TOPIC)
+    assert allows_on_any_resource(NO_SECURITY, ANONYMOUS, WRITE, TOPIC)
     none = view(Acl(ANN, WRITE, TOPIC, "orders"), Acl(ANN, Operation.ALL, TOPIC, "*", allow=False))
-    assert not may_somewhere(none, ANN, WRITE, TOPIC)
+    assert not allows_on_any_resource(none, ANN, WRITE, TOPIC)
 
 
 def test_a_changed_acl_takes_effect_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -112,12 +112,12 @@ def test_a_changed_acl_takes_effect_at_once(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_the_decision_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(authorizer_module, "MAX_REMEMBERED", 10)
+    monkeypatch.setattr(authorizer_module, "MAX_CACHED_DECISIONS", 10)
     present = view(Acl(ANN, READ, TOPIC, "orders"))
     authorizer = Authorizer(lambda: present)
     for number in range(25):
         assert not authorizer.allows(ANN, READ, TOPIC, f"guess{number}")
-    assert len(authorizer._known) <= 10
+    assert len(authorizer._cache) <= 10
     assert authorizer.allows(ANN, READ, TOPIC, "orders")
 
 
@@ -127,7 +127,7 @@ def test_principals() -> None:
     for bad in ("ann", "User:", "User:a b", "User:ä", "User:*", "User:" + "a" * 129, "User:a\n", "Group:x"):
         with pytest.raises(InvalidName):
             check_principal(bad)
-    assert check_principal("User:*", every=True) == "User:*"
+    assert check_principal("User:*", allow_wildcard=True) == "User:*"
 
 
 def test_groups_are_named_in_ascii_and_no_two_alike() -> None:

@@ -147,6 +147,6 @@ def test_an_abandoned_helper_ends_by_itself(tmp_path: Path) -> None:
     helper = Helper("flyq.security.validation.worker", (str(tmp_path), "0.1", str(64 * MIB)))
     question = ValidationRequest("orders", ["python:endless"], bytes(build_batch([Message(b"v")], now_ms=1)))
     with pytest.raises((EOFError, OSError)):
-        helper.ask(msgspec.msgpack.encode(question), 60)
+        helper.call(msgspec.msgpack.encode(question), 60)
     assert helper._process.wait(30) == -signal.SIGALRM
     helper.end()

@@ -7,17 +7,17 @@ import pytest
 from flyq.model.errors import InvalidConfig
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.compaction.backlog import (
-    ABOVE,
+    ABOVE_HIGH_WATERMARK,
     ACTIVE,
+    BELOW_DIRTY_RATIO,
     CLEAN,
     DUE,
     NOT_COMPACTED,
-    TOO_LITTLE,
-    YOUNG,
+    WITHIN_MIN_LAG,
     CompactionBacklog,
     HeldBack,
     backlog_of,
-    verdict,
+    compaction_status,
 )
 from flyq.storage.compaction.strategy import CompactionView, compactable, segments_on_demand
 from flyq.storage.files.log_types import SegmentInfo
@@ -50,27 +50,27 @@ def test_the_active_segment_is_held_back() -> None:
     assert (found.reach, found.segments, found.ratio) == (150, 2, 1.0)
     assert found.held == (HeldBack(ACTIVE, 7, 1),)
     assert found.due and found.may_run
-    assert verdict(found, config())[0] == DUE
+    assert compaction_status(found, config())[0] == DUE
 
 
 def test_compacted_segments_are_clean() -> None:
     found = look(300, 100, 10, clean=10)
     assert (found.clean, found.dirty, found.cleanable, found.ratio) == (300, 110, 100, 0.25)
-    state, reason = verdict(found, config())
-    assert state == TOO_LITTLE
+    state, reason = compaction_status(found, config())
+    assert state == BELOW_DIRTY_RATIO
     assert "0.25" in reason and "0.5" in reason
     assert found.may_run  # on demand it is done all the same
     done = look(300, 100, 0, clean=20)
     assert (done.dirty, done.cleanable, done.held, done.may_run) == (0, 0, (), False)
-    assert verdict(done, config())[0] == CLEAN
+    assert compaction_status(done, config())[0] == CLEAN
 
 
 def test_above_the_high_watermark() -> None:
     found = look(100, 100, 100, 5, high=15)
     assert found.cleanable == 100
-    assert found.held == (HeldBack(ABOVE, 200, 2), HeldBack(ACTIVE, 5, 1))
+    assert found.held == (HeldBack(ABOVE_HIGH_WATERMARK, 200, 2), HeldBack(ACTIVE, 5, 1))
     nothing = look(100, 5, high=5)
-    assert verdict(nothing, config())[0] == ABOVE
+    assert compaction_status(nothing, config())[0] == ABOVE_HIGH_WATERMARK
     assert not nothing.may_run
 
 
@@ -79,11 +79,11 @@ def test_a_young_segment_blocks_later_ones() -> None:
     found = look(100, 100, 100, 5, settings=settings, newest=NOW - 10_001)
     # the first two are old enough: at NOW - 10,001 and NOW - 10,000
     assert found.cleanable == 200
-    assert found.held == (HeldBack(YOUNG, 100, 1), HeldBack(ACTIVE, 5, 1))
+    assert found.held == (HeldBack(WITHIN_MIN_LAG, 100, 1), HeldBack(ACTIVE, 5, 1))
     assert found.free_in_ms == 1
     young = look(100, 5, settings=settings, newest=NOW)
-    state, reason = verdict(young, settings)
-    assert state == YOUNG
+    state, reason = compaction_status(young, settings)
+    assert state == WITHIN_MIN_LAG
     assert "10 s" in reason
     assert not young.may_run
 
@@ -94,13 +94,13 @@ def test_an_old_segment_behind_a_young_one_waits_with_it() -> None:
         SegmentInfo(0, 10, 100, NOW, True), SegmentInfo(10, 20, 70, 0, True), SegmentInfo(20, 20, 0, -1, False),
     ]  # fmt: skip
     found = backlog_of(segments, CompactionView((), 0, -1, False), settings, NOW, 20)
-    assert found.held == (HeldBack(YOUNG, 170, 2),)
+    assert found.held == (HeldBack(WITHIN_MIN_LAG, 170, 2),)
 
 
 def test_tombstones_alone_are_a_reason() -> None:
     found = look(100, 0, clean=10, due=True)
     assert (found.cleanable, found.may_run, found.due) == (0, True, True)
-    assert "tombstones" in verdict(found, config())[1]
+    assert "tombstones" in compaction_status(found, config())[1]
 
 
 def test_a_topic_that_is_not_compacted() -> None:
@@ -108,14 +108,14 @@ def test_a_topic_that_is_not_compacted() -> None:
     found = look(100, 100, 5, settings=settings, due=True)
     assert (found.cleanable, found.segments, found.due, found.may_run) == (0, 0, False, False)
     assert found.held == (HeldBack(NOT_COMPACTED, 205, 3),)
-    assert verdict(found, settings) == (NOT_COMPACTED, "cleanup.policy is delete")
+    assert compaction_status(found, settings) == (NOT_COMPACTED, "cleanup.policy is delete")
 
 
 def test_only_the_active_segment() -> None:
     found = look(50)
     assert found.held == (HeldBack(ACTIVE, 50, 1),)
-    assert verdict(found, config())[0] == ACTIVE
-    assert verdict(look(0), config())[0] == CLEAN
+    assert compaction_status(found, config())[0] == ACTIVE
+    assert compaction_status(look(0), config())[0] == CLEAN
 
 
 def test_an_unknown_strategy() -> None:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flyq.model.limits import LEAST_COMPACTION_KEY_BYTES, MAX_RECORDS_PER_BATCH
+from flyq.model.limits import MAX_RECORDS_PER_BATCH, MIN_COMPACTION_KEY_BYTES
 from flyq.storage.compaction.key_map import SLOT_SIZE, KeyMap, slots_for
 
 SALT = bytes(range(16))
@@ -48,7 +48,7 @@ def test_short_keys_with_trailing_zeros_stay_distinct() -> None:
 
 
 def test_the_largest_batch_fits_the_least_budget() -> None:
-    assert slots_for(LEAST_COMPACTION_KEY_BYTES, 2**31) * 3 // 4 >= MAX_RECORDS_PER_BATCH
+    assert slots_for(MIN_COMPACTION_KEY_BYTES, 2**31) * 3 // 4 >= MAX_RECORDS_PER_BATCH
 
 
 def test_the_map_is_no_larger_than_its_range_needs() -> None:

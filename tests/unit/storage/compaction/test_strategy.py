@@ -12,8 +12,8 @@ from flyq.storage.compaction.strategy import (
     compactable,
     expired_below,
     fits,
-    is_rising,
     marks_after,
+    marks_are_ordered,
     segments_to_compact,
 )
 from flyq.storage.files.log_types import SegmentInfo
@@ -111,7 +111,7 @@ def test_marks_are_bounded_and_only_lengthen_times() -> None:
     for number in range(1, 200):
         begun[number * 10] = NOW + number * number
         marks = marks_after(marks, 0, number * 10, NOW + number * number, has_tombstones=True)
-        assert len(marks) <= MAX_MARKS and is_rising(marks)
+        assert len(marks) <= MAX_MARKS and marks_are_ordered(marks)
     for offset, at in begun.items():
         told = next(time for mark, time in marks if mark >= offset)
         assert told >= at

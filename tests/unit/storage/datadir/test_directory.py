@@ -21,13 +21,13 @@ from flyq.storage.datadir.directory import (
     GROWN_FORMAT_VERSION,
     DirectoryMeta,
     check_directory_meta,
+    contains_records,
     discard_directories,
-    holds_records,
     lock_data_directory,
+    move_to_set_aside,
     partition_directories,
     purge_removed,
     read_directory_meta,
-    set_directory_aside,
     write_directory_meta,
 )
 from flyq.storage.files.checked_file import write_checked
@@ -144,9 +144,9 @@ def test_only_log_files_hold_records(fs: SimFileSystem) -> None:
     fs.make_dirs("/d/orders-0")
     fs.open_append("/d/orders-0/0.log")
     fs.open_append("/d/orders-0/partition.meta").append([b"x"])
-    assert not holds_records(fs, "/d/orders-0")
+    assert not contains_records(fs, "/d/orders-0")
     fs.open_append("/d/orders-0/1.log").append([b"x"])
-    assert holds_records(fs, "/d/orders-0")
+    assert contains_records(fs, "/d/orders-0")
 
 
 def test_directories_are_quarantined_under_unused_names(fs: SimFileSystem) -> None:
@@ -155,6 +155,6 @@ def test_directories_are_quarantined_under_unused_names(fs: SimFileSystem) -> No
         fs.open_append("/d/orders-0/file").append([b"%d" % number])
         fs.open_append("/d/orders-0/file").sync()
         fs.sync_dir("/d/orders-0")
-        assert set_directory_aside(fs, "/d", "orders-0") == f"/d/set-aside/orders-0.{number}"
+        assert move_to_set_aside(fs, "/d", "orders-0") == f"/d/set-aside/orders-0.{number}"
         fs.crash("lose")
     assert fs.all_files() == {"/d/set-aside/orders-0.1/file": b"1", "/d/set-aside/orders-0.2/file": b"2"}

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from flyq.model.limits import MIB
-from flyq.storage.datadir.disk_reserve import BALLAST_FILE, DiskReserve
+from flyq.storage.datadir.disk_reserve import RESERVE_FILE, DiskReserve
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
-BALLAST = f"/d/{BALLAST_FILE}"
+BALLAST = f"/d/{RESERVE_FILE}"
 
 
 def directory(capacity: int) -> SimFileSystem:
@@ -27,16 +27,16 @@ def fill(fs: SimFileSystem, left: int) -> None:
 def test_the_disk_reserve_is_made_once_and_takes_a_share_of_small_disks() -> None:
     fs = directory(50 * MIB)
     room = DiskReserve(fs, "/d", 64 * MIB)
-    room.look()
+    room.refresh()
     assert fs.file_size(BALLAST) == 2 * MIB
     operations = fs.operations
-    room.look()
+    room.refresh()
     assert fs.operations == operations
 
 
 def test_no_reserve_creates_no_file() -> None:
     fs = directory(50 * MIB)
-    DiskReserve(fs, "/d", 0).look()
+    DiskReserve(fs, "/d", 0).refresh()
     assert not fs.exists(BALLAST)
 
 
@@ -45,11 +45,11 @@ def test_a_disk_without_space_for_it_is_full_until_there_is() -> None:
     fs = directory(50 * MIB)
     fill(fs, 3 * MIB - 1)
     room = DiskReserve(fs, "/d", 64 * MIB)
-    room.look()
+    room.refresh()
     assert room.full
     assert not fs.exists(BALLAST)
     fs.unlink("/d/data")
-    room.look()
+    room.refresh()
     assert not room.full
     assert fs.exists(BALLAST)
 
@@ -57,18 +57,18 @@ def test_a_disk_without_space_for_it_is_full_until_there_is() -> None:
 def test_a_full_disk_releases_the_reserve_until_it_can_be_restored() -> None:
     fs = directory(50 * MIB)
     room = DiskReserve(fs, "/d", 64 * MIB)
-    room.look()
+    room.refresh()
     fill(fs, 1000)
     room.full = True
-    room.look()
+    room.refresh()
     assert room.full
     assert room.make_room()
     assert fs.disk_usage("/d").free >= 2 * MIB
-    room.look()
+    room.refresh()
     assert room.full, "the ballast's own space is not for appends"
     assert not room.make_room()
     fs.unlink("/d/data")
-    room.look()
+    room.refresh()
     assert not room.full
     assert fs.exists(BALLAST)
 
@@ -78,10 +78,10 @@ def test_space_that_comes_back_without_a_disk_reserve_is_enough_when_none_is_wan
     room = DiskReserve(fs, "/d", 0)
     fill(fs, 1000)
     room.full = True
-    room.look()
+    room.refresh()
     assert room.full
     fs.unlink("/d/data")
-    room.look()
+    room.refresh()
     assert not room.full
 
 
@@ -89,10 +89,10 @@ def test_a_disk_reserve_that_cannot_be_made_leaves_nothing_behind() -> None:
     fs = directory(50 * MIB)
     fs.fail("append", 1, 28, BALLAST)
     room = DiskReserve(fs, "/d", 64 * MIB)
-    room.look()
+    room.refresh()
     assert not fs.exists(BALLAST)
     assert room.full
-    room.look()
+    room.refresh()
     assert not room.full
 
 
@@ -105,11 +105,11 @@ def test_a_partial_reserve_file_left_by_a_kill_is_completed() -> None:
         fs.limit_space(8 * MIB)
         fs.crash_at(2)
         with pytest.raises(SimulatedCrash):
-            DiskReserve(fs, "/d", MIB).look()
+            DiskReserve(fs, "/d", MIB).refresh()
         fs.kill()
         parts.add(0 < fs.file_size(BALLAST) < MIB)
         room = DiskReserve(fs, "/d", MIB)
-        room.look()
+        room.refresh()
         assert fs.file_size(BALLAST) == MIB and not room.full
     assert True in parts
 
@@ -119,11 +119,11 @@ def test_a_part_of_a_disk_reserve_is_not_enough_but_counts_towards_the_whole() -
     fs.reserve(BALLAST, MIB // 2)
     fill(fs, MIB + MIB // 2 - 1)
     room = DiskReserve(fs, "/d", MIB)
-    room.look()
+    room.refresh()
     assert room.full and fs.file_size(BALLAST) == MIB // 2
     fs.unlink("/d/data")
     fill(fs, MIB + MIB // 2)
-    room.look()
+    room.refresh()
     assert fs.file_size(BALLAST) == MIB
 
 
@@ -131,7 +131,7 @@ def test_an_oversized_reserve_file_stays() -> None:
     fs = directory(8 * MIB)
     fs.reserve(BALLAST, 2 * MIB)
     room = DiskReserve(fs, "/d", MIB)
-    room.look()
+    room.refresh()
     assert fs.file_size(BALLAST) == 2 * MIB and not room.full
 
 
@@ -148,7 +148,7 @@ def admitted_until_full(fs: SimFileSystem, room: DiskReserve, size: int) -> int:
 def test_records_are_admitted_until_only_the_reserve_is_free(size: int) -> None:
     fs = directory(12 * MIB)
     room = DiskReserve(fs, "/d", 2 * MIB)
-    room.look()
+    room.refresh()
     assert admitted_until_full(fs, room, size) == 8 * MIB // size
     assert room.full and not room.admit(1) and fs.exists(BALLAST)
 
@@ -165,11 +165,11 @@ def test_admitting_rarely_reads_the_free_space(monkeypatch: pytest.MonkeyPatch) 
 def test_records_are_admitted_again_when_twice_the_reserve_is_free() -> None:
     fs = directory(12 * MIB)
     room = DiskReserve(fs, "/d", 2 * MIB)
-    room.look()
+    room.refresh()
     admitted_until_full(fs, room, MIB)
     for free, admits in ((4 * MIB - 1, False), (4 * MIB, True)):
         fs.limit_space(free)
-        room.look()
+        room.refresh()
         assert room.admit(1) == admits
 
 
@@ -182,6 +182,6 @@ def test_a_request_larger_than_the_spare_space_is_refused_without_filling_the_di
     """The next check would find room again, so every retry would move the broker's roles."""
     fs = directory(12 * MIB)
     room = DiskReserve(fs, "/d", 2 * MIB)
-    room.look()
+    room.refresh()
     assert admitted_until_full(fs, room, 3 * MIB) == 2
     assert not room.full and room.admit(MIB)

@@ -53,7 +53,7 @@ def cleanly_stopped() -> SimFileSystem:
     fs = directory()
     life = begin(fs)
     life.unflushed.add([A])
-    life.end_cleanly()
+    life.record_clean_shutdown()
     fs.crash("lose")
     return fs
 
@@ -86,7 +86,7 @@ def test_the_clean_file_counts_once() -> None:
     fs = directory()
     life = begin(fs)
     life.unflushed.add([A])
-    life.end_cleanly()
+    life.record_clean_shutdown()
     begin(fs)
     assert not fs.exists(f"/d/{CLEAN_FILE}")
     fs.crash("lose")  # the second life dies
@@ -112,7 +112,7 @@ def test_the_lossy_set_stays_until_it_is_cleared() -> None:
     fs.kill()
     life = begin(fs)
     assert life.lossy.partitions == {A}
-    life.end_cleanly()
+    life.record_clean_shutdown()
     life = begin(fs)
     assert life.was_clean and life.lossy.partitions == {A}
     life.lossy.replace(NOBODY)
@@ -151,7 +151,7 @@ def test_a_crash_at_any_step_of_stopping_is_clean_or_not_but_never_half() -> Non
             life.unflushed.add([A])
             fs.crash_at(step)
             with pytest.raises(SimulatedCrash):
-                life.end_cleanly()
+                life.record_clean_shutdown()
             fs.crash()
             life = begin(fs)
             outcomes.add((life.was_clean, life.lossy.partitions))
@@ -163,7 +163,7 @@ def test_damaged_files_count_as_a_crash_of_the_machine(name: str) -> None:
     fs = directory()
     life = begin(fs)
     life.unflushed.add([A])
-    life.end_cleanly()
+    life.record_clean_shutdown()
     fs.crash()
     fs.flip_bit(f"/d/{name}")
     life = begin(fs)

@@ -22,9 +22,9 @@ def directory(seed: int = 0) -> SimFileSystem:
 def test_entries_are_kept_over_a_power_cut() -> None:
     fs = directory()
     manifest = Manifest.create(fs, "/d", {A: "orders"})
-    manifest.enter({C: "other", B: "orders"})
-    manifest.strike([B])
-    manifest.strike([B])
+    manifest.add({C: "other", B: "orders"})
+    manifest.remove([B])
+    manifest.remove([B])
     fs.crash("lose")
     again = Manifest.load(fs, "/d")
     assert list(again) == [A, C] == list(manifest)
@@ -36,7 +36,7 @@ def test_removing_a_missing_entry_writes_nothing() -> None:
     fs = directory()
     manifest = Manifest.create(fs, "/d", {A: "orders"})
     before = fs.operations
-    manifest.strike([B])
+    manifest.remove([B])
     assert fs.operations == before
 
 
@@ -47,7 +47,7 @@ def test_a_crash_within_a_change_leaves_the_old_or_the_new(step: int) -> None:
         manifest = Manifest.create(fs, "/d", {A: "orders"})
         fs.crash_at(step)
         with pytest.raises(SimulatedCrash):
-            manifest.enter({B: "orders"})
+            manifest.add({B: "orders"})
         fs.crash()
         assert list(Manifest.load(fs, "/d")) in ([A], [A, B])
 
@@ -57,7 +57,7 @@ def test_a_failed_write_changes_nothing() -> None:
     manifest = Manifest.create(fs, "/d", {A: "orders"})
     fs.fail("sync", path=MANIFEST_FILE)
     with pytest.raises(OSError):
-        manifest.enter({B: "orders"})
+        manifest.add({B: "orders"})
     assert list(manifest) == [A] == list(Manifest.load(fs, "/d"))
 
 

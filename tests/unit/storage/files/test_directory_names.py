@@ -9,7 +9,7 @@ from flyq.model.errors import CorruptState
 from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC, MAX_TOPIC_NAME
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.datadir.directory import purge_removed
-from flyq.storage.datadir.inventory import take_inventory
+from flyq.storage.datadir.inventory import scan_partition_directories
 from flyq.storage.files.directory_names import NAME_MAX, TEMPORARY_NAME, choose_names, removed_name, with_suffix
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
@@ -45,7 +45,7 @@ def test_two_directories_with_one_id_are_refused(tmp_path: Path) -> None:
         identity = PartitionIdentity("c", 1, topic, 0)
         Log.create(OsFileSystem(), f"{tmp_path}/{topic}-0", identity, TopicConfig(), ManualClock()).close(clean=True)
     with pytest.raises(CorruptState, match="both have partition id 1/0"):
-        take_inventory(OsFileSystem(), str(tmp_path), "c")
+        scan_partition_directories(OsFileSystem(), str(tmp_path), "c")
 
 
 def test_a_copy_named_new_is_not_purged(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import OffsetOutOfRange, StorageFull
-from flyq.storage.compaction.cleaner import Abandoned
+from flyq.storage.compaction.cleaner import CompactionAborted
 from flyq.storage.compaction.key_map import SALT_SIZE
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
@@ -354,10 +354,10 @@ def test_a_compaction_pass_that_meets_a_purge_is_abandoned(tmp_path: Any, monkey
     def unlink_and_compact(fs: OsFileSystem, path: str) -> None:
         unlink(fs, path)
         if path.endswith(".log.deleted"):
-            with pytest.raises(Abandoned):
-                running.learn()
+            with pytest.raises(CompactionAborted):
+                running.build_key_map()
             checked.append(path)
 
     monkeypatch.setattr(OsFileSystem, "unlink", unlink_and_compact)
-    log.purge_deleted(NOW, at_once=True)
+    log.purge_deleted(NOW, immediately=True)
     assert len(checked) == 1

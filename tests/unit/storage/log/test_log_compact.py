@@ -16,7 +16,7 @@ from flyq.records import rewrite
 from flyq.records.builder import encode_batch
 from flyq.records.header import iter_headers, parse_header
 from flyq.records.reader import read_records
-from flyq.storage.compaction.cleaner import Abandoned, CompactionPass, Prepared
+from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PreparedSwap
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
@@ -72,7 +72,7 @@ def begin(log: Log, now_ms: int = NOW, pace: object = None, keep_free: int = 0) 
 
 def compact(log: Log, now_ms: int = NOW) -> CompactionPass:
     done = begin(log, now_ms)
-    done.learn()
+    done.build_key_map()
     for prepared in done.rewrite():
         assert log.swap(prepared)
     log.compacted(done, now_ms)
@@ -84,9 +84,9 @@ def offsets(log: Log) -> list[int]:
     return [record.offset for piece in pieces for record in read_records(piece)]
 
 
-def prepared_of(log: Log) -> tuple[CompactionPass, Iterator[Prepared], Prepared]:
+def prepared_of(log: Log) -> tuple[CompactionPass, Iterator[PreparedSwap], PreparedSwap]:
     done = begin(log)
-    done.learn()
+    done.build_key_map()
     rewritten = done.rewrite()
     return done, rewritten, next(rewritten)
 
@@ -120,7 +120,7 @@ def test_small_segments_are_merged(log: Log) -> None:
     log.roll()
     log.high_watermark = log.log_end_offset
     done = begin(log)
-    done.learn()
+    done.build_key_map()
     assert [len(prepared.sources) for prepared in done.rewrite()] == [2]
 
 
@@ -177,12 +177,12 @@ def test_a_producers_last_five_batches_stay(log: Log) -> None:
     for number in range(8):
         append(log, b"k", b"%d" % number, pid=7, first=number)
     fill(log, 20)
-    known = log.producers.facts()
+    known = log.producers.replicated_state()
     compact(log)
     pieces = b"".join(bytes(piece) for piece in log.stream_from_offset(0))
     left = [h.base_offset for _, h in iter_headers(pieces) if h.producer_id == 7]
     assert left == [3, 4, 5, 6, 7]
-    assert log.producers.facts() == known
+    assert log.producers.replicated_state() == known
 
 
 def test_the_high_watermark_covers_the_compacted_part_at_start(log: Log, fs: SimFileSystem) -> None:
@@ -244,9 +244,9 @@ def test_a_log_that_has_changed_takes_no_swap(log: Log, fs: SimFileSystem, chang
 def test_a_pass_over_deleted_segments_is_abandoned(log: Log) -> None:
     fill(log)
     done = begin(log)
-    done.learn()
+    done.build_key_map()
     log.reset_to(200)
-    with pytest.raises(Abandoned):
+    with pytest.raises(CompactionAborted):
         next(done.rewrite())
     log.compacted(done, NOW)
     assert log.compacted_to == 0
@@ -257,7 +257,7 @@ def test_a_full_disk_changes_nothing(log: Log, fs: SimFileSystem) -> None:
     before = offsets(log)
     with pytest.raises(StorageFull, match="plus a reserve"):
         done = begin(log, keep_free=2**50)
-        done.learn()
+        done.build_key_map()
         next(done.rewrite())
     _, _, prepared = prepared_of(log)
     fs.limit_space(0)
@@ -275,7 +275,7 @@ def test_an_unfinished_swap_state_is_resolved_before_the_next_pass(
 ) -> None:
     fill(log)
     with monkeypatch.context() as patch:
-        patch.setattr(Log, "_swap_is_done", lambda self: None)  # as a full disk does
+        patch.setattr(Log, "_clear_pending_swap", lambda self: None)  # as a full disk does
         compact(log)
     log.compacted(begin(log), NOW)
     assert read_state(fs, DIRECTORY).pending == ""
@@ -285,10 +285,10 @@ def test_damage_is_reported(log: Log, fs: SimFileSystem) -> None:
     fill(log)
     fs.flip_bit(f"{DIRECTORY}/{0:020d}.log", 100)
     with pytest.raises(CorruptLog, match="checksum"):
-        begin(log).learn()
+        begin(log).build_key_map()
     fs.fail("read", path=".log")
     with pytest.raises(CorruptLog):
-        begin(log).learn()
+        begin(log).build_key_map()
 
 
 def test_a_batch_that_becomes_too_large_stops_the_pass(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -302,7 +302,7 @@ def test_a_batch_that_becomes_too_large_stops_the_pass(log: Log, monkeypatch: py
     log.high_watermark = log.log_end_offset
     monkeypatch.setattr(rewrite, "MAX_BATCH_BYTES", 80)
     done = begin(log)
-    done.learn()
+    done.build_key_map()
     with pytest.raises(RecordTooLarge, match="99 bytes after compaction; the limit is 80"):
         list(done.rewrite())
 

@@ -94,7 +94,7 @@ def test_entries_that_name_no_batch(log: Log, entry: tuple[int, int], said: str)
 
 def test_overstated_index_timestamps(log: Log) -> None:
     segment = log._segments.all[0]
-    _, positions = segment.built_index(log._indexes.choice).raw()
+    _, positions = segment.build_index(log._indexes.strategy).raw()
     relative = TIMES.entry.unpack_from(positions, len(positions) - TIMES.entry.size)[1]
     replaced(segment, b"", TIMES.entry.pack(NOW, relative))
     assert "newer than its time index entry" in index_fault(segment)
@@ -182,7 +182,7 @@ def test_a_segment_that_was_truncated_has_its_index_already(log: Log) -> None:
 
 def test_without_space_the_index_stays_in_memory_and_is_reported(log: Log) -> None:
     segment = log._segments.all[0]
-    segment.index = segment.built_index(log._indexes.choice)
+    segment.index = segment.build_index(log._indexes.strategy)
     assert isinstance(segment.index, ActiveIndex)
     assert log.index_state().gaps[0].reason == "the index files could not be written; the index is in memory only"
     log.reindex_step(9)

@@ -67,7 +67,7 @@ def trim(log):
 def contents(log):
     start = log.log_start_offset
     producers_at_start = [row[:2] + row[3:] for row in log.producer_rows(start - start % 2)]
-    return start, log.log_end_offset, everything(log), log.producers.facts(), producers_at_start
+    return start, log.log_end_offset, everything(log), log.producers.replicated_state(), producers_at_start
 
 
 def swap_files(fs):
@@ -92,14 +92,14 @@ def test_trimming_frees_space_and_changes_nothing_else(start, kafka):
 def test_producer_state_is_rebuilt_from_emptied_batches():
     fs, log = forty()
     log.advance_log_start(79)
-    facts = log.producers.facts()
-    assert trim(log) and len(facts) == 3
+    replicated_state = log.producers.replicated_state()
+    assert trim(log) and len(replicated_state) == 3
     log.close(True)
     snapshots = [name for name in fs.list_dir(DIRECTORY) if name.endswith(SNAPSHOT_SUFFIX)]
     assert snapshots
     for name in snapshots:
         fs.unlink(f"{DIRECTORY}/{name}")
-    assert opened(fs).producers.facts() == facts
+    assert opened(fs).producers.replicated_state() == replicated_state
 
 
 def test_less_than_half_is_not_worth_a_rewrite():
@@ -131,7 +131,7 @@ def test_small_active_and_uncommitted_segments_are_not_trimmed():
 
 def test_the_headers_of_emptied_batches_do_not_cause_another_rewrite(monkeypatch):
     _, log = sealed([made(number, 20) for number in range(1000)])
-    monkeypatch.setattr(log_module, "WORTH_FREEING_BYTES", KIB)
+    monkeypatch.setattr(log_module, "MIN_RECLAIM_BYTES", KIB)
     log.advance_log_start(1600)
     assert trim(log)
     log.advance_log_start(1620)

@@ -47,7 +47,7 @@ def test_a_torn_tail_is_truncated_at_any_byte(tmp_path: Any, cut: int) -> None:
     os.truncate(last_file(log), size // 10 * 9 + cut)
     again = reopen(log)
     assert again.log_end_offset == 9
-    assert again.report.cut_bytes == cut and again.report.eventful
+    assert again.report.truncated_bytes == cut and again.report.made_repairs
     assert os.stat(last_file(log)).st_size == size // 10 * 9
     fill(again, 5)
     check_dense(again)
@@ -61,7 +61,7 @@ def test_a_zero_filled_tail_is_truncated(tmp_path: Any, zeros: int) -> None:
     with open(last_file(log), "ab") as file:
         file.write(bytes(zeros))
     again = reopen(log)
-    assert again.log_end_offset == 10 and again.report.cut_bytes == zeros
+    assert again.log_end_offset == 10 and again.report.truncated_bytes == zeros
     check_dense(again)
 
 
@@ -82,7 +82,7 @@ def test_a_bit_flip_truncates_after_the_recovery_point_and_fails_before_it(tmp_p
     assert error.value.details["folder"] == log.directory
     assert content(log.directory) == before
     again = reopen(log, point=RecoveryPoint(50))
-    assert again.log_end_offset == 50 and again.report.cut_bytes == 50 * size
+    assert again.log_end_offset == 50 and again.report.truncated_bytes == 50 * size
     check_dense(again)
 
 
@@ -108,7 +108,7 @@ def test_whole_batches_are_not_truncated_before_there_is_room_to_keep_them() -> 
         assert fs.all_files() == before, "what did not fit is not left lying about either"
     fs.limit_space(size)
     report = again().report
-    assert fs.file_size(report.cut_kept) == report.cut_bytes == size // 10 * 9
+    assert fs.file_size(report.saved_tail_path) == report.truncated_bytes == size // 10 * 9
 
 
 def test_a_log_shorter_than_its_recovery_point_is_corrupt(tmp_path: Any) -> None:
@@ -238,7 +238,7 @@ def test_a_bad_active_index_never_matters(tmp_path: Any, kind: str, suffix: str)
         with open(path, "wb") as file:
             file.write(bad)
     again = reopen(log, point=log.recovery_point)
-    assert again.log_end_offset == 300 and not again.report.cut_bytes
+    assert again.log_end_offset == 300 and not again.report.truncated_bytes
     fill(again, 100)
     check_dense(again)
     for offset in range(0, 400, 7):
@@ -282,9 +282,9 @@ def test_a_lost_state_file_is_rebuilt_and_reported(tmp_path: Any) -> None:
     fill(log, 100)
     overwrite(f"{log.directory}/log.state", 20, b"\xff\xff")
     again = reopen(log)
-    assert again.report.eventful and "state file" in again.report.rebuilt[0]
+    assert again.report.made_repairs and "state file" in again.report.rebuilt[0]
     check_dense(again)
-    assert not reopen(again).report.eventful
+    assert not reopen(again).report.made_repairs
 
 
 @pytest.mark.parametrize("how", ["missing", "damaged"])
@@ -309,7 +309,7 @@ def test_a_wrong_epoch_in_the_tail_is_truncated(tmp_path: Any) -> None:
     fill(log, 10)
     overwrite(last_file(log), 109 * 8 + 12, (7).to_bytes(4, "big"))
     again = reopen(log)
-    assert again.log_end_offset == 8 and "epoch" in again.report.cut_reason
+    assert again.log_end_offset == 8 and "epoch" in again.report.truncation_reason
 
 
 def test_epochs_beyond_the_end_are_dropped(tmp_path: Any) -> None:
@@ -330,7 +330,7 @@ def test_leftovers_are_removed(tmp_path: Any) -> None:
     assert not [name for name in os.listdir(log.directory) if name.endswith((".tmp", ".deleted")) or "500" in name]
 
 
-@pytest.mark.parametrize("step", ["seal_index", "create_file", "sealed_with"])
+@pytest.mark.parametrize("step", ["seal_index", "create_file", "mark_sealed"])
 def test_a_crash_between_steps_of_a_roll(tmp_path: Any, step: str, monkeypatch: MonkeyPatch) -> None:
     log = new_log(tmp_path, BIG)
     fill(log, 50)
@@ -343,7 +343,7 @@ def test_a_crash_between_steps_of_a_roll(tmp_path: Any, step: str, monkeypatch: 
         log.roll()
     monkeypatch.undo()
     again = reopen(log)
-    assert again.log_end_offset == 50 and not again.report.cut_bytes
+    assert again.log_end_offset == 50 and not again.report.truncated_bytes
     fill(again, 50)
     again.roll()
     fill(again, 5)

@@ -109,7 +109,7 @@ def test_compaction_keeps_the_batch_headers_of_evicted_producers(tmp_path: Path)
     log.roll()
     log.high_watermark = 3
     compaction = log.begin_compaction(1, NOW, budget=1 << 20, salt=bytes(16), pace=lambda size: None)
-    compaction.learn()
+    compaction.build_key_map()
     assert [log.swap(prepared) for prepared in compaction.rewrite()] == [True]
     headers = [found for piece in log.stream_from_offset(0) for _, found in iter_headers(piece)]
     assert [(found.producer_id, found.record_count) for found in headers] == [(0, 0), (1, 0), (2, 1)]

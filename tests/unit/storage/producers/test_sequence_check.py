@@ -119,10 +119,10 @@ def test_several_batches_of_a_request(table: ProducerTable) -> None:
     ],
 )
 def test_one_bad_batch_refuses_all(table: ProducerTable, headers: list[BatchHeader], error: type[FlyqError]) -> None:
-    before = table.facts()
+    before = table.replicated_state()
     with pytest.raises(error):
         ask(table, *headers)
-    assert table.facts() == before
+    assert table.replicated_state() == before
 
 
 def test_producers_are_bounded(table: ProducerTable) -> None:

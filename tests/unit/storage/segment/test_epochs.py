@@ -9,7 +9,7 @@ from pytest import MonkeyPatch
 
 from flyq.host.os_filesystem import OsFile, OsFileSystem
 from flyq.model.errors import CorruptState, FencedLeaderEpoch
-from flyq.storage.segment.epochs import IN_DOUBT, NO_END, EpochEntry, LeaderEpochCache
+from flyq.storage.segment.epochs import NO_END, WRITE_UNCONFIRMED, EpochEntry, LeaderEpochCache
 
 ENTRIES = (EpochEntry(1, 0), EpochEntry(4, 10), EpochEntry(5, 20))
 
@@ -46,11 +46,11 @@ def test_begin_refuses_older_and_replaces_empty_epochs(cache: LeaderEpochCache) 
 
 
 def test_truncation(cache: LeaderEpochCache) -> None:
-    assert not cache.cut_end(21)
-    assert cache.cut_end(20) and cache.entries == ENTRIES[:2]
-    assert not cache.cut_start(10)  # the epoch of record 9 stays known (L10)
-    assert cache.cut_start(11) and cache.entries == ENTRIES[1:2]
-    assert cache.cut_end(0) and cache.entries == () and cache.latest == -1
+    assert not cache.truncate_from_end(21)
+    assert cache.truncate_from_end(20) and cache.entries == ENTRIES[:2]
+    assert not cache.truncate_from_start(10)  # the epoch of record 9 stays known (L10)
+    assert cache.truncate_from_start(11) and cache.entries == ENTRIES[1:2]
+    assert cache.truncate_from_end(0) and cache.entries == () and cache.latest == -1
 
 
 @pytest.mark.parametrize("at", [0, 5, 13, 17])
@@ -70,7 +70,7 @@ def test_after_a_failed_write_the_epoch_is_unverified(cache: LeaderEpochCache, m
     monkeypatch.setattr(OsFile, "sync", full)
     with pytest.raises(OSError):
         cache.begin(6, 30)
-    assert cache.latest == IN_DOUBT  # the file may name 6 already: no append of 5 may follow
+    assert cache.latest == WRITE_UNCONFIRMED  # the file may name 6 already: no append of 5 may follow
     monkeypatch.undo()
     cache.begin(5, 30)
     assert cache.latest == 5 and cache.entries == ENTRIES

@@ -46,13 +46,13 @@ def test_a_sealed_file_round_trips(kind: IndexKind, entries: list[tuple[int, int
 @settings(max_examples=150, deadline=None)
 @given(kinds, rows, st.data())
 def test_a_changed_sealed_file_is_refused(kind: IndexKind, entries: list[tuple[int, int]], data: st.DataObject) -> None:
-    good = encode_sealed(kind, pack(kind, entries), FOOTER)
-    at = data.draw(st.integers(0, len(good) - 1))
-    flipped = bytearray(good)
+    valid_bytes = encode_sealed(kind, pack(kind, entries), FOOTER)
+    at = data.draw(st.integers(0, len(valid_bytes) - 1))
+    flipped = bytearray(valid_bytes)
     flipped[at] ^= 1 << data.draw(st.integers(0, 7))
     assert decode_sealed(kind, flipped) is None
-    assert decode_sealed(kind, good[:at]) is None
-    assert decode_sealed(kind, good + good[at:]) is None or at == len(good)
+    assert decode_sealed(kind, valid_bytes[:at]) is None
+    assert decode_sealed(kind, valid_bytes + valid_bytes[at:]) is None or at == len(valid_bytes)
 
 
 @settings(max_examples=60, deadline=None)
@@ -69,7 +69,7 @@ def test_a_torn_journal_gives_whole_blocks(
     cut = data.draw(st.integers(0, len(file)))
     found = decode_journal(kind, file[:cut] + b"\x01" * data.draw(st.integers(0, 40)), seed)
     end, count = max(pair for pair in ends if pair[0] <= cut)
-    assert found.good == end
+    assert found.valid_bytes == end
     assert found.entries == pack(kind, [entry for entries in blocks for entry in entries])[: count * kind.entry.size]
     whole = decode_journal(kind, file, seed)
     assert whole.crcs[-1] == crc and whole.counts[-1] == sum(map(len, blocks))
@@ -84,6 +84,6 @@ def test_garbage_gives_no_entries(kind: IndexKind, garbage: bytes) -> None:
 
 def test_a_journal_belongs_to_one_segment_and_strategy() -> None:
     block, _ = encode_block(OFFSETS, pack(OFFSETS, [(1, 2)]), journal_seed(OFFSETS, 5, "per-batch"))
-    assert decode_journal(OFFSETS, block, journal_seed(OFFSETS, 5, "per-batch")).good == len(block)
+    assert decode_journal(OFFSETS, block, journal_seed(OFFSETS, 5, "per-batch")).valid_bytes == len(block)
     for other in (journal_seed(OFFSETS, 6, "per-batch"), journal_seed(OFFSETS, 5, "other"), journal_seed(TIMES, 5, "")):
-        assert decode_journal(OFFSETS, block, other).good == 0
+        assert decode_journal(OFFSETS, block, other).valid_bytes == 0

@@ -11,11 +11,11 @@ from flyq.model.errors import InvalidConfig
 from flyq.model.topic_config import TopicConfig
 from flyq.storage.segment.index_strategy import (
     INDEX_STRATEGIES,
-    MOST_SCANNED,
+    MAX_SCAN_BYTES,
     Candidate,
     Wants,
-    choice_of_log,
-    index_choice,
+    index_strategy_or_default,
+    resolve_index_strategy,
 )
 from tests.unit.storage.log_helpers import check_dense, config, fill, new_log, reopen
 
@@ -23,40 +23,40 @@ START = Candidate(0, 0, -1, 0, 0, -1)
 
 
 def chosen(settings: TopicConfig, partition: int = 0, **at: int) -> bool:
-    return index_choice(settings, partition)[1](START._replace(**at))
+    return resolve_index_strategy(settings, partition)[1](START._replace(**at))
 
 
 def test_strategy_names() -> None:
     built_in = {"per-batch", "sparse-bytes", "sparse-records", "sparse-time"}
     assert built_in <= set(INDEX_STRATEGIES.names())
     with pytest.raises(InvalidConfig, match="did you mean 'per-batch'"):
-        index_choice(config(index_strategy="per-bach"), 0)
+        resolve_index_strategy(config(index_strategy="per-bach"), 0)
 
 
 def test_sparse_bytes() -> None:
     settings = config(index_interval_bytes=100)
-    assert index_choice(settings, 0)[0] == "sparse-bytes:100"
+    assert resolve_index_strategy(settings, 0)[0] == "sparse-bytes:100"
     assert [chosen(settings, position=p, last_position=50) for p in (50, 149, 150)] == [False, False, True]
 
 
 def test_sparse_records() -> None:
     settings = config(index_strategy="sparse-records", index_interval_records=10)
-    assert index_choice(settings, 0)[0] == "sparse-records:10"
+    assert resolve_index_strategy(settings, 0)[0] == "sparse-records:10"
     assert [chosen(settings, relative=r, last_relative=5) for r in (5, 14, 15)] == [False, False, True]
-    assert chosen(settings, position=MOST_SCANNED), "large records are not scanned by the hundred"
+    assert chosen(settings, position=MAX_SCAN_BYTES), "large records are not scanned by the hundred"
 
 
 def test_sparse_time() -> None:
     settings = config(index_strategy="sparse-time", index_interval_ms=10)
-    assert index_choice(settings, 0)[0] == "sparse-time:10"
+    assert resolve_index_strategy(settings, 0)[0] == "sparse-time:10"
     assert [chosen(settings, newest=t, last_newest=1000) for t in (900, 1009, 1010)] == [False, False, True]
     assert not chosen(settings), "the first batch needs no entry"
-    assert chosen(settings, position=MOST_SCANNED, newest=900, last_newest=1000), "times that do not rise"
+    assert chosen(settings, position=MAX_SCAN_BYTES, newest=900, last_newest=1000), "times that do not rise"
 
 
 def test_a_partition_may_have_its_own() -> None:
     settings = config(index_strategy="sparse-time", index_strategy_partitions="1=per-batch,4=sparse-bytes")
-    tags = [index_choice(settings, partition)[0] for partition in range(5)]
+    tags = [resolve_index_strategy(settings, partition)[0] for partition in range(5)]
     assert tags == ["sparse-time:1000", "per-batch", "sparse-time:1000", "sparse-time:1000", "sparse-bytes:256"]
 
 
@@ -108,5 +108,5 @@ def test_a_strategy_that_cannot_begin(tmp_path: Path, monkeypatch: pytest.Monkey
 
     monkeypatch.setitem(INDEX_STRATEGIES._known, "broken", Broken())
     with pytest.raises(InvalidConfig, match=r"'broken' failed: KeyError"):
-        index_choice(config(index_strategy="broken"), 0)
-    assert choice_of_log(config(index_strategy="broken"), 0)[0] == "sparse-bytes:256"
+        resolve_index_strategy(config(index_strategy="broken"), 0)
+    assert index_strategy_or_default(config(index_strategy="broken"), 0)[0] == "sparse-bytes:256"

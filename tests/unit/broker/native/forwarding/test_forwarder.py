@@ -10,7 +10,7 @@ import pytest
 
 from flyq.broker.native.forwarding.codec import encode_forwarded
 from flyq.broker.native.forwarding.fetch import READS_PER_LEADER
-from flyq.broker.native.forwarding.forwarder import MOST_FORWARDS, RECEIVED_BYTES, Forwarding
+from flyq.broker.native.forwarding.forwarder import MAX_FORWARDS_IN_FLIGHT, MAX_RECEIVED_BYTES, Forwarding
 from flyq.broker.native.pipeline import Pipeline
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.image import BrokerState, Endpoint, MetadataImage, PartitionState, TopicState
@@ -292,7 +292,7 @@ async def test_inconsistent_sizes_are_not_forwarded(cluster: Cluster) -> None:
 async def test_too_many_waiters_get_a_retriable_error(cluster: Cluster) -> None:
     forwarding = cluster.pipelines[1].forwarding
     assert isinstance(forwarding, Forwarding)
-    forwarding._in_flight = MOST_FORWARDS
+    forwarding._in_flight = MAX_FORWARDS_IN_FLIGHT
     with pytest.raises(BrokerBusy):
         await cluster.produce(1)
     forwarding._in_flight = 0
@@ -304,12 +304,12 @@ async def test_too_many_waiters_get_a_retriable_error(cluster: Cluster) -> None:
 async def test_the_receiving_side_is_bounded_and_releases_its_memory(cluster: Cluster) -> None:
     there = cluster.pipelines[2].forwarding
     assert there is not None
-    there._received = RECEIVED_BYTES
+    there._received_bytes = MAX_RECEIVED_BYTES
     (result,) = (await cluster.produce(1)).message.partitions
     assert result.error == BrokerBusy.code and cluster.partitions[1].produced == []
-    there._received = 0
+    there._received_bytes = 0
     await cluster.produce(1)
-    assert there._received == 0
+    assert there._received_bytes == 0
 
 
 async def test_a_request_without_a_principal_is_not_forwarded(cluster: Cluster) -> None:
@@ -398,7 +398,7 @@ async def test_reads_of_one_leader_take_turns(cluster: Cluster) -> None:
 
 async def test_nothing_is_fetched_while_responses_pile_up(cluster: Cluster) -> None:
     cluster.partitions[1].append(b"abc")
-    cluster.pipelines[1].forwarding._fetches.allowance = lambda: 64 * 1024  # type: ignore[union-attr]
+    cluster.pipelines[1].forwarding._fetches.response_size_limit = lambda: 64 * 1024  # type: ignore[union-attr]
     (result,) = (await cluster.fetch(1)).message.partitions
     assert result.error == BrokerBusy.code and cluster.calls[1].made == []
 

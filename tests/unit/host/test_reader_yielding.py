@@ -24,7 +24,7 @@ def rests(monkeypatch: pytest.MonkeyPatch) -> list[int]:
         looks += 1
         return looks * 0.0015
 
-    monkeypatch.setattr(fair_turns, "_turn", fair_turns._Turn())
+    monkeypatch.setattr(fair_turns, "_slice", fair_turns._TimeSlice())
     monkeypatch.setattr(fair_turns.time, "perf_counter", look)
     monkeypatch.setattr(fair_turns.time, "sleep", lambda seconds: after.append(looks))
     return after
@@ -40,8 +40,8 @@ def test_a_reader_rests_every_four_milliseconds(rests: list[int], tmp_path: Path
 
 
 def test_each_thread_has_its_own_turn(rests: list[int]) -> None:
-    fair_turns.give_way()
-    other = threading.Thread(target=fair_turns.give_way)
+    fair_turns.yield_gil()
+    other = threading.Thread(target=fair_turns.yield_gil)
     other.start()
     other.join()
     assert rests == [1, 2]

@@ -11,7 +11,7 @@ from flyq.raft.machine_types import MS
 from flyq.raft.messages import Append, Message, SnapshotChunk, VoteRequest
 
 
-class Founding:
+class FirstElectionGuard:
     """Restricts voting and campaigning while `state.new` is set, which lasts until the first vote or a rejoin."""
 
     def __init__(self, state: PersistentState) -> None:

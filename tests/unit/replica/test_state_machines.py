@@ -15,10 +15,10 @@ from flyq.model.limits import MAX_PAYLOAD
 from flyq.model.token_bucket import Throttle
 from flyq.replica.core.isr import IsrProposer, may_join, must_leave, new_high_watermark, quorum
 from flyq.replica.core.lease import BrokerHeartbeat, Lease
-from flyq.replica.core.links import FRAME_BYTES, UNREACHED_SECONDS, Link
+from flyq.replica.core.links import FRAME_BYTES, UNREACHABLE_SECONDS, Link
 from flyq.replica.core.messages import NONE, PartitionAck, PartitionPush, PeerFrame
 from flyq.replica.core.progress import Progress
-from flyq.replica.liveness.preferred import Preferred
+from flyq.replica.liveness.preferred import PreferredLeaderElection
 from flyq.replica.liveness.registration import Registration, Stage
 from flyq.replica.liveness.sessions import SESSION_SECONDS, Sessions
 
@@ -41,20 +41,20 @@ def apply(machine: MetadataMachine, index: int, command: object) -> MetadataImag
 def test_the_lease_counts_from_when_the_heartbeat_was_sent() -> None:
     lease = Lease(4)
     assert not lease.held(0.0)
-    beat = lease.beat(10.0, 7)
+    beat = lease.next_heartbeat(10.0, 7)
     assert beat == BrokerHeartbeat(1, 4, 7)
-    assert lease.beat(10.2, 7) is None
-    lease.answered(1)
+    assert lease.next_heartbeat(10.2, 7) is None
+    lease.acknowledged(1)
     assert lease.held(10.99) and not lease.held(11.0)
 
 
 def test_an_old_response_does_not_shorten_the_lease() -> None:
     lease = Lease(1)
-    lease.beat(1.0, 0)
-    lease.beat(1.5, 0)
-    lease.answered(2)
-    lease.answered(1)
-    lease.answered(99)
+    lease.next_heartbeat(1.0, 0)
+    lease.next_heartbeat(1.5, 0)
+    lease.acknowledged(2)
+    lease.acknowledged(1)
+    lease.acknowledged(99)
     assert lease.held(2.4)
 
 
@@ -64,11 +64,11 @@ def test_an_old_response_does_not_shorten_the_lease() -> None:
 def test_a_peer_is_reached_when_it_echoes() -> None:
     mine, theirs = Link(1, 1, 0.0), Link(2, 1, 0.0)
     [frame] = mine.frames([], [], 5.0)
-    assert theirs.heard(frame)
+    assert theirs.record_frame(frame)
     [answer] = theirs.frames([], [], 5.1)
-    assert not mine.is_reached(5.2 + UNREACHED_SECONDS)
-    assert mine.heard(answer)
-    assert mine.reached_at == 5.0 and mine.is_reached(5.0 + UNREACHED_SECONDS - 0.1)
+    assert not mine.is_reachable(5.2 + UNREACHABLE_SECONDS)
+    assert mine.record_frame(answer)
+    assert mine.reached_at == 5.0 and mine.is_reachable(5.0 + UNREACHABLE_SECONDS - 0.1)
 
 
 @pytest.mark.parametrize(("behind", "late"), [(400, 0.1), (2_000, 2.0), (20_000, 1.4)])
@@ -78,17 +78,17 @@ def test_a_peer_that_is_many_frames_behind_is_reached_all_the_same(behind: int, 
         now = number * late / behind
         link.frames([], [], now)
         if number > behind:
-            assert link.heard(PeerFrame(2, 1, number, number - behind))
-            assert link.is_reached(now)
-    assert link.has_seen(now - UNREACHED_SECONDS)
+            assert link.record_frame(PeerFrame(2, 1, number, number - behind))
+            assert link.is_reachable(now)
+    assert link.has_seen(now - UNREACHABLE_SECONDS)
 
 
 def test_frames_sent_together_are_confirmed_separately() -> None:
     link = Link(1, 1, 0.0)
     first, second = link.frames([PartitionPush(*[0] * 11, data=bytes(FRAME_BYTES))] * 2, [], 1.0)
-    assert link.heard(PeerFrame(3, 1, 1, first.seq))
+    assert link.record_frame(PeerFrame(3, 1, 1, first.seq))
     assert not link.has_seen(1.0) and link.reached_at == 0.0
-    assert link.heard(PeerFrame(3, 1, 2, second.seq))
+    assert link.record_frame(PeerFrame(3, 1, 2, second.seq))
     assert link.has_seen(1.0) and link.reached_at == 1.0
 
 
@@ -96,23 +96,23 @@ def test_an_older_echo_does_not_shorten_the_reachability_deadline() -> None:
     """L8: it has the whole time to be reached, whatever was under way before."""
     link = Link(1, 1, 0.0)
     [frame] = link.frames([], [], 1.0)
-    link.noted(4.0)
-    assert link.heard(PeerFrame(3, 1, 1, frame.seq))
-    assert link.is_reached(4.0 + UNREACHED_SECONDS - 0.1)
+    link.restart_timeout(4.0)
+    assert link.record_frame(PeerFrame(3, 1, 1, frame.seq))
+    assert link.is_reachable(4.0 + UNREACHABLE_SECONDS - 0.1)
 
 
 def test_frames_of_an_older_incarnation_are_dropped() -> None:
     link = Link(1, 1, 0.0)
-    assert link.heard(PeerFrame(2, 3, 1, 0))
-    assert not link.heard(PeerFrame(2, 2, 9, 0))
-    assert link.heard(PeerFrame(2, 3, 2, 0))
+    assert link.record_frame(PeerFrame(2, 3, 1, 0))
+    assert not link.record_frame(PeerFrame(2, 2, 9, 0))
+    assert link.record_frame(PeerFrame(2, 3, 2, 0))
 
 
 def test_an_echo_of_a_previous_incarnation_is_ignored() -> None:
     link = Link(1, 2, 0.0)
     [frame] = link.frames([], [], 1.0)
-    assert link.heard(PeerFrame(3, 1, 9, 50_000)) and not link.has_seen(1.0)
-    assert link.heard(PeerFrame(3, 1, 10, frame.seq)) and link.has_seen(1.0)
+    assert link.record_frame(PeerFrame(3, 1, 9, 50_000)) and not link.has_seen(1.0)
+    assert link.record_frame(PeerFrame(3, 1, 10, frame.seq)) and link.has_seen(1.0)
 
 
 def test_many_entries_take_several_frames() -> None:
@@ -161,7 +161,7 @@ def judged(sessions: Sessions, image: MetadataImage, begin: float, end: float) -
 
 def test_silence_for_a_session_fences() -> None:
     image, sessions = metadata().image, Sessions(1, 0.0)
-    sessions.heard(2, BrokerHeartbeat(1, 1, 3), 1.0)
+    sessions.record_heartbeat(2, BrokerHeartbeat(1, 1, 3), 1.0)
     assert judged(sessions, image, 0.1, 1.5) == []
     found = judged(sessions, image, 1.5, 1.9)
     assert found == [FenceBroker(3, 1)]
@@ -170,8 +170,8 @@ def test_silence_for_a_session_fences() -> None:
 
 def test_a_stalled_controller_extends_every_session() -> None:
     image, sessions = metadata().image, Sessions(1, 0.0)
-    sessions.heard(2, BrokerHeartbeat(1, 1, 3), 0.1)
-    sessions.heard(3, BrokerHeartbeat(1, 1, 3), 0.1)
+    sessions.record_heartbeat(2, BrokerHeartbeat(1, 1, 3), 0.1)
+    sessions.record_heartbeat(3, BrokerHeartbeat(1, 1, 3), 0.1)
     assert sessions.tick(image, 0.1) == []
     assert sessions.tick(image, 60.0) == []
     assert judged(sessions, image, 60.1, 61.2) == []
@@ -189,10 +189,10 @@ def test_a_broker_is_unfenced_once_it_knows_that_it_was_fenced() -> None:
     machine = metadata()
     image = apply(machine, 4, FenceBroker(2, 1))
     sessions = Sessions(1, 0.0)
-    sessions.heard(2, BrokerHeartbeat(1, 1, 3), 0.1)
-    sessions.heard(3, BrokerHeartbeat(1, 1, 3), 0.1)
+    sessions.record_heartbeat(2, BrokerHeartbeat(1, 1, 3), 0.1)
+    sessions.record_heartbeat(3, BrokerHeartbeat(1, 1, 3), 0.1)
     assert sessions.tick(image, 0.1) == []
-    sessions.heard(2, BrokerHeartbeat(2, 1, 4), 0.2)
+    sessions.record_heartbeat(2, BrokerHeartbeat(2, 1, 4), 0.2)
     assert sessions.tick(image, 0.2) == [UnfenceBroker(2, 1)]
     assert sessions.tick(image, 0.3) == []  # not again at once
     assert sessions.tick(image, 0.71) == [UnfenceBroker(2, 1)]
@@ -203,7 +203,7 @@ def test_a_new_registration_is_not_fenced_for_its_previous_incarnation() -> None
     sessions = Sessions(1, 0.0)
     image = machine.image
     for now in (0.1, 1.0, 5.0):
-        sessions.heard(3, BrokerHeartbeat(1, 1, 3), now)
+        sessions.record_heartbeat(3, BrokerHeartbeat(1, 1, 3), now)
     assert FenceBroker(2, 1) in judged(sessions, image, 0.1, 5.0)
     nonce, first = b"second__", image.brokers[2]
     image = apply(machine, 4, RegisterBroker(2, 2, nonce, {}, tried=[(1, first.nonce), (2, nonce)]))
@@ -219,9 +219,12 @@ def test_a_new_registration_is_not_fenced_for_its_previous_incarnation() -> None
 def test_registration_proposes_raises_and_is_done() -> None:
     machine = metadata(1)
     registration = Registration(1, {}, lossy=[PartitionId(5, 0)], damaged=[PartitionId(6, 1)])
-    registration.raised(1, b"a" * 8, [(1, b"a" * 8)])
-    assert registration.stage(machine.image, 0.0) is Stage.RAISE and registration.above == 1
-    registration.raised(2, b"b" * 8, [(1, b"a" * 8), (2, b"b" * 8)])
+    registration.set_incarnation(1, b"a" * 8, [(1, b"a" * 8)])
+    assert (
+        registration.stage(machine.image, 0.0) is Stage.INCREASE_INCARNATION
+        and registration.registered_incarnation == 1
+    )
+    registration.set_incarnation(2, b"b" * 8, [(1, b"a" * 8), (2, b"b" * 8)])
     assert registration.stage(machine.image, 0.0) is Stage.PROPOSE
     assert registration.stage(machine.image, 0.5) is Stage.WAIT
     assert registration.stage(machine.image, 1.5) is Stage.PROPOSE
@@ -239,7 +242,7 @@ def test_leadership_goes_back_when_things_have_settled() -> None:
     apply(machine, 4, CreateTopic("t", 1, 3, {}))
     apply(machine, 5, FenceBroker(1, 1))
     image = apply(machine, 6, UnfenceBroker(1, 1))
-    preferred = Preferred(settled_seconds=5.0)
+    preferred = PreferredLeaderElection(settled_seconds=5.0)
     assert preferred.tick(image, 0.0) is None  # not in the ISR
     partition = image.topics_by_id[4].partitions[0]
     back = msgspec.structs.replace(partition, isr=(1, 2, 3))
@@ -277,7 +280,7 @@ def test_joining_the_isr_needs_high_watermark_leso_and_log_start() -> None:
     progress.acknowledged(8, 8, 3, 5)
 
     def joins(position: int = 8, *, fenced: bool = False, hw: int = 8, first: int = 8, start: int = 3) -> bool:
-        return may_join(progress, position, fenced=fenced, high_watermark=hw, first_own=first, log_start=start)
+        return may_join(progress, position, fenced=fenced, high_watermark=hw, epoch_start=first, log_start=start)
 
     assert joins()
     assert not joins(NONE)

@@ -18,12 +18,12 @@ class Cluster:
     def __init__(self, free):
         self.free = free
 
-    async def read(self, api, request, response):
+    async def read(self, api, request):
         both = [r.Assignment("t", 7, 0, [1], [2], [1]), r.Assignment("t", 7, 1, [1], [1], [1])]
-        return response(both if request.all_partitions else both[:1])
+        return api.response(both if request.all_partitions else both[:1])
 
-    async def write(self, api, request, response, timeout_ms):
-        return response([True])
+    async def write(self, api, request, timeout_ms):
+        return api.response([True])
 
     async def ask_brokers(self, ask, brokers):
         return {broker: SimpleNamespace(disk_total=1000, disk_free=self.free) for broker in brokers}

@@ -15,7 +15,7 @@ from flyq.host.clock import stopwatch
 from flyq.net.registry import ConnectionRegistry
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.telemetry.exposition import Snapshot
-from flyq.telemetry.metrics import one
+from flyq.telemetry.metrics import single_snapshot
 
 _log = logging.getLogger("flyq.broker")
 
@@ -57,7 +57,7 @@ class ProcessMonitor:
     def _on_tick(self, due: float) -> None:
         now = self._loop.time()
         self._counts.loop_lag.observe(max(0.0, now - due))
-        self._slow_clients.look(now)
+        self._slow_clients.evict_stalled(now)
         if now >= self._disk_due and (self._disk_check is None or self._disk_check.done()):  # the disk may hang
             self._disk_due = now + _DISK_SECONDS
             self._disk_check = self._loop.run_in_executor(self._workers, self._read_disk_usage)
@@ -73,7 +73,7 @@ class ProcessMonitor:
     def _read_disk_usage(self) -> None:
         """Read the free space. This runs in a worker, because it can hang on a broken disk."""
         try:
-            usage = self._disk_reserve.look()
+            usage = self._disk_reserve.refresh()
         except OSError as error:
             _log.warning("cannot read the free space of the data directory: %s", error)
             return
@@ -83,8 +83,8 @@ class ProcessMonitor:
         """Read the process statistics in a worker, and the disk usage if it is not yet known."""
         if self.disk is None:
             await self._loop.run_in_executor(self._workers, self._read_disk_usage)
-        self._process_stats = await self._loop.run_in_executor(self._workers, process.numbers)
+        self._process_stats = await self._loop.run_in_executor(self._workers, process.process_metrics)
 
     def snapshots(self) -> Iterable[Snapshot]:
         """Return the process metrics as of the last `prepare`."""
-        return [one(f"process_{name}", number) for name, number in self._process_stats.items()]
+        return [single_snapshot(f"process_{name}", number) for name, number in self._process_stats.items()]

@@ -49,7 +49,7 @@ _ESSENTIAL_COMMANDS = (
 """Commands that may use the disk reserve. Without them, no broker could take over from a leader with a full disk."""
 
 
-class BallastProposer:
+class DiskReserveProposer:
     """Proposes a command, and retries an essential one after `make_room` (blocking) has released the disk reserve."""
 
     def __init__(self, node: Consensus, make_room: Callable[[], bool]) -> None:

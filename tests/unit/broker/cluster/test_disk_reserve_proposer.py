@@ -6,12 +6,12 @@ from typing import Any, cast
 
 import pytest
 
-from flyq.broker.cluster.ballast_proposer import BallastProposer
+from flyq.broker.cluster.disk_reserve_proposer import DiskReserveProposer
 from flyq.metadata.commands.commands import (
     CreateTopic,
     DeleteTopic,
     FenceBroker,
-    LedPartition,
+    PartitionAtEpoch,
     Resign,
     SetFeatureLevel,
     encode_command,
@@ -39,11 +39,11 @@ class FullDisk:
         return self.ballast
 
 
-def proposer(node: FullDisk) -> BallastProposer:
-    return BallastProposer(cast(Consensus, node), node.make_room)
+def proposer(node: FullDisk) -> DiskReserveProposer:
+    return DiskReserveProposer(cast(Consensus, node), node.make_room)
 
 
-GOES_ON = [FenceBroker(1, 5), DeleteTopic(3), SetFeatureLevel(4), Resign(1, [LedPartition(3, 0, 1)])]
+GOES_ON = [FenceBroker(1, 5), DeleteTopic(3), SetFeatureLevel(4), Resign(1, [PartitionAtEpoch(3, 0, 1)])]
 GROWS: list[Any] = [CreateTopic("t", 1, 1, {}, 0)]
 
 

@@ -11,14 +11,14 @@ from hypothesis import strategies as st
 from flyq.broker.native.forwarding.codec import MAX_BODY, VERSION, decode_forwarded, encode_forwarded
 from flyq.broker.native.forwarding.split import (
     PartialResponse,
-    by_leader,
-    by_size,
-    cut,
-    failed,
-    fitting,
+    check_response,
+    error_response,
+    group_by_leader,
     merge,
+    select_partitions,
+    split_by_sizes,
 )
-from flyq.broker.services.produce import check_sizes, cut_payload
+from flyq.broker.services.produce import check_sizes, select_payload
 from flyq.model import cbor
 from flyq.model.errors import FlyqError, InvalidRequest, NotAvailable
 from flyq.model.messages import core as m
@@ -36,14 +36,14 @@ def test_a_produce_is_split_and_its_response_merged_losslessly(partitions: list[
     data = b"".join(bytes([at]) * size for at, (_, size) in enumerate(partitions))
     message = m.ProduceRequest([m.ProducePartition(7, at, size) for at, (_, size) in enumerate(partitions)])
     check_sizes(message, memoryview(data))
-    pieces = by_leader(message.partitions, lambda topic, partition: partitions[partition][0])
+    pieces = group_by_leader(message.partitions, lambda topic, partition: partitions[partition][0])
     assert sorted(at for places in pieces.values() for at in places) == list(range(len(partitions)))
     answers = []
     for broker, places in pieces.items():
-        part = cut(message, places)
+        part = select_partitions(message, places)
         assert [p.partition for p in part.partitions] == places
         assert all(partitions[at][0] == broker for at in places)
-        payload = b"".join(cut_payload(message, memoryview(data), places))
+        payload = b"".join(select_payload(message, memoryview(data), places))
         assert payload == b"".join(bytes([at]) * partitions[at][1] for at in places)
         answers.append(
             (places, PartialResponse([m.ProduceResult(topic_id=7, partition=at, base_offset=at) for at in places]))
@@ -56,14 +56,14 @@ def test_a_produce_is_split_and_its_response_merged_losslessly(partitions: list[
 @settings(deadline=None)
 def test_a_fetch_payload_lies_in_the_order_of_the_results(partitions: list[tuple[int, int]], chunk: int) -> None:
     message = m.FetchRequest([m.FetchPartition(7, at) for at in range(len(partitions))])
-    pieces = by_leader(message.partitions, lambda topic, partition: partitions[partition][0])
+    pieces = group_by_leader(message.partitions, lambda topic, partition: partitions[partition][0])
     answers = []
     for places in pieces.values():
         data = b"".join(bytes([at]) * partitions[at][1] for at in places)
         buffers = [data[i : i + chunk] for i in range(0, len(data), chunk)]
         results = [m.FetchResult(topic_id=7, partition=at, size=partitions[at][1]) for at in places]
         answer = PartialResponse(results, buffers)
-        assert fitting(apis.FETCH, message, places, answer, 2) is answer
+        assert check_response(apis.FETCH, message, places, answer, 2) is answer
         answers.append((places, answer))
     response, payload = merge(apis.FETCH, len(partitions), answers)
     assert b"".join(payload) == b"".join(bytes([at]) * size for at, (_, size) in enumerate(partitions))
@@ -72,7 +72,7 @@ def test_a_fetch_payload_lies_in_the_order_of_the_results(partitions: list[tuple
 
 def test_buffers_stay_whole_where_they_can() -> None:
     one, two = b"aaaa", b"bbbbbb"
-    runs = by_size([one, two], [4, 2, 4])
+    runs = split_by_sizes([one, two], [4, 2, 4])
     assert runs[0][0] is one and [b"".join(run) for run in runs] == [b"aaaa", b"bb", b"bbbb"]
 
 
@@ -89,7 +89,7 @@ def test_buffers_stay_whole_where_they_can() -> None:
 )
 def test_a_mismatched_response_is_rejected(answer: PartialResponse) -> None:
     message = m.FetchRequest([m.FetchPartition(7, 0), m.FetchPartition(7, 1)])
-    told = fitting(apis.FETCH, message, [0, 1], answer, 3)
+    told = check_response(apis.FETCH, message, [0, 1], answer, 3)
     assert [(r.partition, r.error) for r in told.results] == [(0, NotAvailable.code), (1, NotAvailable.code)]
     assert "broker 3" in told.results[0].message
 
@@ -101,7 +101,7 @@ def test_sizes_that_disagree_are_reported() -> None:
 
 def test_a_failure_applies_to_each_partition() -> None:
     message = lm.DeleteRecordsRequest([lm.DeleteRecordsPartition(1, n) for n in range(3)])
-    told = failed(apis.DELETE_RECORDS, message, [0, 2], NotAvailable("gone"))
+    told = error_response(apis.DELETE_RECORDS, message, [0, 2], NotAvailable("gone"))
     assert [(r.topic_id, r.partition, r.message) for r in told.results] == [(1, 0, "gone"), (1, 2, "gone")]
 
 
@@ -114,11 +114,11 @@ def request(message: m.Message, peer: Peer | None = None) -> Request:
 
 def test_a_forwarded_request_keeps_its_principal_and_is_not_forwarded_again() -> None:
     message = m.ProduceRequest([m.ProducePartition(1, 2, 3, 4)], 1, 500)
-    found = decode_forwarded(encode_forwarded(request(message), message, number=5, instead_of=6, wait_only=True))
+    found = decode_forwarded(encode_forwarded(request(message), message, fetch_id=5, cancel_fetch_id=6, wait_only=True))
     assert found.message == message and found.api is apis.PRODUCE
     assert (found.peer.principal, found.peer.client_id, found.peer.remote) == ("scram:ann", "shop", "1.2.3.4:5")
     assert not found.peer.forward
-    assert (found.number, found.instead_of, found.wait_only) == (5, 6, True)
+    assert (found.fetch_id, found.cancel_fetch_id, found.wait_only) == (5, 6, True)
 
 
 @given(st.binary(max_size=200))

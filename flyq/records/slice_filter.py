@@ -11,14 +11,14 @@ from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.records.bounded import build_batch
 from flyq.records.compression import codec_number
 from flyq.records.header import BatchHeader
-from flyq.records.rewrite import thin_batch
+from flyq.records.rewrite import filter_batch
 from flyq.records.slices import Slices, offsets_and_timestamps
 
 
-def thin_slices(batch: Buffer, header: BatchHeader, slices: Slices, kept: Sequence[int]) -> bytearray:
-    """Like `thin_batch`, for a batch opened with `open_slices`."""
+def filter_slices(batch: Buffer, header: BatchHeader, slices: Slices, kept: Sequence[int]) -> bytearray:
+    """Like `filter_batch`, for a batch opened with `open_slices`."""
     if slices.layout is None:
-        return thin_batch(batch, header, slices[0].columns, list(kept))
+        return filter_batch(batch, header, slices[0].columns, list(kept))
     new_header = header._replace(record_count=len(kept), max_timestamp=_max_timestamp(header, slices, kept))
     for codec in (header.codec, codec_number("zstd")):
         if (result := build_batch(new_header, slices.layout.select(_Runs(kept)), codec)) is not None:
