@@ -14,9 +14,9 @@ from flyq.cli.root import run
 from tests.support.commands import Flyq, Result, Spawn, read_line, start, stop
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def address() -> Iterator[str]:
-    """The address of a running `flyq dev`."""
+    """The address of a running `flyq dev`. Each test file has its own, because the files run in any order."""
     process = start("dev", "--port", "0")
     line = read_line(process.stdout)
     assert line.startswith(b"FlyQ is ready at "), (line, process.stderr and process.stderr.read())

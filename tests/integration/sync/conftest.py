@@ -20,8 +20,9 @@ from tests.support.fake_broker import HANG, FakeBroker
 from tests.support.timeouts import LONG_MS
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def address() -> Iterator[str]:
+    """The address of a running broker. Each test file has its own, because the files run in any order."""
     with FlyqBroker() as broker:
         yield broker.bootstrap_servers
 
