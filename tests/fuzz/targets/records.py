@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import struct
 from typing import Any
+from unittest.mock import patch
 
 from fastcrc.crc32 import iscsi as crc32c
+from msgspec.structs import astuple
 
+from flyq.records import body
 from flyq.records.body import decode_body, encode_body
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.compression import compress, decompress, is_known, plain_size
@@ -68,6 +71,14 @@ def _body(data: bytes) -> None:
     assert len(decode_body(data[4:], count).values) == count
 
 
+def _large_body(data: bytes) -> None:
+    """Decode column by column, as for a large body. The result must equal that of the path for small bodies."""
+    count = int.from_bytes(data[:4], "big")
+    with patch.object(body, "_MAX_UNSCANNED_BYTES", 0):
+        columns = decode_body(data[4:], count)
+    assert encode_body(*astuple(columns)) == encode_body(*astuple(decode_body(data[4:], count)))
+
+
 def _inflate(data: bytes) -> None:
     codec, stored = (data[0] % 7 if data else 0), data[1:]
     if is_known(codec) and plain_size(codec, stored) > 1 << 20:
@@ -96,5 +107,6 @@ TARGETS = (
     Target("thinned", _thinned, batches(), seal=seal_batches, tree=_BODIES),
     Target("headers", _headers, batches(), seal=seal_batches),
     Target("body", _body, [b"\0\0\0\2" + _BODY], tree=CBOR._replace(at=4)),
+    Target("large-body", _large_body, [b"\0\0\0\2" + _BODY], tree=CBOR._replace(at=4)),
     Target("inflate", _inflate, [bytes([codec]) + compress(codec, b"abc" * 100) for codec in range(5)]),
 )

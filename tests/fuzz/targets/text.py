@@ -9,6 +9,7 @@ from flyq.app.broker import parse_advertised
 from flyq.app.config import load_config, load_settings, parse_toml
 from flyq.app.config_cluster import parse_member
 from flyq.app.new_cluster import parse_broker
+from flyq.cli.admin.acls import _parse_resource
 from flyq.cli.admin.groups.offset_files import csv_text, json_document, parse_offsets
 from flyq.cli.admin.reassign import _parse_brokers, _parse_throttle
 from flyq.cli.common import record_format
@@ -19,13 +20,14 @@ from flyq.cli.consume.offsets_lines import committed_document, decoded
 from flyq.cli.consume.where import parse_where
 from flyq.cli.dev import _parse_topic
 from flyq.cli.produce import record_lines
-from flyq.cli.produce.command import _parse_rate
+from flyq.cli.produce.command import Job, _parse_batch, _parse_rate
 from flyq.client.cluster.bootstrap import parse_bootstrap
 from flyq.client.records import ConsumerRecord
 from flyq.gateway.origin import split_host
 from flyq.gateway.rest.produce_input import parse_records
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import FlyqError
+from flyq.model.security import ResourceKind
 from flyq.model.topic_config import canonical_config
 from flyq.model.units import parse_duration_ms, parse_size
 from tests.fuzz.target import JSON, Target, text
@@ -122,6 +124,19 @@ def _token_line(data: bytes) -> None:
     record_lines.line_parser("%d;%h;%k:%v", key=None, delimiter=None, empty_is_null=False)(data)
 
 
+def _input_lines(data: bytes) -> None:
+    """The input of `flyq produce`: every line becomes a message, up to the first invalid line."""
+    job = Job("t", (), None, record_lines.parse_json, (("h", b"v"),), None, None, None)
+    splitter = record_lines.LineSplitter()
+    messages, error = _parse_batch(job, splitter, splitter.feed(data), 5)
+    assert len(messages) == splitter.count - (error is not None) <= 5
+
+
+def _acl_resource(line: str) -> None:
+    for kind in (ResourceKind.TOPIC, ResourceKind.GROUP):
+        assert _parse_resource(kind, line).prefix == (line.endswith("*") and line != "*")
+
+
 def _offsets_file(data: bytes) -> None:
     offsets = parse_offsets(data)
     if all(at.group for at in offsets):
@@ -176,6 +191,8 @@ TARGETS = (
         [_JSON_LINE, b'{"records": [{"value": {"a": 1.0}, "key": {"base64": "/w=="}, "headers": {"h": null}}]}'],
         tree=JSON,
     ),
+    Target("input-lines", _input_lines, [(_JSON_LINE + b"\n") * 3, _JSON_LINE + b"\nnot JSON\n"]),
+    Target("acl-resource", text(_acl_resource), [b"*", b"orders", b"a\\xff*"]),
     Target("token-line", _token_line, [b"5;a=1,b;key:value"]),
     Target("format", text(_format), [b"%k:%v\\n", b"%t-%p@%o %h %d %s \\x41%%", b"json", b"value"]),
     Target("line-format", text(_line_format), [b"%k:%v,%h %d", b"%v", b"value"]),
