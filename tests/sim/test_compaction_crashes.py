@@ -79,7 +79,7 @@ def _tombstones_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _no_batches_of_producers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_module, "windows", lambda rows: frozenset())
+    monkeypatch.setattr(log_module, "window_base_offsets", lambda rows: frozenset())
 
 
 def _no_promise(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -109,19 +109,25 @@ def _oldest_instead_of_newest(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
-@pytest.mark.parametrize(
-    ("switch_off", "likely"),
-    [
-        (_no_horizon, 1),
-        (_tombstones_at_once, 1),
-        (_no_batches_of_producers, 1),
-        (_no_promise, 1),
-        (_nothing_behind_is_removed, 1),
-        (_readers_are_not_told, 7),
-        (_holes_across_epochs, 28),
-        (_oldest_instead_of_newest, 1),
-    ],
-)
+MUTANTS = {
+    _no_horizon: 1,
+    _tombstones_at_once: 1,
+    _no_batches_of_producers: 1,
+    _no_promise: 1,
+    _nothing_behind_is_removed: 1,
+    _readers_are_not_told: 7,
+    _holes_across_epochs: 28,
+    _oldest_instead_of_newest: 1,
+}
+"""Each mutant, and a seed that is known to detect it."""
+
+
+def test_every_mutant_applies_to_the_current_source(monkeypatch: pytest.MonkeyPatch) -> None:
+    for apply_mutant in MUTANTS:
+        apply_mutant(monkeypatch)  # raises AttributeError if the patched name no longer exists
+
+
+@pytest.mark.parametrize(("switch_off", "likely"), MUTANTS.items())
 def test_a_mutant_is_detected(
     monkeypatch: pytest.MonkeyPatch, switch_off: Callable[[pytest.MonkeyPatch], None], likely: int
 ) -> None:

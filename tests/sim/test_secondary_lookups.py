@@ -47,16 +47,34 @@ def test_lookups_equal_a_full_scan(small: bool) -> None:
     assert damages > SEEDS
 
 
-def test_parts_of_replaced_records_would_be_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the leader epoch of a part's last offset, records that took the place of lost ones are not found."""
-
-    def holds_any(log: object, piece: field_index.AnyPart) -> bool:
+def _skip_the_epoch_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    def holds_any(log: object, part: field_index.AnyPart) -> bool:
         return True
 
     monkeypatch.setattr(field_index, "matches_log", holds_any)
     monkeypatch.setattr(partition_index, "matches_log", holds_any)
     monkeypatch.setattr(partition_index, "READ_BYTES", 1_500)
-    for seed in (3, *range(60)):  # the first one noticed it once
+
+
+def _drop_the_first_term(monkeypatch: pytest.MonkeyPatch) -> None:
+    add = memory_part.MemoryPart.add
+
+    def add_all_but_first(part: memory_part.MemoryPart, terms: Iterable[bytes], offset: int) -> None:
+        add(part, list(terms)[1:], offset)
+
+    monkeypatch.setattr(memory_part.MemoryPart, "add", add_all_but_first)
+
+
+def test_every_mutant_applies_to_the_current_source(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Patching raises AttributeError if a patched name no longer exists."""
+    _skip_the_epoch_check(monkeypatch)
+    _drop_the_first_term(monkeypatch)
+
+
+def test_a_part_that_indexes_replaced_records_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without checking the leader epoch of a part's last offset, lookups miss records that replaced truncated ones."""
+    _skip_the_epoch_check(monkeypatch)
+    for seed in (3, *range(60)):  # seed 3 is known to detect it
         try:
             run(seed)
         except AssertionError:
@@ -66,12 +84,7 @@ def test_parts_of_replaced_records_would_be_noticed(monkeypatch: pytest.MonkeyPa
 
 def test_a_value_that_an_index_lacks_is_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
     """Checks compare with the log: an index that is whole in itself, but lost a value, does not pass."""
-    add = memory_part.MemoryPart.add
-
-    def forgetful(part: memory_part.MemoryPart, terms: Iterable[bytes], place: int) -> None:
-        add(part, list(terms)[1:], place)
-
-    monkeypatch.setattr(memory_part.MemoryPart, "add", forgetful)
+    _drop_the_first_term(monkeypatch)
     monkeypatch.setattr(SecondarySim, "look_up", lambda sim: None)
     for seed in range(20):
         try:

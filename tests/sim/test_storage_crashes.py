@@ -70,22 +70,28 @@ def nothing(*_: object, **__: object) -> None:
     """What a broken step does."""
 
 
-@pytest.mark.parametrize(
-    ("broken", "what"),
-    [
-        ("tests.support.sim_disk.FileNode.sync", "log"),  # a disk that lies
-        ("flyq.storage.segment.segment.Segment.sync", "log"),
-        ("flyq.storage.segment.segment.Segment._undo_write", "log"),
-        ("flyq.storage.segment.active_index.ActiveIndex.drop_from", "log"),
-        ("flyq.storage.producers.snapshot.replay_batches", "log"),  # P2
-        ("flyq.storage.log.recovery.drop_snapshots", "log"),  # P2
-        ("flyq.storage.log.log.prepare_reset", "log"),  # F6
-        ("flyq.storage.log.log.Log._write_producers", "log"),  # P2
-        ("flyq.storage.manager.LogManager.mark_unflushed", "manager"),  # B3
-        ("flyq.storage.datadir.manifest.Manifest.remove", "manager"),  # B1
-        ("flyq.storage.datadir.markers.Marker.add", "manager"),  # B3
-    ],
-)
+MUTANTS = [
+    ("tests.support.sim_disk.FileNode.sync", "log"),  # a disk that lies
+    ("flyq.storage.segment.segment.Segment.sync", "log"),
+    ("flyq.storage.segment.segment.Segment._undo_write", "log"),
+    ("flyq.storage.segment.active_index.ActiveIndex.drop_from", "log"),
+    ("flyq.storage.producers.snapshot.replay_batches", "log"),  # P2
+    ("flyq.storage.log.recovery.drop_snapshots", "log"),  # P2
+    ("flyq.storage.log.log.prepare_reset", "log"),  # F6
+    ("flyq.storage.log.log.Log._write_producers", "log"),  # P2
+    ("flyq.storage.manager.LogManager.mark_unflushed", "manager"),  # B3
+    ("flyq.storage.datadir.manifest.Manifest.remove", "manager"),  # B1
+    ("flyq.storage.datadir.markers.Marker.add", "manager"),  # B3
+]
+"""Each function that is replaced by a no-op, and the simulation that must detect it."""
+
+
+def test_every_mutant_applies_to_the_current_source(monkeypatch: pytest.MonkeyPatch) -> None:
+    for function, _ in MUTANTS:
+        monkeypatch.setattr(function, nothing)  # raises AttributeError if the function no longer exists
+
+
+@pytest.mark.parametrize(("broken", "what"), MUTANTS)
 def test_a_skipped_step_is_detected(monkeypatch: pytest.MonkeyPatch, broken: str, what: str) -> None:
     """The checks can fail."""
     monkeypatch.setattr(broken, nothing)

@@ -53,7 +53,7 @@ def mutant(make: Callable[[], Patches]) -> Callable[[], Patches]:
 @mutant
 def o1_anybody_commits() -> Patches:
     """O1: members are not looked at."""
-    yield group_offsets, "_refused_member", lambda group, commit, key: OK_CODE
+    yield group_offsets, "_check_member_commit", lambda group, commit, key: OK_CODE
 
 
 @mutant
@@ -64,7 +64,7 @@ def o1_since_is_not_looked_at() -> Patches:
         member = group.member(commit.member)
         return OK_CODE if member is not None and not member.away and key in member.assigned else 111
 
-    yield group_offsets, "_refused_member", judge
+    yield group_offsets, "_check_member_commit", judge
 
 
 @mutant
@@ -75,7 +75,7 @@ def o1_the_assignment_is_not_looked_at() -> Patches:
         member = group.member(commit.member)
         return OK_CODE if member is not None and commit.epoch <= member.epoch else 111
 
-    yield group_offsets, "_refused_member", judge
+    yield group_offsets, "_check_member_commit", judge
 
 
 @mutant
@@ -101,14 +101,14 @@ def _as_if_of_another(entry: Any) -> Any:
 @mutant
 def o1_previous_is_not_compared() -> Patches:
     """O1: consumers without membership overwrite each other."""
-    yield group_offsets, "_refused_stranger", lambda group, previous, there: 116 if group.member_count else OK_CODE
+    yield group_offsets, "_check_compare_and_set", lambda group, previous, there: 116 if group.member_count else OK_CODE
 
 
 @mutant
 def o1_strangers_commit_beside_members() -> Patches:
     """O1: `previous` is enough, whoever is a member."""
-    yield group_offsets, "_refused_stranger", lambda group, previous, there: OK_CODE if previous == there else 115
-    yield group_offsets, "_without_members", lambda draft, group_id: draft.group(group_id)
+    yield group_offsets, "_check_compare_and_set", lambda group, previous, there: OK_CODE if previous == there else 115
+    yield group_offsets, "_require_empty_group", lambda draft, group_id: draft.group(group_id)
 
 
 @mutant
@@ -173,25 +173,25 @@ def o4_nobody_waits_for_the_release() -> Patches:
     """O4: what is not wanted any more is taken for released."""
 
     def step(self: ActiveGroup, member: Any, live: Any, leader_epoch: int) -> SetMember | None:
-        wanted = self.wanted(member)
+        wanted = self.target_of(member)
         free = {key for key in wanted if key not in self.state.owners}
         assigned = sorted((member.assigned.keys() & wanted) | free)
         if set(assigned) == set(member.assigned):
             return None
         return SetMember(leader_epoch, self.group_id, member.member_id, member.epoch, assigned)
 
-    yield ActiveGroup, "_step", step
+    yield ActiveGroup, "_next_command", step
 
 
 @mutant
 def o4_owned_of_any_epoch_counts() -> Patches:
     """O4: what a member owned in an earlier epoch is taken for what it owns now."""
-    heard = ActiveMember.heard
+    heard = ActiveMember.record_heartbeat
 
     def any_epoch(self: ActiveMember, state: Any, request: Any) -> bool:
         return heard(self, msgspec.structs.replace(state, epoch=request.epoch), request)
 
-    yield ActiveMember, "heard", any_epoch
+    yield ActiveMember, "record_heartbeat", any_epoch
 
 
 @mutant
@@ -210,20 +210,20 @@ def o4_a_new_coordinator_does_not_wait() -> Patches:
 @mutant
 def o4_who_is_being_removed_is_answered() -> Patches:
     """O4: members that are to be removed go on getting good answers."""
-    beat, answer = GroupCoordinator._beat, GroupCoordinator._answer
+    beat, answer = GroupCoordinator._handle_heartbeat, GroupCoordinator._respond
 
     def as_ever(rule: Any, self: GroupCoordinator, *args: Any) -> None:
         live = args[-2]
-        kept = live.fenced, live.leaving, live.until
+        kept = live.fenced, live.leaving, live.expires_at
         live.fenced = live.leaving = False
         try:
             rule(self, *args)
         finally:
             if kept[0] or kept[1]:
-                live.fenced, live.leaving, live.until = kept
+                live.fenced, live.leaving, live.expires_at = kept
 
-    yield GroupCoordinator, "_beat", lambda self, *args: as_ever(beat, self, *args)
-    yield GroupCoordinator, "_answer", lambda self, *args: as_ever(answer, self, *args)
+    yield GroupCoordinator, "_handle_heartbeat", lambda self, *args: as_ever(beat, self, *args)
+    yield GroupCoordinator, "_respond", lambda self, *args: as_ever(answer, self, *args)
 
 
 @mutant
@@ -254,19 +254,19 @@ def o4_expired_sessions_stay() -> Patches:
 def o4_old_coordinators_command() -> Patches:
     """O4: commands of an older leader epoch are applied."""
     both = lambda partition, leader_epoch, index: PartitionDraft(partition, index)  # noqa: E731
-    yield group_membership, "coordinated", both
-    yield group_offsets, "coordinated", both
+    yield group_membership, "coordinator_draft", both
+    yield group_offsets, "coordinator_draft", both
 
 
 @mutant
 def o4_partitions_have_many_owners() -> Patches:
     """O4: a partition is given to a second member."""
     yield GroupDraft, "owner", lambda self, key: None
-    yield ActiveGroup, "_step", _greedy
+    yield ActiveGroup, "_next_command", _greedy
 
 
 def _greedy(self: ActiveGroup, member: Any, live: Any, leader_epoch: int) -> SetMember | None:
-    wanted, released = self.wanted(member), live.released(member)
+    wanted, released = self.target_of(member), live.released(member)
     if not released and not wanted - member.assigned.keys():
         return None
     assigned = sorted((member.assigned.keys() - released) | wanted)
@@ -292,32 +292,32 @@ def o4_the_previous_epoch_is_not_compared() -> Patches:
 @mutant
 def o4_a_new_life_keeps_the_epoch() -> Patches:
     """O4: a Register of the coordinator's broker does not raise the leader epoch."""
-    after = coordinators.coordinators_after
+    after = coordinators.coordinator_changes
 
     def keep(image: Any, brokers: Any, fenced: Any, *, registered: int | None = None) -> Any:
         return after(image, brokers, fenced)
 
-    yield broker_commands, "coordinators_after", keep
+    yield broker_commands, "coordinator_changes", keep
 
 
 @mutant
 def o4_an_instance_is_taken_from_who_is_there() -> Patches:
     """O4: a static member is pushed out by another one of its name."""
-    inherited = group_membership._inherited
+    inherited = group_membership._inherit_assignment
 
     def push_out(group: GroupDraft, instance: bytes | None, epoch: int) -> Any:
-        holder = None if instance is None else group.of_instance(instance)
+        holder = None if instance is None else group.static_member(instance)
         if holder is not None:
             group.set_member(msgspec.structs.replace(holder, away=True))
         return inherited(group, instance, epoch)
 
-    yield group_membership, "_inherited", push_out
+    yield group_membership, "_inherit_assignment", push_out
 
 
 @mutant
 def o4_resets_under_members() -> Patches:
     """O4: offsets are reset while members work."""
-    yield group_offsets, "_without_members", lambda draft, group_id: draft.group(group_id)
+    yield group_offsets, "_require_empty_group", lambda draft, group_id: draft.group(group_id)
 
 
 @mutant
@@ -342,7 +342,7 @@ def o4_expiry_does_not_look_again() -> Patches:
 @mutant
 def o5_coordinators_stay_though_fenced() -> Patches:
     """O5: nobody takes over."""
-    yield broker_commands, "coordinators_after", lambda image, brokers, fenced, **more: ()
+    yield broker_commands, "coordinator_changes", lambda image, brokers, fenced, **more: ()
 
 
 @mutant
@@ -361,7 +361,7 @@ def o5_what_is_there_is_appended_again() -> Patches:
 @mutant
 def o5_no_tombstones_in_the_state() -> Patches:
     """O5: a rebuilt log does not know of what was taken away."""
-    yield Tombstones, "with_more", lambda self, newer: self
+    yield Tombstones, "with_appended", lambda self, newer: self
 
 
 @mutant
@@ -387,7 +387,7 @@ def o5_snapshots_lose_log_offsets() -> Patches:
 @mutant
 def o5_epochs_are_not_kept() -> Patches:
     """O5: a rebuilt log has one leader epoch."""
-    yield replay, "_remembered", lambda epochs: (epochs[0],) if len(epochs) > 1 else epochs
+    yield replay, "_trim_epochs", lambda epochs: (epochs[0],) if len(epochs) > 1 else epochs
 
 
 # -- Kafka clients (O6-O9) ------------------------------------------------------------------------------------
@@ -464,10 +464,10 @@ def o8_absent_means_released() -> Patches:
 @mutant
 def o8_null_means_nothing_owned() -> Patches:
     """O8: a heartbeat without a partition list confirms every revocation."""
-    heard = ActiveKafkaMember.heard
+    heard = ActiveKafkaMember.record_heartbeat
     yield (
         ActiveKafkaMember,
-        "heard",
+        "record_heartbeat",
         lambda self, state, r: heard(self, state, msgspec.structs.replace(r, reports_owned=True)),
     )
 

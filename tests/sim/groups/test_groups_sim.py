@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.sim.groups.mutants import MUTANTS, hunt
+from tests.sim.groups.mutants import MUTANTS, hunt, switched_off
 from tests.sim.groups.run import run_seed
 from tests.support.seed import FIRST, SEED
 
@@ -56,6 +56,13 @@ def test_the_same_seed_gives_the_same_trace() -> None:
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
 def test_a_mutant_is_detected(name: str) -> None:
     assert hunt(name, FIRST, 40, 2000) is not None, f"{name} is not noticed in 40 seeds"
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_every_mutant_applies_to_the_current_source(name: str) -> None:
+    """Patching raises AttributeError if a patched name no longer exists."""
+    with switched_off(name):
+        pass
 
 
 def test_every_mutant_is_documented() -> None:

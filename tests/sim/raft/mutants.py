@@ -80,7 +80,7 @@ class _BelievingJournal(Journal):
         end_term = found.entries[-1].term if found.entries else found.header.base_term
         journal = cls(fs, path, found.header, found.positions, end_term)
         if found.end < journal.size:
-            journal._cut(found.end)
+            journal._truncate(found.end)
         return journal, found.entries
 
 
@@ -146,8 +146,10 @@ EDITS = {
     "MarkerWithoutTarget": Edit(
         Rejoin, "_store_vote", "= self._state.vote_seq", "= self.marker_seq = self._state.set_marker(True)"
     ),
-    "ReinstalledVotes": Edit(PersistentState, "__init__", "boot.new and", "False and"),
-    "NewNodeFollows": Edit(FirstElectionGuard, "missed", "isinstance(message, (Append, SnapshotChunk))", "False"),
+    "ReinstalledVotes": Edit(PersistentState, "__init__", "loaded.new and", "False and"),
+    "NewNodeFollows": Edit(
+        FirstElectionGuard, "missed_first_election", "isinstance(message, (Append, SnapshotChunk))", "False"
+    ),
     "RejoiningCounts": Edit(Progress, "on_reply", "if response.rejoin", "if False"),
     "ObserverCommits": Edit(
         Leader,
@@ -159,7 +161,7 @@ EDITS = {
     ),
     "ObserverReplacesLeadersDisk": Edit(Library, "advance_commit", "self._other_voters", "self.match"),
     "ObserverExtendsLease": Edit(
-        Leader, "on_reply", "if voter and not", "if self._confirmed.setdefault(peer, -1) and not"
+        Leader, "on_reply", "if voter and not", "if self._acked_send_times.setdefault(peer, -1) and not"
     ),
     "ObserverCampaigns": Edit(Election, "on_timeout", "self._config.observer", "False"),
     "ObserverAskedToVote": Edit(

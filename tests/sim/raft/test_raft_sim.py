@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import inspect
 import random
+import re
 
 import pytest
 
 from flyq.raft.core.leader import Leader
 from flyq.raft.core.library import Library
+from flyq.raft.store.member_store import MemberStore
 from tests.sim.raft.checks import Violation
 from tests.sim.raft.config import quiet
 from tests.sim.raft.faults import FaultyCluster
-from tests.sim.raft.mutants import EDITS, MUTANTS, hunt
+from tests.sim.raft.mutants import EDITS, MUTANTS, OLD_REPLIES_COUNT, REJOIN_ASKS_ONE_PEER, STORES, hunt
 from tests.sim.raft.run import run_seed
 from tests.support.mutation import Edit
 from tests.support.seed import FIRST
@@ -57,12 +60,24 @@ def test_regression_seeds(seed: int, story: str) -> None:
     assert run_seed(seed).checker.acknowledged, story
 
 
-@pytest.mark.parametrize("name", EDITS)
+ALL_EDITS = {**EDITS, "OldRepliesCount": OLD_REPLIES_COUNT, "RejoinQueriesOnePeer": REJOIN_ASKS_ONE_PEER}
+
+
+@pytest.mark.parametrize("name", ALL_EDITS)
 def test_every_mutant_applies_to_the_current_source(name: str) -> None:
-    edit = EDITS[name]
+    edit = ALL_EDITS[name]
     original = getattr(edit.owner, edit.method)
     with edit.applied():
         assert getattr(edit.owner, edit.method) is not original
+    # A replacement that uses a renamed attribute would crash, or set an attribute that nothing reads.
+    attributes = re.compile(r"\bself\.\w+")
+    assert set(attributes.findall(edit.new)) <= set(attributes.findall(inspect.getsource(edit.owner)))
+
+
+@pytest.mark.parametrize("name", STORES)
+def test_every_store_mutant_overrides_existing_methods(name: str) -> None:
+    methods = {method for method, value in vars(STORES[name]).items() if inspect.isfunction(value)}
+    assert methods and methods <= set(dir(MemberStore))
 
 
 @pytest.mark.parametrize("name", random.Random(FIRST).sample(QUICK, 3))
