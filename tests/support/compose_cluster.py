@@ -112,6 +112,6 @@ class ComposeCluster(LocalCluster):
         """Wait until the cluster has fenced the broker."""
 
         async def gone() -> bool:
-            return broker_id not in await self._brokers()
+            return broker_id not in await self._incarnations()
 
-        await self._until(gone, f"broker {broker_id} is fenced")
+        await self._wait_until(gone, f"broker {broker_id} is fenced")
