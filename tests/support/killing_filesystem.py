@@ -62,7 +62,7 @@ class KillingFileSystem(OsFileSystem):
 
 class _KillingFile:
     def __init__(self, fs: KillingFileSystem, file: File, path: str) -> None:
-        self._fs, self._file, self._path = fs, file, path
+        self._fs, self._file, self.path = fs, file, path
 
     def size(self) -> int:
         return self._file.size()
@@ -74,7 +74,7 @@ class _KillingFile:
         return self._file.pread_cached(length, offset)
 
     def append(self, buffers: Sequence[Buffer]) -> int:
-        due = self._fs.due("append", self._path)
+        due = self._fs.due("append", self.path)
         self._fs.die_if(due, "before")
         if due and self._fs._kill.when == "half":
             data = b"".join(buffers)
@@ -85,13 +85,13 @@ class _KillingFile:
         return done
 
     def truncate(self, size: int) -> None:
-        due = self._fs.due("truncate", self._path)
+        due = self._fs.due("truncate", self.path)
         self._fs.die_if(due, "before")
         self._file.truncate(size)
         self._fs.die_if(due, "after")
 
     def sync(self) -> None:
-        due = self._fs.due("sync", self._path)
+        due = self._fs.due("sync", self.path)
         self._fs.die_if(due, "before")
         self._file.sync()
         self._fs.die_if(due, "after")
