@@ -47,7 +47,7 @@ clean_environment() {
     for name in $(compgen -e FLYQ_); do unset "$name"; done
 }
 
-# -- the cluster's folder ---------------------------------------------------------------------------------
+# -- cluster directory ------------------------------------------------------------------------------------
 
 # Allow one cluster.sh per directory. Child processes close descriptor 9 so that they do not hold the lock.
 lock() {
@@ -283,7 +283,7 @@ new_ports() { # COUNT FILE
     done
 }
 
-# Write cluster.grow, the next cluster.conf. An interrupted run has left one, whose ports may be in use already.
+# Write cluster.grow, the next cluster.conf. Reuse one left by an interrupted run: its ports may be in use.
 plan_nodes() { # COUNT
     local at
     [ -f "$DIR/cluster.grow" ] && return

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 LOWEST, HIGHEST = 20_000, 32_000
-"""Below the ports that the kernel gives to outgoing connections: one of those would be taken while a broker is down."""
+"""Below the ephemeral port range, where an outgoing connection could take the port of a stopped broker."""
 PAUSE = 0.05
 ANSWER_SECONDS = 2.0
 
@@ -44,7 +44,7 @@ class Node(NamedTuple):
 
 
 def free_ports(count: int) -> list[int]:
-    """Free ports on 127.0.0.1. All are held until the last is found, so that none comes twice."""
+    """Return distinct free ports on 127.0.0.1. Each stays bound until the last is found."""
     held: list[socket.socket] = []
     try:
         for port in random.sample(range(LOWEST, HIGHEST), 50 * count):
@@ -64,7 +64,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def connect(host: str, port: int) -> http.client.HTTPConnection:
-    """Over TLS when there is an authority."""
+    """Create a connection, with TLS if CLUSTER_AUTHORITY is set."""
     authority = os.environ.get("CLUSTER_AUTHORITY")
     if not authority:
         return http.client.HTTPConnection(host, port, timeout=ANSWER_SECONDS)
@@ -73,7 +73,7 @@ def connect(host: str, port: int) -> http.client.HTTPConnection:
 
 
 def ask(host: str, port: int, path: str) -> tuple[int, str]:
-    """(status, body) of a GET. Raises `OSError`, `http.client.HTTPException`."""
+    """Send a GET and return (status, body). Raises `OSError` or `http.client.HTTPException`."""
     connection = connect(host, port)
     try:
         connection.request("GET", path)
@@ -84,7 +84,7 @@ def ask(host: str, port: int, path: str) -> tuple[int, str]:
 
 
 def state(host: str, port: int) -> str:
-    """`ready`, or why not."""
+    """Return `ready`, or the reason why the broker is not ready."""
     try:
         status, body = ask(host, port, "/readyz")
     except (OSError, http.client.HTTPException) as error:
@@ -93,7 +93,7 @@ def state(host: str, port: int) -> str:
 
 
 def reasons(body: str) -> str:
-    """Of a health document; of anything else, its text."""
+    """Return the reasons in a health response, or the start of any other body."""
     try:
         found = json.loads(body)
         return "; ".join(map(str, found["reasons"]))
@@ -102,7 +102,7 @@ def reasons(body: str) -> str:
 
 
 def missing(node: Node, wanted: set[int]) -> str:
-    """Why `node` cannot be used as one of the `wanted` brokers yet; empty = it can."""
+    """Return why `node` is not ready or does not list all `wanted` brokers yet; empty if it is usable."""
     try:
         status, body = ask(node.host, node.port, "/readyz")
         known = set(json.loads(body)["brokers"]) if status == 200 else set()
@@ -115,7 +115,7 @@ def missing(node: Node, wanted: set[int]) -> str:
 
 
 def has_ended(pid_file: Path) -> bool:
-    """The process that the file names is gone; False while there is no file yet."""
+    """Return whether the process in the PID file has exited; False while the file does not exist."""
     try:
         pid = pid_file.read_text().split()[0]
     except (OSError, IndexError):
@@ -127,8 +127,10 @@ def has_ended(pid_file: Path) -> bool:
 
 
 def wait(seconds: float, nodes: list[Node]) -> int:
-    """Until all nodes are ready and know each other. Returns the exit status: 1 when one ended, 5 when it took too
-    long; says which and why."""
+    """Wait until all nodes are ready and list each other.
+
+    Returns the exit code: 0 on success, 1 if a node exited, or 5 on timeout. Prints the cause of a failure.
+    """
     wanted = {node.broker_id for node in nodes}
     deadline = time.monotonic() + seconds
     left = dict.fromkeys(nodes, "was not checked")
@@ -149,7 +151,7 @@ def wait(seconds: float, nodes: list[Node]) -> int:
 
 
 def main(arguments: list[str]) -> int:
-    """See the module."""
+    """Run one of the commands in the module docstring and return its exit code."""
     match arguments:
         case ["ports", count]:
             print(*free_ports(int(count)))

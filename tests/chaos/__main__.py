@@ -24,11 +24,10 @@ from tests.chaos.rounds import corruption, power_cuts
 
 CLUSTER_MINUTES = 12.0
 CLUSTER_ROUNDS = 25
-"""More takes several clusters, one after the other: every record of one is compared, and its logs only grow."""
+"""Longer runs use several clusters in turn, because logs only grow and the final check compares every record."""
 
 
 def arguments() -> argparse.ArgumentParser:
-    """The command line."""
     parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__)
     parser.add_argument("what", nargs="?", choices=("chaos", "powercut", "corrupt"), default="chaos")
     parser.add_argument("--rounds", type=int, default=50, help="of powercut and corrupt  [50]")
@@ -40,7 +39,7 @@ def arguments() -> argparse.ArgumentParser:
 
 
 async def _cancellable(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
-    """Ctrl-C and SIGTERM clean up, also in the background of a script, where an interrupt is ignored otherwise."""
+    """Run a campaign that cleans up on Ctrl-C and SIGTERM, even in a background job, which would ignore SIGINT."""
     task = asyncio.current_task()
     assert task is not None
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -49,13 +48,13 @@ async def _cancellable(directory: Path, plan: Plan, *, privileged: bool) -> Outc
 
 
 def last_line(what: str, seed: int, outcome: Outcome) -> str:
-    """For people and programs."""
+    """Format the summary, which scripts also parse."""
     faults = f"{outcome.faults.total()} faults of {len(outcome.faults)} kinds"
     return f"{what}: seed {seed}, {faults}, {outcome.acknowledged} acknowledged, {len(outcome.violations)} violations"
 
 
 def plan_of(given: argparse.Namespace, seed: int, *, privileged: bool) -> Plan:
-    """What the command line asks for."""
+    """Build the plan for the command line arguments."""
     if given.what == "powercut":
         return power_cuts(seed, given.rounds)
     if given.what == "corrupt":
@@ -64,7 +63,7 @@ def plan_of(given: argparse.Namespace, seed: int, *, privileged: bool) -> Plan:
 
 
 def again(given: argparse.Namespace, seed: int) -> str:
-    """The command that repeats the schedule."""
+    """Return the command that repeats the schedule."""
     if given.what != "chaos":
         return f"make {given.what} {'CUTS' if given.what == 'powercut' else 'ROUNDS'}={given.rounds} SEED={seed}"
     kinds = f" ARGS='--kinds {' '.join(given.kinds)}'" if given.kinds else ""
@@ -72,8 +71,7 @@ def again(given: argparse.Namespace, seed: int) -> str:
 
 
 def one(given: argparse.Namespace, seed: int, *, privileged: bool) -> Outcome | None:
-    """One cluster from its start to the check of everything; None when it was interrupted. What lies in its folder is
-    kept when something is wrong."""
+    """Run a campaign on a new cluster. Returns None if interrupted. The directory is kept after a failure."""
     directory = Path(tempfile.mkdtemp(prefix=f"flyq-{given.what}-{seed}-", dir=given.directory))
     logging.basicConfig(
         filename=directory / "clients.log", level=logging.INFO, format="%(asctime)s %(message)s", force=True
@@ -97,7 +95,7 @@ def one(given: argparse.Namespace, seed: int, *, privileged: bool) -> Outcome | 
 
 
 def main(argv: Sequence[str]) -> int:
-    """0 only without violations and, of chaos, with enough acknowledged."""
+    """Return 0 only if there are no violations and, in chaos mode, enough records were acknowledged."""
     given = arguments().parse_args(argv)
     first = secrets.randbits(31) if given.seed is None else given.seed
     why = why_unprivileged()
@@ -124,7 +122,7 @@ def main(argv: Sequence[str]) -> int:
 
 
 def shared(given: argparse.Namespace) -> int:
-    """How many clusters it takes; `given` is what each of them gets from then on."""
+    """Return the number of clusters to run, and reduce the minutes or rounds in `args` to one cluster's share."""
     if given.what == "chaos":
         clusters = math.ceil(given.minutes / CLUSTER_MINUTES)
         given.minutes /= clusters
@@ -135,7 +133,7 @@ def shared(given: argparse.Namespace) -> int:
 
 
 def together(outcomes: Sequence[Outcome]) -> Outcome:
-    """Of several clusters, one after the other."""
+    """Sum the outcomes of consecutive clusters."""
     return Outcome(
         sum((outcome.faults for outcome in outcomes), Counter()),
         sum(outcome.acknowledged for outcome in outcomes),

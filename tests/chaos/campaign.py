@@ -32,11 +32,11 @@ QUIET = frozenset({*outages.QUIET, *outages.QUIET_PRIVILEGED, *quiet.FAULTS})
 """These run after the workload has ended, for `QUIET_SHARE` of the time."""
 QUIET_SHARE = 0.25
 ACKNOWLEDGED_A_MINUTE = 10_000
-"""At least: a cluster that hardly does anything proves little."""
+"""A nearly idle cluster would pass the checks without proving much."""
 
 
 class Plan(NamedTuple):
-    """`seconds` of faults, and at most `steps` in each phase. `after` is awaited after each fault under load."""
+    """Inject faults for `seconds`, with at most `steps` per phase. `after` is awaited after each fault under load."""
 
     seed: int
     kinds: Sequence[str]
@@ -58,7 +58,7 @@ class Outcome(NamedTuple):
 
 
 async def campaign(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
-    """Run it in a new folder. With violations the folder holds history, logs and data of all brokers afterwards."""
+    """Run the plan in a new directory. After a violation, it keeps the history and all brokers' logs and data."""
     async with open_ground(directory, privileged=privileged) as ground:
         field = Field(ground, 1 + plan.seed % len(ground.cluster.nodes), plan.limits)
         loaded, without_load = phases(plan)
@@ -131,7 +131,7 @@ async def _faults(field: Field, work: Workload | None, plan: Plan) -> Counter[st
 
 
 async def _recover(field: Field, topics: Collection[str]) -> None:
-    """Every replica in sync; then first replicas lead, so that readers meet the files that were damaged."""
+    """Wait for full ISRs, then elect the preferred leaders, so that consumers read the corrupted files."""
     begin = time.monotonic()
     await field.calm()
     await scaling.retried(field, lambda admin: admin.wait_for_reassignments())

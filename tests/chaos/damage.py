@@ -1,4 +1,4 @@
-"""Faults that corrupt one designated ("weak") broker: flipped bits, torn writes, emptied files, a replaced disk.
+"""Faults that corrupt one designated broker: flipped bits, torn writes, emptied files, a replaced disk.
 
 Each fault starts with every replica in sync, so both other brokers have the damaged data intact.
 """
@@ -22,7 +22,7 @@ _START_SECONDS = 60.0
 
 
 def flip(file: Path, draw: random.Random) -> str:
-    """One bit anywhere."""
+    """Flip one random bit."""
     at = draw.randrange(file.stat().st_size)
     with file.open("r+b") as disk:
         disk.seek(at)
@@ -33,7 +33,7 @@ def flip(file: Path, draw: random.Random) -> str:
 
 
 def cut(file: Path, draw: random.Random) -> str:
-    """The end, up to half of it."""
+    """Truncate the file by up to half its size."""
     size = file.stat().st_size
     left = size - draw.randrange(1, size // 2 + 2)
     with file.open("r+b") as disk:
@@ -42,7 +42,7 @@ def cut(file: Path, draw: random.Random) -> str:
 
 
 def zero(file: Path, draw: random.Random) -> str:
-    """Up to 4096 bytes anywhere."""
+    """Zero up to 4096 bytes at a random position."""
     size = file.stat().st_size
     at = draw.randrange(size)
     length = min(4096, size - at)
@@ -56,7 +56,7 @@ HOW: tuple[Callable[[Path, random.Random], str], ...] = (flip, cut, zero)
 
 
 def harm(files: list[Path], draw: random.Random, how: Callable[[Path, random.Random], str] | None = None) -> str:
-    """One of them; says what. Raises `NoEffect` when none has anything in it, or it is as it was."""
+    """Corrupt one of `files` and describe the change. Raises `NoEffect` if all are empty or nothing changed."""
     full = sorted(file for file in files if file.is_file() and file.stat().st_size)
     if not full:
         raise NoEffect("there is no such file")
@@ -69,8 +69,11 @@ def harm(files: list[Path], draw: random.Random, how: Callable[[Path, random.Ran
 
 
 async def _directories(field: Field) -> list[Path]:
-    """Of the partitions that the weak broker is the first to lead: in the end it is made to, and everything is read,
-    so that no damage stays unseen. A copy that nobody reads is looked at once a week."""
+    """Return the directories of the partitions whose preferred leader is the corruption target.
+
+    The target is finally elected and these partitions are read in full, so no corruption goes unnoticed. A replica that
+    is never read is only checked once a week.
+    """
     weak = field.weak
     found = await field.cluster.partitions()
     return [
@@ -79,7 +82,7 @@ async def _directories(field: Field) -> list[Path]:
 
 
 async def _while_down(field: Field, step: Step, *patterns: str) -> None:
-    """Killed or stopped, damaged, started. `patterns`: files of partitions."""
+    """Kill or stop the broker, corrupt a partition file that matches one of `patterns`, and restart the broker."""
     await field.calm()
     directories = await _directories(field)
     await _harmed(
@@ -98,8 +101,10 @@ async def _harmed(field: Field, step: Step, find: Callable[[], list[Path]]) -> N
 
 
 async def _starts(field: Field, node: Node) -> None:
-    """Ready, or it refuses with the reason, and an operator does what it says (docs/internals/raft.md,
-    docs/reference/file-formats.md)."""
+    """Wait until the broker is ready. If it refuses to start, check its error message and apply the suggested repair.
+
+    See docs/internals/raft.md and docs/reference/file-formats.md.
+    """
     waiting = asyncio.ensure_future(node.gone(_START_SECONDS))
     node.wanted = False
     try:
@@ -124,7 +129,7 @@ async def _starts(field: Field, node: Node) -> None:
 
 
 def make_durable(directory: Path) -> None:
-    """Names that came and went: else a power cut brings back what an operator has removed."""
+    """Sync the directory, so that a later power cut does not undo the repair."""
     fd = os.open(directory, os.O_RDONLY)
     try:
         os.fsync(fd)
@@ -137,19 +142,19 @@ async def _ready_or_ended(node: Node) -> bool:
 
 
 async def segment(field: Field, step: Step) -> None:
-    """Record batches, while the broker is down."""
+    """Corrupt a log segment while the broker is down."""
     await _while_down(field, step, "*.log")
 
 
 async def segment_in_use(field: Field, step: Step) -> None:
-    """A bit of them, while it runs."""
+    """Flip a bit in a log segment while the broker runs."""
     await field.calm()
     files = [file for directory in await _directories(field) for file in directory.glob("*.log")]
     field.say(f"harmed {harm(files, step.random(), flip)}")
 
 
 async def torn_tail(field: Field, step: Step) -> None:
-    """The last bytes of every log, as by a disk that lies about flushes."""
+    """Drop the last bytes of every segment, as a disk that ignores flushes would."""
     draw = step.random()
     await field.calm()
     node, directories = field.weak, await _directories(field)
@@ -169,30 +174,30 @@ async def torn_tail(field: Field, step: Step) -> None:
 
 
 async def index(field: Field, step: Step) -> None:
-    """Offset and time indexes."""
+    """Corrupt an offset or time index."""
     await _while_down(field, step, "*.index", "*.timeindex")
 
 
 async def partition_state(field: Field, step: Step) -> None:
-    """The small files beside the segments."""
+    """Corrupt one of a partition's state files."""
     await _while_down(field, step, "log.state", "leader-epochs", "*.psnap", "*.meta")
 
 
 async def checkpoint(field: Field, step: Step) -> None:
-    """The small files of the data folder that tell of partitions and lives."""
+    """Corrupt one of the data directory's files that list partitions and record the last shutdown."""
     names = ("checkpoint", "manifest", "clean-shutdown", "unflushed")
     await field.calm()
     await _harmed(field, step, lambda: [field.weak.data / name for name in names])
 
 
 async def consensus(field: Field, step: Step) -> None:
-    """Journal, snapshot, term and marker of the metadata."""
+    """Corrupt the Raft journal, snapshot, term file or marker."""
     await field.calm()
     await _harmed(field, step, lambda: [*(field.weak.data / "raft").iterdir()])
 
 
 async def new_disk(field: Field, step: Step) -> None:
-    """Nothing is left."""
+    """Restart the broker with an empty disk."""
     await field.calm()
     await field.weak.kill()
     field.weak.wipe()

@@ -18,7 +18,7 @@ _END_SECONDS = 60.0
 
 
 async def _ordered(field: Field, node: Node, what: str) -> None:
-    """Its disk is told to do that, and has done it once."""
+    """Inject a disk fault and wait until it has taken effect once."""
     seen = node.disk_file.with_name(f"{node.disk_file.name}.seen")
     seen.unlink(missing_ok=True)
     node.order_disk(what)
@@ -37,7 +37,7 @@ async def slow_flushes(field: Field, step: Step) -> None:
 
 
 async def _broken(field: Field, node: Node, what: str) -> None:
-    """S3: the broker ends by itself, at once, with 1."""
+    """Inject an I/O error, after which the broker must exit at once with code 1 (S3)."""
     try:
         await node.ready()
         node.wanted = False
@@ -56,17 +56,17 @@ async def _broken(field: Field, node: Node, what: str) -> None:
 
 
 async def failing_flush(field: Field, step: Step) -> None:
-    """fsync says EIO."""
+    """fsync fails with EIO."""
     await _broken(field, step.random().choice(field.nodes), f"sync {errno.EIO}")
 
 
 async def failing_write(field: Field, step: Step) -> None:
-    """A write says EIO."""
+    """A write fails with EIO."""
     await _broken(field, step.random().choice(field.nodes), f"write {errno.EIO}")
 
 
 async def no_space(field: Field, step: Step) -> None:
-    """Appends say ENOSPC for a while, whatever room there seems to be."""
+    """Appends fail with ENOSPC for a while, although the disk reports free space."""
     node = step.random().choice(field.nodes)
     await node.ready()
     try:
@@ -76,11 +76,11 @@ async def no_space(field: Field, step: Step) -> None:
         node.order_disk()
 
 
-# -- on disks of their own --------------------------------------------------------------------------------
+# -- loop device faults -----------------------------------------------------------------------------------
 
 
 def _fill(ballast: Path) -> int:
-    """Until there is no room for another byte; how much it took."""
+    """Grow the file until the disk is full, and return its size."""
     fd = os.open(ballast, os.O_WRONLY | os.O_CREAT)
     try:
         taken, size = os.fstat(fd).st_size, 1 << 30
@@ -109,7 +109,7 @@ async def filled(disk: LoopDisk) -> AsyncIterator[Callable[[], int]]:
 
 
 async def disk_full(field: Field, step: Step) -> None:
-    """No room is left at all; then there is room again."""
+    """Fill the disk completely, then free the space again."""
     async with filled(field.ground.disks[step.random().choice(field.nodes).node_id]):
         await asyncio.sleep(2 * step.hold)
 
@@ -129,16 +129,16 @@ async def make_read_only(field: Field, node: Node) -> None:
 
 
 async def read_only(field: Field, step: Step) -> None:
-    """The filesystem gives up and is read-only under a broker that writes."""
+    """The file system aborts and becomes read-only while the broker is writing."""
     node = step.random().choice(field.nodes)
     await make_read_only(field, node)
-    with contextlib.suppress(TimeoutError):  # whoever had nothing to write lives on, and is ended below
+    with contextlib.suppress(TimeoutError):  # An idle broker survives, and is killed below.
         await node.gone(step.hold * 4)
     await power_on(field, [node])
 
 
 async def power_on(field: Field, nodes: list[Node]) -> None:
-    """End what still runs, mount the disks again, start."""
+    """Kill the brokers that still run, remount their disks and restart them."""
     for node in nodes:
         if node.running:
             await node.kill()
@@ -157,7 +157,7 @@ def _mount_again(disk: LoopDisk) -> None:
 
 
 async def cut_power(field: Field, nodes: list[Node], step: Step) -> None:
-    """What these had not flushed is gone."""
+    """Cut the power of these brokers, which lose their unflushed data, then restart them."""
     for node in nodes:
         node.wanted = False
         field.ground.disks[node.node_id].cut_power()
@@ -172,12 +172,12 @@ async def cut_power(field: Field, nodes: list[Node], step: Step) -> None:
 
 
 async def power_cut(field: Field, step: Step) -> None:
-    """Of one machine."""
+    """Cut the power of one broker."""
     await cut_power(field, [step.random().choice(field.nodes)], step)
 
 
 async def power_cut_all(field: Field, step: Step) -> None:
-    """Of all, at once."""
+    """Cut the power of all brokers at once."""
     await cut_power(field, field.nodes, step)
 
 

@@ -16,11 +16,11 @@ from tests.support.netns import Network
 
 EFFECT_SECONDS = 15.0
 RECOVERY_SECONDS = 120.0
-"""For every replica to be in sync once faults are over: I19 says 60, on a machine that does nothing else."""
+"""Time for all replicas to be in sync after the last fault. I19 allows 60 s on an otherwise idle machine."""
 
 
 class NoEffect(Exception):
-    """The fault did not take place, or nobody can tell that it did: it is not counted."""
+    """The fault had no observable effect, so it is not counted."""
 
 
 class Limits(NamedTuple):
@@ -34,7 +34,7 @@ LIMITS = Limits()
 
 
 class Field:
-    """`weak` is the one broker whose files are damaged: always a minority."""
+    """`corruption_target` is the only broker whose files are corrupted, so a majority always stays intact."""
 
     def __init__(self, ground: Ground, weak: int, limits: Limits = LIMITS) -> None:
         self.limits = limits
@@ -52,18 +52,18 @@ class Field:
         return self.ground.network
 
     def say(self, text: str) -> None:
-        """For who watches, and for the log of the run."""
+        """Print a timestamped progress line."""
         print(f"{time.monotonic() - self._begin:7.1f} {text}", file=sys.stderr, flush=True)
 
     def violation(self, text: str) -> None:
-        """Something that must not be."""
+        """Record and print a violated guarantee."""
         self.say(f"VIOLATION {text}")
         self.violations.append(text)
 
     async def seen(
         self, done: Callable[[], Awaitable[bool] | bool], what: str, timeout: float = EFFECT_SECONDS
     ) -> None:
-        """Wait until the effect of a fault is there. Raises `NoEffect`."""
+        """Wait until `done()` shows that a fault has taken effect. Raises `NoEffect` on timeout."""
         deadline = time.monotonic() + timeout
         while True:
             found = done()
@@ -76,27 +76,27 @@ class Field:
             await asyncio.sleep(PAUSE)
 
     async def calm(self) -> None:
-        """Every broker serves and every replica is in sync: what damage begins with."""
+        """Restart stopped brokers, and wait until all are ready and every replica is in sync."""
         await self.mend()
         for node in self.cluster.brokers.values():
             await node.ready(RECOVERY_SECONDS)
         await self.cluster.in_sync(RECOVERY_SECONDS)
 
     async def first_replicas_lead(self, tps: Collection[TopicPartition]) -> None:
-        """Of these partitions; once all of them are in sync."""
+        """Elect the preferred leaders of these partitions, retrying until they are in sync."""
         client = await self.cluster.client()
 
         async def elected() -> bool:
             try:
                 await client.admin.elect_leaders(tps)
-            except NotEnoughReplicas:  # one has just fallen behind
+            except NotEnoughReplicas:  # A replica has just left the ISR.
                 return False
             return True
 
         await self.cluster.until(elected, "first replicas lead", RECOVERY_SECONDS)
 
     async def mend(self) -> None:
-        """Start brokers that do not run, as a supervisor does. One that ended unasked is a violation."""
+        """Resume paused brokers and restart stopped ones, like a supervisor. An unexpected exit is a violation."""
         for node in self.cluster.brokers.values():
             node.resume()
             if node.running:
@@ -107,5 +107,5 @@ class Field:
 
 
 def log_tail(node: Node) -> str:
-    """What a broker's log ends with; all of it is kept."""
+    """Return the end of the broker's log on one line. The full log is kept on disk."""
     return " | ".join(node.tail().splitlines()[-2:])[-600:]

@@ -27,11 +27,11 @@ _PROGRAMS = {
     "mount": "mount",
     "umount": "mount",
 }
-"""And Debian's packages that have them."""
+"""The required programs, and the Debian package of each."""
 
 
 def why_unprivileged() -> str:
-    """What is missing for hosts and disks of their own; empty = nothing. Programs are installed where that can be."""
+    """Return why network namespaces and loop disks are unavailable, or "". Installs missing programs if possible."""
     if os.environ.get("FLYQ_TEST_PRIVILEGED") != "1" or os.geteuid() != 0:
         return "networks and disks of their own need root and FLYQ_TEST_PRIVILEGED=1"
     for name, package in _PROGRAMS.items():
@@ -42,7 +42,7 @@ def why_unprivileged() -> str:
 
 
 class Ground:
-    """`network` and `disks` (by broker) are there with privileges only."""
+    """A cluster with its `network` and its `disks` by broker id. Both exist only in privileged runs."""
 
     def __init__(self, cluster: ProcessCluster, network: Network | None, disks: dict[int, LoopDisk]) -> None:
         self.cluster = cluster
@@ -50,16 +50,16 @@ class Ground:
         self.disks = disks
 
     def keep(self) -> None:
-        """Copy what lies on disks that are about to go into the brokers' folders."""
+        """Copy the data from the loop disks to the brokers' directories, before the disks are unmounted."""
         for node in self.cluster.nodes.values():
             if node.node_id in self.disks and node.data.exists():
-                with contextlib.suppress(shutil.Error):  # what cannot be read stays away
+                with contextlib.suppress(shutil.Error):  # Skip unreadable files.
                     shutil.copytree(node.data, node.directory / "data", dirs_exist_ok=True)
 
 
 @contextlib.asynccontextmanager
 async def open_ground(directory: Path, *, privileged: bool) -> AsyncIterator[Ground]:
-    """All brokers serve. Whatever happens, processes, namespaces, mounts and loop devices are gone afterwards."""
+    """Yield a running cluster. Processes, namespaces, mounts and loop devices are always removed afterwards."""
     if not privileged:
         async with ProcessCluster(directory, kafka=True) as cluster:
             yield Ground(cluster, None, {})
@@ -77,7 +77,7 @@ async def open_ground(directory: Path, *, privileged: bool) -> AsyncIterator[Gro
 
 
 def _move(node: Node, disk: LoopDisk) -> None:
-    """A broker that has not started yet will have its data there."""
+    """Move the data directory of a broker that has not started yet to `disk`."""
     data = disk.directory / "data"
     shutil.move(node.data, data)
     node.data = data

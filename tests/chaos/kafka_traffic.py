@@ -21,7 +21,7 @@ GROUPS = {
 }
 _TICK = 0.025
 _PRODUCER_SECONDS = 4.0
-"""Producers are replaced this often, so that first batches also meet faults."""
+"""Producers are replaced this often, so that faults also hit a new producer's first batches."""
 _log = logging.getLogger("librdkafka")
 
 

@@ -11,8 +11,11 @@ REST_SECONDS = (0.1, 1.0)
 
 
 class Step(NamedTuple):
-    """One fault. `hold`: seconds that it lasts, where it lasts; `rest`: seconds of peace after it; `pick`: what its
-    choices (which broker, which byte) are drawn from."""
+    """One fault in a schedule.
+
+    `hold` scales the fault's duration and `rest` is the pause after it, both in seconds. `seed` determines the fault's
+    random choices, such as the broker or the byte.
+    """
 
     number: int
     kind: str
@@ -21,7 +24,7 @@ class Step(NamedTuple):
     pick: int
 
     def random(self) -> random.Random:
-        """For the choices of this step."""
+        """Return a new generator for this step's random choices."""
         return random.Random(self.pick)
 
     def __str__(self) -> str:
@@ -29,7 +32,7 @@ class Step(NamedTuple):
 
 
 def schedule(seed: int, kinds: Sequence[str]) -> Iterator[Step]:
-    """Every kind comes once before any comes again: a short run has seen many. Raises `ValueError` without kinds."""
+    """Yield each kind once before repeating any, so that short runs cover many. Raises `ValueError` without kinds."""
     if not kinds:
         raise ValueError("no kind of fault is left")
     draw = random.Random(seed)

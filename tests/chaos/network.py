@@ -16,13 +16,13 @@ _OVER_LIMIT = re.compile(r"overlimits (\d+)")
 
 
 async def _inside(node: Node, *command: str) -> str:
-    """Run it on the broker's host; its output. Raises `CalledProcessError`."""
+    """Run a command in the broker's network namespace and return its output. Raises `CalledProcessError`."""
     made = await asyncio.to_thread(subprocess.run, [*node.prefix, *command], capture_output=True, text=True, check=True)
     return made.stdout
 
 
 async def _hears(source: Node, target: Node) -> bool:
-    """Can a host connect to another one?"""
+    """Return whether `source` can open a TCP connection to `target`."""
     try:
         await _inside(source, "timeout", "0.5", "bash", "-c", f"</dev/tcp/{target.host}/{target.port}")
     except subprocess.CalledProcessError:
@@ -47,22 +47,22 @@ async def _cut(field: Field, step: Step, how: str) -> None:
 
 
 async def cut_off(field: Field, step: Step) -> None:
-    """Nothing arrives in either way, from brokers, and half the time from clients."""
+    """Isolate a broker in both directions from the other brokers and, half of the time, from clients."""
     await _cut(field, step, "cut")
 
 
 async def deafened(field: Field, step: Step) -> None:
-    """It hears nobody and is heard."""
+    """Drop a broker's incoming packets only."""
     await _cut(field, step, "deafen")
 
 
 async def muted(field: Field, step: Step) -> None:
-    """It hears the others and nobody hears it."""
+    """Drop a broker's outgoing packets only."""
     await _cut(field, step, "mute")
 
 
 async def broken_link(field: Field, step: Step) -> None:
-    """Two brokers do not hear each other; both reach the third."""
+    """Two brokers cannot reach each other, but both reach the third."""
     one, two = step.random().sample(field.nodes, 2)
     await one.ready()
     await two.ready()
@@ -77,7 +77,7 @@ async def broken_link(field: Field, step: Step) -> None:
 
 
 async def flapping(field: Field, step: Step) -> None:
-    """Cut and whole, four times, each for a fraction of a session."""
+    """Isolate and reconnect a broker four times, each time for a fraction of the session timeout."""
     node = step.random().choice(field.nodes)
     await node.ready()
     silent = 0
@@ -94,7 +94,7 @@ async def flapping(field: Field, step: Step) -> None:
 
 
 async def loss(field: Field, step: Step) -> None:
-    """30 % of what arrives at a broker is lost."""
+    """Drop 30% of a broker's incoming packets."""
     node = step.random().choice(field.nodes)
     await _inside(node, "iptables", "-A", *_LOSS)
     try:
@@ -107,7 +107,7 @@ async def loss(field: Field, step: Step) -> None:
 
 
 async def slow_link(field: Field, step: Step) -> None:
-    """What a broker sends queues for up to 0.4 s behind 400 kbit/s, and beyond that is lost."""
+    """Limit a broker's outgoing traffic to 400 kbit/s. Packets that would queue for over 0.4 s are dropped."""
     node = step.random().choice(field.nodes)
     await _inside(
         node, "tc", "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", "400kbit", "burst", "4k", "latency", "400ms"

@@ -18,7 +18,7 @@ JUMPS = (-86_400.0, -3600.0, -5.0, 5.0, 3600.0, 86_400.0)
 
 
 async def _kill(nodes: Sequence[Node], step: Step) -> None:
-    """And start them again, all at once."""
+    """Kill the brokers at the same time, and restart them after `step.hold`."""
     await asyncio.gather(*(node.kill() for node in nodes))
     await asyncio.sleep(step.hold)
     for node in nodes:
@@ -26,32 +26,32 @@ async def _kill(nodes: Sequence[Node], step: Step) -> None:
 
 
 async def kill_one(field: Field, step: Step) -> None:
-    """kill -9 of any."""
+    """kill -9 a random broker."""
     await _kill([step.random().choice(field.nodes)], step)
 
 
 async def kill_raft_leader(field: Field, step: Step) -> None:
-    """kill -9 of who leads the metadata."""
+    """kill -9 the controller."""
     await _kill([await field.cluster.raft_leader()], step)
 
 
 async def kill_partition_leader(field: Field, step: Step) -> None:
-    """kill -9 of who leads a partition that is written to."""
+    """kill -9 the leader of a partition that is being written to."""
     await _kill([await field.cluster.leader("exact", step.random().randrange(3))], step)
 
 
 async def kill_two(field: Field, step: Step) -> None:
-    """kill -9 of a majority."""
+    """kill -9 a majority of the brokers."""
     await _kill(step.random().sample(field.nodes, 2), step)
 
 
 async def kill_all(field: Field, step: Step) -> None:
-    """kill -9 of everybody."""
+    """kill -9 all brokers."""
     await _kill(field.nodes, step)
 
 
 async def kill_again(field: Field, step: Step) -> None:
-    """kill -9 while it recovers from a kill -9, three times."""
+    """kill -9 a broker, then three more times while it recovers."""
     node = step.random().choice(field.nodes)
     for _ in range(3):
         await _kill([node], step._replace(hold=0))
@@ -75,22 +75,22 @@ async def _pause(field: Field, nodes: Sequence[Node], step: Step) -> None:
 
 
 async def pause(field: Field, step: Step) -> None:
-    """SIGSTOP for longer or shorter than a session."""
+    """SIGSTOP a broker, for more or less than the session timeout."""
     await _pause(field, [step.random().choice(field.nodes)], step)
 
 
 async def pause_leader(field: Field, step: Step) -> None:
-    """The same with who leads a partition: it wakes up and believes that it still does."""
+    """SIGSTOP a partition leader, which resumes believing that it is still the leader."""
     await _pause(field, [await field.cluster.leader("exact", step.random().randrange(3))], step)
 
 
 async def pause_two(field: Field, step: Step) -> None:
-    """The same with a majority."""
+    """SIGSTOP a majority of the brokers."""
     await _pause(field, step.random().sample(field.nodes, 2), step)
 
 
 async def stall(field: Field, step: Step) -> None:
-    """The event loop does nothing for a second, other threads go on."""
+    """Block a broker's event loop for a second while its other threads keep running."""
     node = step.random().choice(field.nodes)
     await node.ready()
     node.stall()
@@ -101,7 +101,7 @@ async def stall(field: Field, step: Step) -> None:
 
 
 async def jump_clock(field: Field, step: Step) -> None:
-    """A broker's wall clock is wrong by seconds, an hour or a day; then it is right again."""
+    """Shift a broker's wall clock by seconds, an hour or a day, then restore it."""
     draw = step.random()
     node = draw.choice(field.nodes)
     seen = node.clock_file.with_name("clock.seen")
@@ -115,7 +115,7 @@ async def jump_clock(field: Field, step: Step) -> None:
 
 
 async def rolling_restart(field: Field, step: Step) -> None:
-    """Each stops in order and starts, one after the other."""
+    """Restart the brokers gracefully, one at a time."""
     await field.calm()
     for node in field.nodes:
         await _restart(field, node)
@@ -130,7 +130,7 @@ async def _restart(field: Field, node: Node, **settings: str) -> None:
 
 
 async def rolling_upgrade(field: Field, step: Step) -> None:
-    """From the commit before this one: all run the old program, then each changes to the new one."""
+    """Run all brokers on the previous commit, then upgrade them one at a time."""
     old = await asyncio.to_thread(_previous, field.cluster.directory / "previous")
     await asyncio.gather(*(node.kill() for node in field.nodes))
     for node in field.nodes:
@@ -141,7 +141,7 @@ async def rolling_upgrade(field: Field, step: Step) -> None:
 
 
 def _previous(directory: Path) -> dict[str, str]:
-    """What makes a broker run the program of the commit before, unpacked. Raises `NoEffect` without a history."""
+    """Unpack the previous commit and return the variables that run it. Raises `NoEffect` without Git history."""
     if not directory.exists():
         made = subprocess.run(["git", "-C", ROOT, "archive", "HEAD^", "flyq"], capture_output=True, check=False)
         if made.returncode:

@@ -19,12 +19,12 @@ from tests.support.cluster import Node
 from tests.support.replica_logs import read_log
 
 READY_SECONDS = 10.0
-"""From power on until every broker serves."""
+"""Maximum time from power on until every broker is ready."""
 _CALM = 30
 
 
 def power_cuts(seed: int, cuts: int) -> Plan:
-    """The whole cluster loses its power, `cuts` times, under acks=all."""
+    """Plan `cuts` power cuts of the whole cluster under an acks=all workload."""
     return Plan(seed, ["power-cut-all"], steps=cuts, promises=[EXACT], members=0, after=_is_back)
 
 
@@ -40,20 +40,22 @@ async def _is_back(field: Field, work: Workload, step: Step) -> None:
 
 
 def corruption(seed: int, rounds: int) -> Plan:
-    """Files of one broker of three are damaged, `rounds` times."""
+    """Plan `rounds` rounds that corrupt the files of one broker out of three."""
     kinds = [kind for kind in damage.FAULTS if kind != "new-disk"]
     return Plan(seed, kinds, steps=rounds, promises=[EXACT], members=0, after=_Rounds().is_whole)
 
 
 class _Rounds:
-    """Of corruption. Remembers what a process had counted before."""
+    """The check after each corruption round. Remembers the broker's previous count of damaged replicas."""
 
     def __init__(self) -> None:
         self._counted = (0, 0.0)
 
     async def is_whole(self, field: Field, work: Workload, step: Step) -> None:
-        """The copies are whole again, and a bit that was flipped under a running broker is in its metrics; nothing else
-        gives away that there was one."""
+        """Check that the replicas are repaired, and that a bit flipped while the broker ran shows in its metrics.
+
+        The metrics are the only evidence of such corruption.
+        """
         await _mended(field, work)
         (pid, before), now = self._counted, (field.weak.pid, await _damaged_copies(field.weak))
         self._counted = now
@@ -74,7 +76,7 @@ async def _is_healthy(node: Node) -> bool:
 
 
 async def _mended(field: Field, work: Workload) -> None:
-    """The broker leads what it is the first to lead, everything is read, and no damage is left."""
+    """Elect the preferred leaders, read every record, and wait until the corruption target's logs are intact."""
     await field.calm()
     client = await field.cluster.client()
     mine = work.traffics[0][1].tps
@@ -96,7 +98,7 @@ async def _read_all(client: Client, work: Workload) -> None:
 
 
 def _has_no_damage(field: Field, name: str) -> bool:
-    """False also while a batch is being written."""
+    """Return whether the log is readable. A partly written batch also counts as damage."""
     try:
         read_log(field.weak.data / name)
     except (Damage, UnknownPartition, OSError):

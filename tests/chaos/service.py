@@ -18,7 +18,7 @@ PARTITIONS = 6
 _GROUP_NAMES = 60
 _RETRY_SECONDS = 0.1
 _OVERTIME_SECONDS = 10.0
-"""A late operation may run this much longer, so that the report can tell a delay from a stall."""
+"""A late operation may run this much longer, so that the report can distinguish a delay from a stall."""
 
 
 async def repeated(operation, done=()):
@@ -95,7 +95,7 @@ class ServiceProbe:
         await self._stack.aclose()
 
     async def delete_topics(self):
-        """Delete what the probe created."""
+        """Delete the probe's topics."""
         names = [self.topic, *map(self._scratch, range(max(self.rounds - 1, 0), self.rounds + 1))]
         for name in names:
             await repeated(lambda name=name: self._admin.delete_topics([name]), UnknownTopic)

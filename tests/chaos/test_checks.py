@@ -1,4 +1,4 @@
-"""The service and report checks detect what they are meant to, without a cluster."""
+"""The service and report checks detect failures. No cluster is needed."""
 
 import asyncio
 

@@ -62,7 +62,7 @@ def test_damage_that_changes_nothing_is_not_counted(tmp_path: Path) -> None:
 
 
 def history(topic: str, *read: str) -> list[AnyEvent]:
-    """a and b were acknowledged, c not; a reader was given `read`."""
+    """A history in which a and b were acknowledged, c was not, and a consumer received `read`."""
     sends: list[AnyEvent] = [Invoke(n, "p", topic, value) for n, value in enumerate("abc")]
     return [*sends, Ok(0, 0, 0), Ok(1, 0, 1), Info(2), Poll("r", topic, 0, list(enumerate(read)))]
 

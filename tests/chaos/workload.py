@@ -23,8 +23,11 @@ _KEPT_TOPICS = 5
 
 
 class Promise(NamedTuple):
-    """What producers of one kind are promised (docs/guides/producers.md). `allowed`: anomalies that are none for them.
-    `keeps_acknowledged`: an acknowledged record is there; otherwise only what was read stays."""
+    """A kind of producer, its topic and its delivery guarantees (docs/guides/producers.md).
+
+    `allowed` lists the anomalies that do not violate these guarantees. With `keeps_acknowledged`, every acknowledged
+    record must survive; otherwise only records that were read must.
+    """
 
     topic: str
     senders: int
@@ -46,13 +49,13 @@ PROMISES = (
 
 
 def without_promises(events: Iterable[AnyEvent]) -> Iterator[AnyEvent]:
-    """A history in which no acknowledgement promises anything: the record may be there once or not at all."""
+    """Turn each acknowledgement into an unknown outcome: the record may be in the log once or not at all."""
     for event in events:
         yield Info(event.id, "acknowledged by one") if isinstance(event, Ok) else event
 
 
 def judge(promise: Promise, report: Report, events: Iterable[AnyEvent]) -> list[str]:
-    """Violations of the promise, one line each; `report` is what `check` says of `events`."""
+    """Return one line per violated guarantee. `report` is the result of `check(events)`."""
     if not promise.keeps_acknowledged:
         report = check(without_promises(events))
     return [
@@ -63,7 +66,7 @@ def judge(promise: Promise, report: Report, events: Iterable[AnyEvent]) -> list[
 
 
 class Administrator:
-    """Creates, alters and deletes topics all the time, and remembers what it was told."""
+    """Continuously creates, alters and deletes topics, and records the changes that were acknowledged."""
 
     def __init__(self, cluster: ProcessCluster) -> None:
         self._cluster = cluster
@@ -73,11 +76,11 @@ class Administrator:
         self.done = 0
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Run until cancelled."""
         async with self._client as client:
             for number in itertools.count():
                 name = f"made-{number}"
-                with contextlib.suppress(FlyqError):  # nobody knows what became of it: nothing is expected
+                with contextlib.suppress(FlyqError):  # The outcome is unknown, so nothing is expected.
                     await client.admin.create_topics({name: {"num_partitions": 1 + number % 2}})
                     self.there.add(name)
                     await client.admin.alter_configs(name, {"retention.ms": 3_600_000 + number})
@@ -92,7 +95,7 @@ class Administrator:
                 await asyncio.sleep(_ADMIN_SECONDS)
 
     def judge(self, topics: Iterable[str]) -> list[str]:
-        """`topics`: all that the cluster has."""
+        """Return the acknowledged changes that contradict `topics`, the cluster's full topic list."""
         found = set(topics)
         return [
             *(f"topic {name} was created and is not there" for name in sorted(self.there - found)),
@@ -101,7 +104,7 @@ class Administrator:
 
 
 class Workload:
-    """All of it at once. `final_check` comes last."""
+    """All clients of a chaos run. Call `final_check` last."""
 
     def __init__(
         self, cluster: ProcessCluster, traffics: list[tuple[Promise, Traffic]], group: GroupAtWork | None
@@ -115,21 +118,21 @@ class Workload:
 
     @property
     def acknowledged(self) -> int:
-        """Records, until now."""
+        """The number of records acknowledged so far."""
         mine = sum(sum(traffic.acked.values()) for _, traffic in self.traffics)
         return mine + (len(self.group.acked) if self.group is not None else 0)
 
     def start_administrator(self) -> None:
-        """From now on topics come and go."""
+        """Start creating and deleting topics."""
         self._admin_task = asyncio.ensure_future(self.administrator.run())
 
     def stop_administrator(self) -> None:
-        """Fine when there is none."""
+        """Stop the administrator, if it is running."""
         if self._admin_task is not None:
             self._admin_task.cancel()
 
     async def final_check(self, patience: float) -> list[str]:
-        """End it all and say what was not kept, a line each. `patience`: seconds for each thing that is waited for."""
+        """Stop all clients and return one line per violation. `timeout` applies to each wait separately."""
         found: list[str] = []
         self.stop_administrator()
         await asyncio.gather(*(traffic.stop() for _, traffic in self.traffics))
@@ -178,7 +181,7 @@ class Workload:
 async def open_workload(
     cluster: ProcessCluster, promises: Iterable[Promise], *, members: int
 ) -> AsyncIterator[Workload]:
-    """Entered, everything runs. `members` of a group; with 0 there are no groups and no topic changes."""
+    """Yield a running workload with `members` group members. With 0, there is no group and no topic changes."""
     async with contextlib.AsyncExitStack() as stack:
         traffics = []
         for p in promises:

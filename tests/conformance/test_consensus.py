@@ -34,7 +34,7 @@ TIMEOUT = 20
 
 
 class ListMachine:
-    """Remembers every command; its snapshot is all of them. `apply` returns how many there are."""
+    """A state machine that stores every command. `apply` returns the number of commands so far."""
 
     def __init__(self) -> None:
         self.applied: list[tuple[int, bytes]] = []
@@ -61,7 +61,7 @@ class ListMachine:
 
 
 class Bench:
-    """Starts nodes of one kind on one disk, one after the other."""
+    """Starts successive nodes of one implementation on the same disk."""
 
     def __init__(self, make: Callable[..., Consensus], fs: FileSystem, directory: str) -> None:
         self.make = make
@@ -90,7 +90,7 @@ def single_node(
 def group(
     fs: FileSystem, directory: str, machine: StateMachine, on_failure: Callable[[FlyqError], None], **options: Any
 ) -> Consensus:
-    """Three nodes; the first is the one under test. The disks of the others stay while that of the first does."""
+    """Three nodes, of which the first is under test. The others' disks persist for as long as `fs` does."""
     companions = COMPANIONS.setdefault(fs, Companions())
     return Group(fs, directory, machine, on_failure, companions, **options)
 
@@ -128,7 +128,7 @@ async def propose_all(node: Consensus, commands: list[bytes]) -> list[Any]:
 
 @contextlib.asynccontextmanager
 async def own_disk_decides(node: Consensus) -> AsyncIterator[None]:
-    """Meanwhile nothing is confirmed but by the disk of the node under test, which has all that came before."""
+    """Inside the block, commits depend on the disk of the node under test, which holds all earlier entries."""
     if isinstance(node, Group):
         async with node.alone():
             yield
@@ -272,7 +272,7 @@ async def test_an_automatic_snapshot_shortens_startup(bench: Bench) -> None:
     again = ListMachine()
     await bench.started(again)
     assert again.applied == machine.applied
-    assert again.restored_at > 500  # of 2000; a group does not wait for this node's disk
+    assert again.restored_at > 500  # Out of 2000: a Raft group does not wait for this node's disk.
 
 
 async def test_proposals_continue_while_a_snapshot_is_taken(bench: Bench) -> None:
@@ -326,7 +326,7 @@ async def test_before_start_and_after_stop_nothing_is_accepted(bench: Bench) -> 
 
 
 async def test_stop_completes_all_pending_proposals(bench: Bench) -> None:
-    """Each answer is true: what was confirmed is there after a restart; the rest says that it does not know."""
+    """Confirmed proposals survive a restart, and all others report an unknown outcome."""
     machine = ListMachine()
     node = await bench.started(machine)
     proposals = [asyncio.ensure_future(node.propose(b"%d" % n)) for n in range(1000)]
@@ -425,7 +425,7 @@ async def test_a_full_disk_refuses_proposals_until_space_is_freed(sim_bench: Ben
     assert {type(answer) for answer in answers} == {StorageFull}
     with pytest.raises(StorageFull):
         await node.take_snapshot()
-    with contextlib.suppress(StorageFull):  # where a barrier is written
+    with contextlib.suppress(StorageFull):  # Some implementations write an entry for a barrier.
         await node.barrier()
     fs.limit_space(None)
     assert (await node.propose(b"after")).index == node.applied_index()
@@ -457,7 +457,7 @@ async def test_a_power_loss_during_proposals_loses_no_confirmed_entry(sim_bench:
             assert all(isinstance(answer, (Applied, FlyqError, SimulatedCrash)) for answer in answers)
             confirmed += [c for c, a in zip(commands, answers, strict=True) if isinstance(a, Applied)]
             if not all(isinstance(answer, Applied) for answer in answers):
-                break  # the power was gone: a call into the dead machine ends as `SimulatedCrash`
+                break  # The power has failed, so calls now raise `SimulatedCrash`.
         else:
             pytest.fail("the crash never came")
         await node.stop()

@@ -15,7 +15,7 @@ from tests.support.sim_filesystem import SimFileSystem
 
 
 class Place(NamedTuple):
-    """A filesystem and an empty folder on it."""
+    """A filesystem and an empty directory on it."""
 
     fs: FileSystem
     root: str
@@ -31,7 +31,7 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Place:
 
 
 def put(place: Place, name: str, data: bytes) -> str:
-    """Make a file."""
+    """Create a file and return its path."""
     path = f"{place.root}/{name}"
     file = place.fs.open_append(path)
     assert file.append([data]) == len(data)

@@ -29,7 +29,7 @@ def name(request: pytest.FixtureRequest) -> str:
 
 
 def settings(name: str) -> TopicConfig:
-    """Close entries, for segments of 200 KB."""
+    """A configuration with dense index entries and 200 KB segments."""
     return TopicConfig(
         segment_bytes=200_000,
         index_strategy=name,
@@ -107,7 +107,7 @@ def test_after_a_truncation(log: Log, cut: int) -> None:
 
 
 def test_another_strategy_and_back(log: Log, name: str) -> None:
-    """Online: old segments are reindexed in steps, and read all the time."""
+    """Old segments are reindexed online in steps, and stay readable throughout."""
     before = entries(log)[:-1]
     log.apply_config(settings(OTHER.get(name, "per-batch")))
     assert log.stale_segments() == len(log.segments) - 1
@@ -120,7 +120,7 @@ def test_another_strategy_and_back(log: Log, name: str) -> None:
 
 
 def test_non_monotonic_timestamps_and_large_batches(name: str, tmp_path: Path) -> None:
-    """A strategy may leave gaps, a look-up may not miss."""
+    """A strategy may skip batches, but lookups must still find every record."""
     log = new_log(tmp_path, settings(name))
     for i in range(60):
         put(log, batch(3, 3_000, NOW - 50 * i))

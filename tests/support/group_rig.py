@@ -101,7 +101,7 @@ class PlayedMember:
 async def settle(members: list[PlayedMember], partitions: int, timeout: float = 20.0) -> None:
     """Send heartbeats until every partition has one owner and the rebalance is over.
 
-    The coordinator asks for a short heartbeat interval for as long as it expects changes.
+    The coordinator requests a short heartbeat interval for as long as it expects changes.
     """
     calm = 0
     async with asyncio.timeout(timeout):

@@ -48,7 +48,7 @@ class LocalPeers:
         self.settle()
 
     def isolate(self, me: int) -> None:
-        """Cut the links between `me` and all running peers."""
+        """Break the links between `me` and all running peers."""
         self.cuts |= {frozenset((me, other)) for other in self.transports if other != me}
         self.settle()
 

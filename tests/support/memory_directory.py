@@ -15,7 +15,7 @@ _ROOM = 4 << 30
 
 def new_directory(prefix: str) -> Path:
     """Create a temporary directory, in memory if possible. The caller must remove it."""
-    memory = Path("/dev/shm")  # noqa: S108 (only a new folder in it is used)
+    memory = Path("/dev/shm")  # noqa: S108 (only a new subdirectory is used)
     usable = memory.is_dir() and not os.statvfs(memory).f_flag & os.ST_NOEXEC
     fits = usable and shutil.disk_usage(memory).free > _ROOM
     return Path(tempfile.mkdtemp(prefix=prefix, dir=memory if fits else None))

@@ -154,7 +154,7 @@ def follower(*terms: int, term: int = 1, voters: int = 3, **options: int) -> Ben
 
 
 def quiet(bench: Bench) -> Bench:
-    """Let the minimum election timeout pass without ticks, so that the node hears no leader but does not campaign."""
+    """Let the minimum election timeout pass without ticks, so that the leader expires but no election starts."""
     bench.sleep(1100)
     return bench
 

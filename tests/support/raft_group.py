@@ -29,7 +29,7 @@ VOTERS = (0, 1, 2)
 SKIP_SECONDS = 0.08
 """How far the clock skips per tick. Two skips in one tick must not count as a stall (RF16)."""
 NEW_SECONDS, FIRST_SECONDS, ALL_SECONDS = 0.08, 0.52, 1.0
-"""Time from a start until a candidate stands: node 0 in a new cluster, node 0 in a restarted one, and every node."""
+"""Time from startup until an election is started by node 0 in a new or a restarted cluster, or by every node."""
 HOLD_SECONDS = 20
 assert 2 * SKIP_SECONDS + TICK_SECONDS < LATE_SECONDS
 
@@ -103,7 +103,7 @@ class Companions:
 
     @contextlib.contextmanager
     def held(self) -> Iterator[None]:
-        """Block the companions' disks, so that they still hear the leader but acknowledge no new entries."""
+        """Block the companions' disks, so that they still receive heartbeats but acknowledge no new entries."""
         released = threading.Event()
         for fs in self.disks.values():
             fs.on_operation = lambda kind, path: _pass(released)
@@ -120,7 +120,7 @@ def _pass(released: threading.Event) -> None:
 
 
 def quick(node: int, **changes: Any) -> RaftConfig:
-    """Return a test configuration in which node 0 stands first.
+    """Return a test configuration in which node 0's election timeout expires first.
 
     The timeouts are long enough to keep the leader while the event loop is briefly blocked. Callers that wait for an
     election speed up the clock instead.

@@ -77,7 +77,7 @@ class Bench:
         self.settle()
 
     def settle(self) -> None:
-        """Run the replica's pending pumps, as at the end of an event loop iteration."""
+        """Send the replica's pending pushes, as at the end of an event loop iteration."""
         while self.out.partitions_to_push:
             self.out.partitions_to_push.clear()
             self.replica.push_pending(self.now)
