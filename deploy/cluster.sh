@@ -64,7 +64,7 @@ read_conf() { # FILE into IDS, CLIENT[N], PEER[N], RAFT[N]
         case "$id$client$peer$raft" in
         '' | *[!0-9]*) fail 1 "$1 is damaged; each line is a node's number and its three ports" ;;
         esac
-        LAST=$id
+        LAST_ID=$id
         # Skip a decommissioned node once its directory has been deleted.
         if [ "$1" = "$DIR/cluster.conf" ] && [ "$id" -gt 3 ] && [ ! -d "$DIR/$id" ]; then continue; fi
         IDS+=("$id") CLIENT[id]=$client PEER[id]=$peer RAFT[id]=$raft
@@ -73,10 +73,10 @@ read_conf() { # FILE into IDS, CLIENT[N], PEER[N], RAFT[N]
 }
 
 # cluster.plan is renamed to cluster.conf once all files exist; no broker starts before that.
-is_made() { [ -f "$DIR/cluster.conf" ]; }
+cluster_exists() { [ -f "$DIR/cluster.conf" ]; }
 
 need_cluster() {
-    is_made || fail 4 "there is no cluster in $DIR; create one with cluster.sh up"
+    cluster_exists || fail 4 "there is no cluster in $DIR; create one with cluster.sh up"
     case "$COMMAND" in status | logs) ;; *) lock ;; esac # read-only commands take no lock
     read_conf "$DIR/cluster.conf"
 }
@@ -86,7 +86,7 @@ need_node() { # N
     [ -n "${CLIENT[$1]:-}" ] || fail 4 "there is no node $1; nodes: ${IDS[*]}"
 }
 
-make_cluster() { # COUNT
+create_cluster() { # COUNT
     local count=$1 ports id brokers=() options=()
     if [ -f "$DIR/cluster.plan" ]; then
         say "an earlier attempt to create the cluster was interrupted; starting over"
@@ -117,7 +117,7 @@ make_cluster() { # COUNT
 # -- processes --------------------------------------------------------------------------------------------
 
 # Start time in clock ticks since boot (field 22 of /proc/PID/stat). The name in parentheses can contain any character.
-start_of() { # PID
+start_time_of() { # PID
     local stat
     { read -r stat <"/proc/$1/stat"; } 2>/dev/null || return 1
     # shellcheck disable=SC2086
@@ -126,11 +126,11 @@ start_of() { # PID
 }
 
 # Print node N's PID if the process has the recorded start time and the node's configuration file.
-process_of() { # N
+pid_of() { # N
     local pid start
     { read -r pid start <"$DIR/$1/broker.pid"; } 2>/dev/null || return 1
     case "$pid" in '' | *[!0-9]*) return 1 ;; esac
-    [ "$(start_of "$pid")" = "$start" ] || return 1
+    [ "$(start_time_of "$pid")" = "$start" ] || return 1
     tr '\0' '\n' <"/proc/$pid/cmdline" 2>/dev/null | grep -qxF -- "$DIR/$1/flyq.toml" || return 1
     printf '%s' "$pid"
 }
@@ -138,7 +138,7 @@ process_of() { # N
 # The child writes its own PID before exec, so the file is correct even if this script is killed.
 start_node() { # N
     local pid
-    if pid=$(process_of "$1"); then
+    if pid=$(pid_of "$1"); then
         say "node $1 is already running (process $pid)"
         return
     fi
@@ -146,10 +146,10 @@ start_node() { # N
     (
         clean_environment
         exec setsid bash -c '
-            folder=$1; shift
+            node_dir=$1; shift
             read -r stat </proc/$$/stat; pid=$$; program=("$@")
             set -- ${stat##*)}
-            echo "$pid ${20}" >"$folder/broker.pid.tmp" && mv "$folder/broker.pid.tmp" "$folder/broker.pid" &&
+            echo "$pid ${20}" >"$node_dir/broker.pid.tmp" && mv "$node_dir/broker.pid.tmp" "$node_dir/broker.pid" &&
                 exec "${program[@]}"
         ' cluster.sh "$DIR/$1" "$FLYQ" serve -c "$DIR/$1/flyq.toml"
     ) </dev/null >>"$DIR/$1/broker.log" 2>&1 9>&- &
@@ -162,9 +162,9 @@ start_node() { # N
 }
 
 # Wait for the process to exit; return 1 after STOP_SECONDS.
-wait_gone() { # N
+wait_for_exit() { # N
     local end=$((SECONDS + STOP_SECONDS))
-    while process_of "$1" >/dev/null; do
+    while pid_of "$1" >/dev/null; do
         [ "$SECONDS" -lt "$end" ] || return 1
         sleep 0.05
     done
@@ -173,12 +173,12 @@ wait_gone() { # N
 
 stop_node() { # N
     local pid
-    if ! pid=$(process_of "$1"); then
+    if ! pid=$(pid_of "$1"); then
         say "node $1 is not running"
         return
     fi
     kill -TERM "$pid" && kill -CONT "$pid"
-    wait_gone "$1" && return
+    wait_for_exit "$1" && return
     say "node $1 (process $pid) did not stop within $STOP_SECONDS s; use cluster.sh kill $1"
     return 1
 }
@@ -190,7 +190,7 @@ wait_ready() { # N ...
     "$PYTHON" "$HERE/cluster_help.py" wait "$READY_SECONDS" "${nodes[@]}" 9>&- && return
     code=$?
     for id in "$@"; do
-        process_of "$id" >/dev/null && continue
+        pid_of "$id" >/dev/null && continue
         say "the last lines of $DIR/$id/broker.log:"
         tail -n 5 "$DIR/$id/broker.log" >&2
     done
@@ -244,11 +244,11 @@ wait_healthy() {
 # -- commands ---------------------------------------------------------------------------------------------
 
 up() {
-    case "$NODES" in 1 | 3 | 5) ;; *) is_made || fail 2 "--nodes must be 1, 3 or 5, not '$NODES'" ;; esac
+    case "$NODES" in 1 | 3 | 5) ;; *) cluster_exists || fail 2 "--nodes must be 1, 3 or 5, not '$NODES'" ;; esac
     mkdir -p "$DIR" || exit 1
     DIR=$(cd "$DIR" && pwd) || exit 1
     lock
-    if is_made; then
+    if cluster_exists; then
         read_conf "$DIR/cluster.conf"
         if [ -n "$NODES_GIVEN" ] && [ "$NODES" != ${#IDS[@]} ]; then
             fail 2 "the cluster in $DIR has ${#IDS[@]} nodes, not $NODES; use cluster.sh grow, or choose another --dir"
@@ -257,7 +257,7 @@ up() {
             fail 2 "the cluster in $DIR was created without --kafka; add [kafka] to each flyq.toml, or choose another --dir"
         fi
     else
-        make_cluster "$NODES"
+        create_cluster "$NODES"
     fi
     start_all
     show_clients
@@ -265,7 +265,7 @@ up() {
 
 start_all() {
     local id
-    for id in "${IDS[@]}"; do process_of "$id" >/dev/null && [ "$COMMAND" = grow ] || start_node "$id"; done
+    for id in "${IDS[@]}"; do pid_of "$id" >/dev/null && [ "$COMMAND" = grow ] || start_node "$id"; done
     wait_ready "${IDS[@]}" || exit
     write_client
 }
@@ -285,12 +285,12 @@ new_ports() { # COUNT FILE
 
 # Write cluster.grow, the next cluster.conf. Reuse one left by an interrupted run: its ports may be in use.
 plan_nodes() { # COUNT
-    local at
+    local i
     [ -f "$DIR/cluster.grow" ] && return
     cp "$DIR/cluster.conf" "$DIR/cluster.tmp" || exit 1
-    for ((at = 1; at <= $1; at++)); do
+    for ((i = 1; i <= $1; i++)); do
         new_ports 3 "$DIR/cluster.tmp"
-        echo "$((LAST + at)) $PORTS" >>"$DIR/cluster.tmp" || exit 1
+        echo "$((LAST_ID + i)) $PORTS" >>"$DIR/cluster.tmp" || exit 1
     done
     mv "$DIR/cluster.tmp" "$DIR/cluster.grow" || exit 1
 }
@@ -323,7 +323,7 @@ grow() {
         else
             start_all
             plan_nodes 1
-            [ -d "$DIR/$((LAST + 1))" ] || write_nodes 1 brokers add --config "$DIR/client.toml"
+            [ -d "$DIR/$((LAST_ID + 1))" ] || write_nodes 1 brokers add --config "$DIR/client.toml"
         fi
         mv "$DIR/cluster.grow" "$DIR/cluster.conf" || exit 1
         read_conf "$DIR/cluster.conf"
@@ -334,9 +334,9 @@ grow() {
 }
 
 down() {
-    local at code=0
-    for ((at = ${#IDS[@]} - 1; at >= 0; at--)); do
-        if process_of "${IDS[at]}" >/dev/null; then stop_node "${IDS[at]}" || code=1; fi
+    local i code=0
+    for ((i = ${#IDS[@]} - 1; i >= 0; i--)); do
+        if pid_of "${IDS[i]}" >/dev/null; then stop_node "${IDS[i]}" || code=1; fi
     done
     return "$code"
 }
@@ -345,7 +345,7 @@ status() {
     local id pid found code=0
     find_authority
     for id in "${IDS[@]}"; do
-        if pid=$(process_of "$id"); then
+        if pid=$(pid_of "$id"); then
             found=$("$PYTHON" "$HERE/cluster_help.py" state "127.0.0.1:${CLIENT[id]}")
         else
             pid=- found=stopped
@@ -371,8 +371,8 @@ logs() {
 
 kill_node() { # N
     local pid
-    pid=$(process_of "$1") || fail 4 "node $1 is not running"
-    kill -KILL "$pid" && wait_gone "$1"
+    pid=$(pid_of "$1") || fail 4 "node $1 is not running"
+    kill -KILL "$pid" && wait_for_exit "$1"
 }
 
 restart_rolling() {

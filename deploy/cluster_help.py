@@ -23,7 +23,7 @@ from typing import NamedTuple
 LOWEST, HIGHEST = 20_000, 32_000
 """Below the ephemeral port range, where an outgoing connection could take the port of a stopped broker."""
 PAUSE = 0.05
-ANSWER_SECONDS = 2.0
+RESPONSE_SECONDS = 2.0
 
 
 class Node(NamedTuple):
@@ -37,8 +37,8 @@ class Node(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> Node:
         """ID@HOST:PORT=PIDFILE"""
-        where, _, pid_file = text.partition("=")
-        broker_id, _, address = where.partition("@")
+        target, _, pid_file = text.partition("=")
+        broker_id, _, address = target.partition("@")
         host, _, port = address.rpartition(":")
         return cls(int(broker_id), host, int(port), Path(pid_file))
 
@@ -56,29 +56,29 @@ def free_ports(count: int) -> list[int]:
                 continue
             held.append(candidate)
             if len(held) == count:
-                return [one.getsockname()[1] for one in held]
+                return [bound.getsockname()[1] for bound in held]
         raise SystemExit("cluster.sh: no free ports were found")
     finally:
-        for one in held:
-            one.close()
+        for bound in held:
+            bound.close()
 
 
 def connect(host: str, port: int) -> http.client.HTTPConnection:
     """Create a connection, with TLS if CLUSTER_AUTHORITY is set."""
     authority = os.environ.get("CLUSTER_AUTHORITY")
     if not authority:
-        return http.client.HTTPConnection(host, port, timeout=ANSWER_SECONDS)
+        return http.client.HTTPConnection(host, port, timeout=RESPONSE_SECONDS)
     trust = ssl.create_default_context(cafile=authority)
-    return http.client.HTTPSConnection(host, port, timeout=ANSWER_SECONDS, context=trust)
+    return http.client.HTTPSConnection(host, port, timeout=RESPONSE_SECONDS, context=trust)
 
 
-def ask(host: str, port: int, path: str) -> tuple[int, str]:
+def http_get(host: str, port: int, path: str) -> tuple[int, str]:
     """Send a GET and return (status, body). Raises `OSError` or `http.client.HTTPException`."""
     connection = connect(host, port)
     try:
         connection.request("GET", path)
-        answer = connection.getresponse()
-        return answer.status, answer.read(1 << 20).decode(errors="replace")
+        response = connection.getresponse()
+        return response.status, response.read(1 << 20).decode(errors="replace")
     finally:
         connection.close()
 
@@ -86,9 +86,9 @@ def ask(host: str, port: int, path: str) -> tuple[int, str]:
 def state(host: str, port: int) -> str:
     """Return `ready`, or the reason why the broker is not ready."""
     try:
-        status, body = ask(host, port, "/readyz")
+        status, body = http_get(host, port, "/readyz")
     except (OSError, http.client.HTTPException) as error:
-        return f"does not answer: {error}"
+        return f"does not respond: {error}"
     return "ready" if status == 200 else f"not ready: {reasons(body)}"
 
 
@@ -101,20 +101,20 @@ def reasons(body: str) -> str:
         return " ".join(body.split())[:300]
 
 
-def missing(node: Node, wanted: set[int]) -> str:
+def not_ready_reason(node: Node, wanted: set[int]) -> str:
     """Return why `node` is not ready or does not list all `wanted` brokers yet; empty if it is usable."""
     try:
-        status, body = ask(node.host, node.port, "/readyz")
+        status, body = http_get(node.host, node.port, "/readyz")
         known = set(json.loads(body)["brokers"]) if status == 200 else set()
     except (OSError, http.client.HTTPException, ValueError, KeyError) as error:
-        return f"does not answer: {error}"
+        return f"does not respond: {error}"
     if status != 200:
         return f"not ready: {reasons(body)}"
     lacking = ", ".join(map(str, sorted(wanted - known)))
     return f"does not list node {lacking} yet" if lacking else ""
 
 
-def has_ended(pid_file: Path) -> bool:
+def has_exited(pid_file: Path) -> bool:
     """Return whether the process in the PID file has exited; False while the file does not exist."""
     try:
         pid = pid_file.read_text().split()[0]
@@ -133,19 +133,19 @@ def wait(seconds: float, nodes: list[Node]) -> int:
     """
     wanted = {node.broker_id for node in nodes}
     deadline = time.monotonic() + seconds
-    left = dict.fromkeys(nodes, "was not checked")
+    remaining = dict.fromkeys(nodes, "was not checked")
     while True:
-        ended = [node for node in left if has_ended(node.pid_file)]
-        for node in ended:
+        exited = [node for node in remaining if has_exited(node.pid_file)]
+        for node in exited:
             print(f"cluster.sh: node {node.broker_id} exited", file=sys.stderr)
-        if ended:
+        if exited:
             return 1
-        left = {node: why for node in left if (why := missing(node, wanted))}
-        if not left:
+        remaining = {node: reason for node in remaining if (reason := not_ready_reason(node, wanted))}
+        if not remaining:
             return 0
         if time.monotonic() > deadline:
-            for node, why in left.items():
-                print(f"cluster.sh: node {node.broker_id} {why}", file=sys.stderr)
+            for node, reason in remaining.items():
+                print(f"cluster.sh: node {node.broker_id} {reason}", file=sys.stderr)
             return 5
         time.sleep(PAUSE)
 

@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.chaos.campaign import ACKNOWLEDGED_A_MINUTE, ALL, ALWAYS, Outcome, Plan, campaign
+from tests.chaos.campaign import ALL, MIN_ACKNOWLEDGED_PER_MINUTE, UNPRIVILEGED, Outcome, Plan, campaign
 from tests.chaos.ground import why_unprivileged
 from tests.chaos.rounds import corruption, power_cuts
 
@@ -27,18 +27,18 @@ CLUSTER_ROUNDS = 25
 """Longer runs use several clusters in turn, because logs only grow and the final check compares every record."""
 
 
-def arguments() -> argparse.ArgumentParser:
+def make_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__)
-    parser.add_argument("what", nargs="?", choices=("chaos", "powercut", "corrupt"), default="chaos")
-    parser.add_argument("--rounds", type=int, default=50, help="of powercut and corrupt  [50]")
-    parser.add_argument("--minutes", type=float, default=10.0, help="of chaos  [10]")
-    parser.add_argument("--seed", type=int, help="of the schedule  [drawn]")
-    parser.add_argument("--kinds", nargs="+", choices=sorted(ALL), help="faults of chaos  [all that this machine can]")
+    parser.add_argument("mode", nargs="?", choices=("chaos", "powercut", "corrupt"), default="chaos")
+    parser.add_argument("--rounds", type=int, default=50, help="number of powercut or corrupt rounds  [50]")
+    parser.add_argument("--minutes", type=float, default=10.0, help="duration of chaos  [10]")
+    parser.add_argument("--seed", type=int, help="seed of the fault schedule  [random]")
+    parser.add_argument("--kinds", nargs="+", choices=sorted(ALL), help="fault kinds for chaos  [all available]")
     parser.add_argument("--directory", type=Path, help="put the data here  [temporary]")
     return parser
 
 
-async def _cancellable(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
+async def _run_cancellable(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
     """Run a campaign that cleans up on Ctrl-C and SIGTERM, even in a background job, which would ignore SIGINT."""
     task = asyncio.current_task()
     assert task is not None
@@ -47,92 +47,92 @@ async def _cancellable(directory: Path, plan: Plan, *, privileged: bool) -> Outc
     return await campaign(directory, plan, privileged=privileged)
 
 
-def last_line(what: str, seed: int, outcome: Outcome) -> str:
+def summary_line(mode: str, seed: int, outcome: Outcome) -> str:
     """Format the summary, which scripts also parse."""
     faults = f"{outcome.faults.total()} faults of {len(outcome.faults)} kinds"
-    return f"{what}: seed {seed}, {faults}, {outcome.acknowledged} acknowledged, {len(outcome.violations)} violations"
+    return f"{mode}: seed {seed}, {faults}, {outcome.acknowledged} acknowledged, {len(outcome.violations)} violations"
 
 
-def plan_of(given: argparse.Namespace, seed: int, *, privileged: bool) -> Plan:
+def make_plan(args: argparse.Namespace, seed: int, *, privileged: bool) -> Plan:
     """Build the plan for the command line arguments."""
-    if given.what == "powercut":
-        return power_cuts(seed, given.rounds)
-    if given.what == "corrupt":
-        return corruption(seed, given.rounds)
-    return Plan(seed, given.kinds or sorted(ALL if privileged else ALWAYS), seconds=60 * given.minutes)
+    if args.mode == "powercut":
+        return power_cuts(seed, args.rounds)
+    if args.mode == "corrupt":
+        return corruption(seed, args.rounds)
+    return Plan(seed, args.kinds or sorted(ALL if privileged else UNPRIVILEGED), seconds=60 * args.minutes)
 
 
-def again(given: argparse.Namespace, seed: int) -> str:
+def repeat_command(args: argparse.Namespace, seed: int) -> str:
     """Return the command that repeats the schedule."""
-    if given.what != "chaos":
-        return f"make {given.what} {'CUTS' if given.what == 'powercut' else 'ROUNDS'}={given.rounds} SEED={seed}"
-    kinds = f" ARGS='--kinds {' '.join(given.kinds)}'" if given.kinds else ""
-    return f"make chaos MINUTES={given.minutes:g} SEED={seed}{kinds}"
+    if args.mode != "chaos":
+        return f"make {args.mode} {'CUTS' if args.mode == 'powercut' else 'ROUNDS'}={args.rounds} SEED={seed}"
+    kinds = f" ARGS='--kinds {' '.join(args.kinds)}'" if args.kinds else ""
+    return f"make chaos MINUTES={args.minutes:g} SEED={seed}{kinds}"
 
 
-def one(given: argparse.Namespace, seed: int, *, privileged: bool) -> Outcome | None:
+def run_cluster(args: argparse.Namespace, seed: int, *, privileged: bool) -> Outcome | None:
     """Run a campaign on a new cluster. Returns None if interrupted. The directory is kept after a failure."""
-    directory = Path(tempfile.mkdtemp(prefix=f"flyq-{given.what}-{seed}-", dir=given.directory))
+    directory = Path(tempfile.mkdtemp(prefix=f"flyq-{args.mode}-{seed}-", dir=args.directory))
     logging.basicConfig(
         filename=directory / "clients.log", level=logging.INFO, format="%(asctime)s %(message)s", force=True
     )
-    keep = False
+    keep_directory = False
     try:
-        plan = plan_of(given, seed, privileged=privileged)
-        outcome = asyncio.run(_cancellable(directory / "cluster", plan, privileged=privileged))
-        keep = bool(outcome.violations)
+        plan = make_plan(args, seed, privileged=privileged)
+        outcome = asyncio.run(_run_cancellable(directory / "cluster", plan, privileged=privileged))
+        keep_directory = bool(outcome.violations)
         return outcome
     except (KeyboardInterrupt, asyncio.CancelledError):
         return None
     except BaseException:
-        keep = True
+        keep_directory = True
         raise
     finally:
-        if not keep:
+        if not keep_directory:
             shutil.rmtree(directory, ignore_errors=True)
         else:
-            print(f"history, logs and data: {directory}\nthe same schedule: {again(given, seed)}")
+            print(f"history, logs and data: {directory}\nto repeat the schedule: {repeat_command(args, seed)}")
 
 
 def main(argv: Sequence[str]) -> int:
     """Return 0 only if there are no violations and, in chaos mode, enough records were acknowledged."""
-    given = arguments().parse_args(argv)
-    first = secrets.randbits(31) if given.seed is None else given.seed
-    why = why_unprivileged()
-    if why and given.what == "powercut":
-        print(f"the power of a disk cannot be cut: {why}", file=sys.stderr)
+    args = make_parser().parse_args(argv)
+    first_seed = secrets.randbits(31) if args.seed is None else args.seed
+    reason = why_unprivileged()
+    if reason and args.mode == "powercut":
+        print(f"cannot simulate power cuts: {reason}", file=sys.stderr)
         return 2
-    if why:
-        print(f"without faults of networks and whole disks: {why}", file=sys.stderr)
-    clusters = shared(given)
+    if reason:
+        print(f"skipping network and loop device faults: {reason}", file=sys.stderr)
+    clusters = split_across_clusters(args)
     outcomes: list[Outcome] = []
-    for seed in range(first, first + clusters):
-        outcome = one(given, seed, privileged=not why)
+    for seed in range(first_seed, first_seed + clusters):
+        outcome = run_cluster(args, seed, privileged=not reason)
         if outcome is None:
             return 130
         outcomes.append(outcome)
         if clusters > 1:
-            print(f"cluster {len(outcomes)} of {clusters}: {last_line(given.what, seed, outcome)}", flush=True)
-    outcome = together(outcomes)
-    enough = given.what != "chaos" or outcome.acknowledged >= ACKNOWLEDGED_A_MINUTE * outcome.seconds / 60
+            print(f"cluster {len(outcomes)} of {clusters}: {summary_line(args.mode, seed, outcome)}", flush=True)
+    outcome = combine_outcomes(outcomes)
+    enough = args.mode != "chaos" or outcome.acknowledged >= MIN_ACKNOWLEDGED_PER_MINUTE * outcome.seconds / 60
     if not enough:
-        print(f"fewer than {ACKNOWLEDGED_A_MINUTE} a minute were acknowledged")
-    print(last_line(given.what, first, outcome))
+        print(f"fewer than {MIN_ACKNOWLEDGED_PER_MINUTE} records per minute were acknowledged")
+    print(summary_line(args.mode, first_seed, outcome))
     return 0 if enough and not outcome.violations else 1
 
 
-def shared(given: argparse.Namespace) -> int:
+def split_across_clusters(args: argparse.Namespace) -> int:
     """Return the number of clusters to run, and reduce the minutes or rounds in `args` to one cluster's share."""
-    if given.what == "chaos":
-        clusters = math.ceil(given.minutes / CLUSTER_MINUTES)
-        given.minutes /= clusters
+    if args.mode == "chaos":
+        clusters = math.ceil(args.minutes / CLUSTER_MINUTES)
+        args.minutes /= clusters
     else:
-        clusters = math.ceil(given.rounds / CLUSTER_ROUNDS)
-        given.rounds = math.ceil(given.rounds / clusters)
+        clusters = math.ceil(args.rounds / CLUSTER_ROUNDS)
+        args.rounds = math.ceil(args.rounds / clusters)
     return clusters
 
 
-def together(outcomes: Sequence[Outcome]) -> Outcome:
+def combine_outcomes(outcomes: Sequence[Outcome]) -> Outcome:
     """Sum the outcomes of consecutive clusters."""
     return Outcome(
         sum((outcome.faults for outcome in outcomes), Counter()),

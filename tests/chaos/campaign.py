@@ -14,24 +14,24 @@ from typing import NamedTuple
 
 from flyq.model.errors import FlyqError
 from tests.chaos import damage, disks, network, outages, processes, quiet, scaling
-from tests.chaos.field import LIMITS, RECOVERY_SECONDS, Field, Limits, NoEffect, log_tail
-from tests.chaos.ground import open_ground
+from tests.chaos.field import LIMITS, RECOVERY_SECONDS, FaultContext, Limits, NoEffect, log_tail
+from tests.chaos.ground import open_environment
 from tests.chaos.nemesis import Step, schedule
-from tests.chaos.workload import PROMISES, Promise, Workload, open_workload
-from tests.support.cluster import NodeEnded
+from tests.chaos.workload import PROFILES, ProducerProfile, Workload, open_workload
+from tests.support.cluster import NodeExited
 
-Fault = Callable[[Field, Step], Awaitable[None]]
-ALWAYS: dict[str, Fault] = {
+Fault = Callable[[FaultContext, Step], Awaitable[None]]
+UNPRIVILEGED: dict[str, Fault] = {
     **processes.FAULTS, **disks.FAULTS, **damage.FAULTS, **scaling.FAULTS, **outages.FAULTS, **outages.QUIET,
     **quiet.FAULTS,
 }  # fmt: skip
 PRIVILEGED: dict[str, Fault] = disks.PRIVILEGED | network.PRIVILEGED | outages.PRIVILEGED | outages.QUIET_PRIVILEGED
-ALL = ALWAYS | PRIVILEGED
-HELD = frozenset({*outages.FAULTS, *outages.PRIVILEGED})
+ALL = UNPRIVILEGED | PRIVILEGED
+LONG_OUTAGES = frozenset({*outages.FAULTS, *outages.PRIVILEGED})
 QUIET = frozenset({*outages.QUIET, *outages.QUIET_PRIVILEGED, *quiet.FAULTS})
 """These run after the workload has ended, for `QUIET_SHARE` of the time."""
 QUIET_SHARE = 0.25
-ACKNOWLEDGED_A_MINUTE = 10_000
+MIN_ACKNOWLEDGED_PER_MINUTE = 10_000
 """A nearly idle cluster would pass the checks without proving much."""
 
 
@@ -42,9 +42,9 @@ class Plan(NamedTuple):
     kinds: Sequence[str]
     seconds: float = float("inf")
     steps: int | None = None
-    promises: Sequence[Promise] = PROMISES
+    profiles: Sequence[ProducerProfile] = PROFILES
     members: int = 3
-    after: Callable[[Field, Workload, Step], Awaitable[None]] | None = None
+    after: Callable[[FaultContext, Workload, Step], Awaitable[None]] | None = None
     limits: Limits = LIMITS
 
 
@@ -59,21 +59,21 @@ class Outcome(NamedTuple):
 
 async def campaign(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
     """Run the plan in a new directory. After a violation, it keeps the history and all brokers' logs and data."""
-    async with open_ground(directory, privileged=privileged) as ground:
-        field = Field(ground, 1 + plan.seed % len(ground.cluster.nodes), plan.limits)
+    async with open_environment(directory, privileged=privileged) as env:
+        context = FaultContext(env, 1 + plan.seed % len(env.cluster.nodes), plan.limits)
         loaded, without_load = phases(plan)
-        outcome = Outcome(Counter(), 0, 0.0, field.violations)
+        outcome = Outcome(Counter(), 0, 0.0, context.violations)
         if loaded.kinds:
-            outcome = await _under_load(field, loaded)
-        if without_load.kinds and not (loaded.kinds and field.violations):  # Keep the data as the violation left it.
-            field.say("no workload from now on")
-            await scaling.retried(field, lambda admin: admin.create_topics(["idle"], raise_errors=False))
-            outcome.faults.update(await _faults(field, None, without_load))
-            await quiet.expect_converged(field, "at the end")
-        _ended_by_themselves(field)
+            outcome = await _under_load(context, loaded)
+        if without_load.kinds and not (loaded.kinds and context.violations):  # Keep the data as the violation left it.
+            context.log("no workload from now on")
+            await scaling.retried(context, lambda admin: admin.create_topics(["idle"], raise_errors=False))
+            outcome.faults.update(await _inject_faults(context, None, without_load))
+            await quiet.expect_converged(context, "at the end")
+        _check_unexpected_exits(context)
         if outcome.violations:
-            await ground.cluster.close()
-            await asyncio.to_thread(ground.keep)
+            await env.cluster.close()
+            await asyncio.to_thread(env.preserve_data)
         return outcome
 
 
@@ -89,57 +89,57 @@ def phases(plan: Plan) -> tuple[Plan, Plan]:
     )
 
 
-async def _under_load(field: Field, plan: Plan) -> Outcome:
-    async with open_workload(field.cluster, plan.promises, members=plan.members) as work:
+async def _under_load(context: FaultContext, plan: Plan) -> Outcome:
+    async with open_workload(context.cluster, plan.profiles, members=plan.members) as workload:
         begin = time.monotonic()
-        faults = await _faults(field, work, plan)
+        faults = await _inject_faults(context, workload, plan)
         seconds = time.monotonic() - begin
-        field.say("peace")
+        context.log("no faults from now on")
         try:
-            await _recover(field, {promise.topic for promise in plan.promises})
-        except (TimeoutError, NodeEnded, FlyqError) as error:
-            field.violation(f"no recovery: {error}")
+            await _recover(context, {profile.topic for profile in plan.profiles})
+        except (TimeoutError, NodeExited, FlyqError) as error:
+            context.violation(f"no recovery: {error}")
         else:
-            for text in await work.final_check(RECOVERY_SECONDS):
-                field.violation(text)
-        return Outcome(faults, work.acknowledged, seconds, field.violations)
+            for text in await workload.final_check(RECOVERY_SECONDS):
+                context.violation(text)
+        return Outcome(faults, workload.acknowledged, seconds, context.violations)
 
 
-async def _faults(field: Field, work: Workload | None, plan: Plan) -> Counter[str]:
-    counted: Counter[str] = Counter()
+async def _inject_faults(context: FaultContext, workload: Workload | None, plan: Plan) -> Counter[str]:
+    counts: Counter[str] = Counter()
     end = time.monotonic() + plan.seconds
     steps: Iterator[Step] = schedule(plan.seed, plan.kinds)
     for step in steps:
         if time.monotonic() > end or (plan.steps is not None and step.number > plan.steps):
             break
-        field.say(str(step))
+        context.log(str(step))
         try:
-            await ALL[step.kind](field, step)
-            counted[step.kind] += 1
-        except (NoEffect, NodeEnded) as why:
-            field.say(f"not counted: {str(why).splitlines()[0]}")
+            await ALL[step.kind](context, step)
+            counts[step.kind] += 1
+        except (NoEffect, NodeExited) as reason:
+            context.log(f"not counted: {str(reason).splitlines()[0]}")
         except TimeoutError as error:
-            field.violation(f"{step}: {error}")
-        await field.mend()
-        if plan.after is not None and work is not None:
+            context.violation(f"{step}: {error}")
+        await context.restart_stopped_brokers()
+        if plan.after is not None and workload is not None:
             try:
-                await plan.after(field, work, step)
+                await plan.after(context, workload, step)
             except TimeoutError as error:
-                field.violation(f"{step}, afterwards: {error}")
+                context.violation(f"{step}, afterwards: {error}")
         await asyncio.sleep(step.rest)
-    return counted
+    return counts
 
 
-async def _recover(field: Field, topics: Collection[str]) -> None:
+async def _recover(context: FaultContext, topics: Collection[str]) -> None:
     """Wait for full ISRs, then elect the preferred leaders, so that consumers read the corrupted files."""
     begin = time.monotonic()
-    await field.calm()
-    await scaling.retried(field, lambda admin: admin.wait_for_reassignments())
-    field.say(f"every replica is in sync after {time.monotonic() - begin:.1f} s")
-    await field.first_replicas_lead([tp for tp in await field.cluster.partitions() if tp.topic in topics])
+    await context.wait_until_healthy()
+    await scaling.retried(context, lambda admin: admin.wait_for_reassignments())
+    context.log(f"every replica is in sync after {time.monotonic() - begin:.1f} s")
+    await context.elect_preferred_leaders([tp for tp in await context.cluster.partitions() if tp.topic in topics])
 
 
-def _ended_by_themselves(field: Field) -> None:
-    for node in field.cluster.brokers.values():
+def _check_unexpected_exits(context: FaultContext) -> None:
+    for node in context.cluster.brokers.values():
         if not node.running:
-            field.violation(f"{node!r} ended by itself: {log_tail(node)}")
+            context.violation(f"{node!r} exited unexpectedly: {log_tail(node)}")

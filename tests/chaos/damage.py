@@ -13,7 +13,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.chaos.field import Field, NoEffect
+from tests.chaos.field import FaultContext, NoEffect
 from tests.chaos.nemesis import Step
 from tests.support.cluster import Node
 
@@ -21,86 +21,90 @@ _TOPICS = ("exact", "plain", "quick")
 _START_SECONDS = 60.0
 
 
-def flip(file: Path, draw: random.Random) -> str:
+def flip_bit(file: Path, rng: random.Random) -> str:
     """Flip one random bit."""
-    at = draw.randrange(file.stat().st_size)
-    with file.open("r+b") as disk:
-        disk.seek(at)
-        byte = disk.read(1)[0]
-        disk.seek(at)
-        disk.write(bytes([byte ^ 1 << draw.randrange(8)]))
-    return f"a bit of byte {at}"
+    position = rng.randrange(file.stat().st_size)
+    with file.open("r+b") as stream:
+        stream.seek(position)
+        byte = stream.read(1)[0]
+        stream.seek(position)
+        stream.write(bytes([byte ^ 1 << rng.randrange(8)]))
+    return f"flipped a bit of byte {position}"
 
 
-def cut(file: Path, draw: random.Random) -> str:
+def truncate(file: Path, rng: random.Random) -> str:
     """Truncate the file by up to half its size."""
     size = file.stat().st_size
-    left = size - draw.randrange(1, size // 2 + 2)
-    with file.open("r+b") as disk:
-        disk.truncate(max(left, 0))
-    return f"what came after byte {left} of {size}"
+    new_size = size - rng.randrange(1, size // 2 + 2)
+    with file.open("r+b") as stream:
+        stream.truncate(max(new_size, 0))
+    return f"truncated from {size} to {new_size} bytes"
 
 
-def zero(file: Path, draw: random.Random) -> str:
+def zero_block(file: Path, rng: random.Random) -> str:
     """Zero up to 4096 bytes at a random position."""
     size = file.stat().st_size
-    at = draw.randrange(size)
-    length = min(4096, size - at)
-    with file.open("r+b") as disk:
-        disk.seek(at)
-        disk.write(bytes(length))
-    return f"{length} bytes from {at}, now zero"
+    position = rng.randrange(size)
+    length = min(4096, size - position)
+    with file.open("r+b") as stream:
+        stream.seek(position)
+        stream.write(bytes(length))
+    return f"zeroed {length} bytes at {position}"
 
 
-HOW: tuple[Callable[[Path, random.Random], str], ...] = (flip, cut, zero)
+CORRUPTIONS: tuple[Callable[[Path, random.Random], str], ...] = (flip_bit, truncate, zero_block)
 
 
-def harm(files: list[Path], draw: random.Random, how: Callable[[Path, random.Random], str] | None = None) -> str:
+def corrupt_file(
+    files: list[Path], rng: random.Random, corruption: Callable[[Path, random.Random], str] | None = None
+) -> str:
     """Corrupt one of `files` and describe the change. Raises `NoEffect` if all are empty or nothing changed."""
-    full = sorted(file for file in files if file.is_file() and file.stat().st_size)
-    if not full:
-        raise NoEffect("there is no such file")
-    file = draw.choice(full)
+    non_empty = sorted(file for file in files if file.is_file() and file.stat().st_size)
+    if not non_empty:
+        raise NoEffect("no such file, or all are empty")
+    file = rng.choice(non_empty)
     before = file.read_bytes()
-    what = (how or draw.choice(HOW))(file, draw)
+    description = (corruption or rng.choice(CORRUPTIONS))(file, rng)
     if file.read_bytes() == before:
-        raise NoEffect(f"{file} is as it was")
-    return f"{file}: {what}"
+        raise NoEffect(f"{file} is unchanged")
+    return f"{file}: {description}"
 
 
-async def _directories(field: Field) -> list[Path]:
+async def _directories(context: FaultContext) -> list[Path]:
     """Return the directories of the partitions whose preferred leader is the corruption target.
 
     The target is finally elected and these partitions are read in full, so no corruption goes unnoticed. A replica that
     is never read is only checked once a week.
     """
-    weak = field.weak
-    found = await field.cluster.partitions()
+    corruption_target = context.corruption_target
+    found = await context.cluster.partitions()
     return [
-        weak.data / str(tp) for tp, state in found.items() if tp.topic in _TOPICS and state.replicas[0] == weak.node_id
+        corruption_target.data / str(tp)
+        for tp, state in found.items()
+        if tp.topic in _TOPICS and state.replicas[0] == corruption_target.node_id
     ]
 
 
-async def _while_down(field: Field, step: Step, *patterns: str) -> None:
+async def _corrupt_while_down(context: FaultContext, step: Step, *patterns: str) -> None:
     """Kill or stop the broker, corrupt a partition file that matches one of `patterns`, and restart the broker."""
-    await field.calm()
-    directories = await _directories(field)
-    await _harmed(
-        field, step, lambda: [file for directory in directories for p in patterns for file in directory.glob(p)]
+    await context.wait_until_healthy()
+    directories = await _directories(context)
+    await _corrupt_and_restart(
+        context, step, lambda: [file for directory in directories for p in patterns for file in directory.glob(p)]
     )
 
 
-async def _harmed(field: Field, step: Step, find: Callable[[], list[Path]]) -> None:
-    draw, node = step.random(), field.weak
-    await (node.kill() if draw.random() < 0.7 else node.stop())
+async def _corrupt_and_restart(context: FaultContext, step: Step, find: Callable[[], list[Path]]) -> None:
+    rng, node = step.random(), context.corruption_target
+    await (node.kill() if rng.random() < 0.7 else node.stop())
     try:
-        field.say(f"harmed {harm(find(), draw)}")
+        context.log(f"corrupted {corrupt_file(find(), rng)}")
     finally:
         await node.launch()
-    await _starts(field, node)
+    await _ensure_started(context, node)
 
 
-async def _starts(field: Field, node: Node) -> None:
+async def _ensure_started(context: FaultContext, node: Node) -> None:
     """Wait until the broker is ready. If it refuses to start, check its error message and apply the suggested repair.
 
     See docs/internals/raft.md and docs/reference/file-formats.md.
@@ -108,27 +112,29 @@ async def _starts(field: Field, node: Node) -> None:
     waiting = asyncio.ensure_future(node.gone(_START_SECONDS))
     node.wanted = False
     try:
-        await field.seen(lambda: _ready_or_ended(node), f"{node!r} has started or refused", _START_SECONDS)
+        await context.wait_for_effect(
+            lambda: _ready_or_exited(node), f"{node!r} has started or refused", _START_SECONDS
+        )
     finally:
         waiting.cancel()
     if node.running:
         node.wanted = True
         return
-    told = node.log.read_text().splitlines()[-1]  # earlier lines may be from an earlier failed start
-    if not re.match(r"flyq: error: .*/data/\S+ .*(damaged|missing|is too short)", told):
-        field.violation(f"{node!r} refused to start without saying what is damaged: {told}")
-    field.say(f"{node!r} refused: {told}")
-    if "manifest.rebuild" in told:
+    error_line = node.log.read_text().splitlines()[-1]  # earlier lines may be from an earlier failed start
+    if not re.match(r"flyq: error: .*/data/\S+ .*(damaged|missing|is too short)", error_line):
+        context.violation(f"{node!r} refused to start without saying what is damaged: {error_line}")
+    context.log(f"{node!r} refused: {error_line}")
+    if "manifest.rebuild" in error_line:
         (node.data / "manifest.rebuild").touch()
     else:
-        if "/data/raft away" not in told:
-            field.violation(f"{node!r} refused to start without saying how to repair it: {told}")
+        if "/data/raft away" not in error_line:
+            context.violation(f"{node!r} refused to start without saying how to repair it: {error_line}")
         shutil.rmtree(node.data / "raft")
-    make_durable(node.data)
+    sync_directory(node.data)
     await node.launch()
 
 
-def make_durable(directory: Path) -> None:
+def sync_directory(directory: Path) -> None:
     """Sync the directory, so that a later power cut does not undo the repair."""
     fd = os.open(directory, os.O_RDONLY)
     try:
@@ -137,71 +143,71 @@ def make_durable(directory: Path) -> None:
         os.close(fd)
 
 
-async def _ready_or_ended(node: Node) -> bool:
+async def _ready_or_exited(node: Node) -> bool:
     return not node.running or await node._is_ready()
 
 
-async def segment(field: Field, step: Step) -> None:
+async def segment(context: FaultContext, step: Step) -> None:
     """Corrupt a log segment while the broker is down."""
-    await _while_down(field, step, "*.log")
+    await _corrupt_while_down(context, step, "*.log")
 
 
-async def segment_in_use(field: Field, step: Step) -> None:
+async def segment_in_use(context: FaultContext, step: Step) -> None:
     """Flip a bit in a log segment while the broker runs."""
-    await field.calm()
-    files = [file for directory in await _directories(field) for file in directory.glob("*.log")]
-    field.say(f"harmed {harm(files, step.random(), flip)}")
+    await context.wait_until_healthy()
+    files = [file for directory in await _directories(context) for file in directory.glob("*.log")]
+    context.log(f"corrupted {corrupt_file(files, step.random(), flip_bit)}")
 
 
-async def torn_tail(field: Field, step: Step) -> None:
+async def torn_tail(context: FaultContext, step: Step) -> None:
     """Drop the last bytes of every segment, as a disk that ignores flushes would."""
-    draw = step.random()
-    await field.calm()
-    node, directories = field.weak, await _directories(field)
+    rng = step.random()
+    await context.wait_until_healthy()
+    node, directories = context.corruption_target, await _directories(context)
     await node.kill()
     torn = 0
     try:
         for file in [file for directory in directories for file in directory.glob("*.log")]:
             if size := file.stat().st_size:
-                with file.open("r+b") as disk:
-                    disk.truncate(max(size - draw.randrange(1, 200), 0))
+                with file.open("r+b") as stream:
+                    stream.truncate(max(size - rng.randrange(1, 200), 0))
                 torn += 1
         if not torn:
             raise NoEffect("all logs are empty")
     finally:
         await node.launch()
-    await _starts(field, node)
+    await _ensure_started(context, node)
 
 
-async def index(field: Field, step: Step) -> None:
+async def index(context: FaultContext, step: Step) -> None:
     """Corrupt an offset or time index."""
-    await _while_down(field, step, "*.index", "*.timeindex")
+    await _corrupt_while_down(context, step, "*.index", "*.timeindex")
 
 
-async def partition_state(field: Field, step: Step) -> None:
+async def partition_state(context: FaultContext, step: Step) -> None:
     """Corrupt one of a partition's state files."""
-    await _while_down(field, step, "log.state", "leader-epochs", "*.psnap", "*.meta")
+    await _corrupt_while_down(context, step, "log.state", "leader-epochs", "*.psnap", "*.meta")
 
 
-async def checkpoint(field: Field, step: Step) -> None:
+async def checkpoint(context: FaultContext, step: Step) -> None:
     """Corrupt one of the data directory's files that list partitions and record the last shutdown."""
     names = ("checkpoint", "manifest", "clean-shutdown", "unflushed")
-    await field.calm()
-    await _harmed(field, step, lambda: [field.weak.data / name for name in names])
+    await context.wait_until_healthy()
+    await _corrupt_and_restart(context, step, lambda: [context.corruption_target.data / name for name in names])
 
 
-async def consensus(field: Field, step: Step) -> None:
+async def consensus(context: FaultContext, step: Step) -> None:
     """Corrupt the Raft journal, snapshot, term file or marker."""
-    await field.calm()
-    await _harmed(field, step, lambda: [*(field.weak.data / "raft").iterdir()])
+    await context.wait_until_healthy()
+    await _corrupt_and_restart(context, step, lambda: [*(context.corruption_target.data / "raft").iterdir()])
 
 
-async def new_disk(field: Field, step: Step) -> None:
+async def new_disk(context: FaultContext, step: Step) -> None:
     """Restart the broker with an empty disk."""
-    await field.calm()
-    await field.weak.kill()
-    field.weak.wipe()
-    await field.weak.launch()
+    await context.wait_until_healthy()
+    await context.corruption_target.kill()
+    context.corruption_target.wipe()
+    await context.corruption_target.launch()
 
 
 FAULTS = {

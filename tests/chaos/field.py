@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from flyq.model.errors import NotEnoughReplicas
 from flyq.model.ids import TopicPartition
-from tests.chaos.ground import Ground
+from tests.chaos.ground import ChaosEnvironment
 from tests.support.cluster import PAUSE, Node, ProcessCluster
 from tests.support.netns import Network
 
@@ -33,56 +33,56 @@ class Limits(NamedTuple):
 LIMITS = Limits()
 
 
-class Field:
+class FaultContext:
     """`corruption_target` is the only broker whose files are corrupted, so a majority always stays intact."""
 
-    def __init__(self, ground: Ground, weak: int, limits: Limits = LIMITS) -> None:
+    def __init__(self, env: ChaosEnvironment, corruption_target: int, limits: Limits = LIMITS) -> None:
         self.limits = limits
-        self.ground = ground
-        self.cluster: ProcessCluster = ground.cluster
-        self.nodes: list[Node] = [*ground.cluster.nodes.values()]
-        self.weak = self.cluster.nodes[weak]
+        self.env = env
+        self.cluster: ProcessCluster = env.cluster
+        self.nodes: list[Node] = [*env.cluster.nodes.values()]
+        self.corruption_target = self.cluster.nodes[corruption_target]
         self.violations: list[str] = []
         self.kills_during_moves = 0
         self._begin = time.monotonic()
 
     @property
     def network(self) -> Network:
-        assert self.ground.network is not None
-        return self.ground.network
+        assert self.env.network is not None
+        return self.env.network
 
-    def say(self, text: str) -> None:
+    def log(self, text: str) -> None:
         """Print a timestamped progress line."""
         print(f"{time.monotonic() - self._begin:7.1f} {text}", file=sys.stderr, flush=True)
 
     def violation(self, text: str) -> None:
         """Record and print a violated guarantee."""
-        self.say(f"VIOLATION {text}")
+        self.log(f"VIOLATION {text}")
         self.violations.append(text)
 
-    async def seen(
-        self, done: Callable[[], Awaitable[bool] | bool], what: str, timeout: float = EFFECT_SECONDS
+    async def wait_for_effect(
+        self, done: Callable[[], Awaitable[bool] | bool], description: str, timeout: float = EFFECT_SECONDS
     ) -> None:
         """Wait until `done()` shows that a fault has taken effect. Raises `NoEffect` on timeout."""
         deadline = time.monotonic() + timeout
         while True:
-            found = done()
-            if not isinstance(found, bool):
-                found = await found
-            if found:
+            observed = done()
+            if not isinstance(observed, bool):
+                observed = await observed
+            if observed:
                 return
             if time.monotonic() > deadline:
-                raise NoEffect(f"not seen within {timeout:g} s: {what}")
+                raise NoEffect(f"not seen within {timeout:g} s: {description}")
             await asyncio.sleep(PAUSE)
 
-    async def calm(self) -> None:
+    async def wait_until_healthy(self) -> None:
         """Restart stopped brokers, and wait until all are ready and every replica is in sync."""
-        await self.mend()
+        await self.restart_stopped_brokers()
         for node in self.cluster.brokers.values():
             await node.ready(RECOVERY_SECONDS)
         await self.cluster.in_sync(RECOVERY_SECONDS)
 
-    async def first_replicas_lead(self, tps: Collection[TopicPartition]) -> None:
+    async def elect_preferred_leaders(self, tps: Collection[TopicPartition]) -> None:
         """Elect the preferred leaders of these partitions, retrying until they are in sync."""
         client = await self.cluster.client()
 
@@ -93,16 +93,16 @@ class Field:
                 return False
             return True
 
-        await self.cluster.until(elected, "first replicas lead", RECOVERY_SECONDS)
+        await self.cluster.until(elected, "the preferred leaders are elected", RECOVERY_SECONDS)
 
-    async def mend(self) -> None:
+    async def restart_stopped_brokers(self) -> None:
         """Resume paused brokers and restart stopped ones, like a supervisor. An unexpected exit is a violation."""
         for node in self.cluster.brokers.values():
             node.resume()
             if node.running:
                 continue
             if node.wanted:
-                self.violation(f"{node!r} ended by itself: {log_tail(node)}")
+                self.violation(f"{node!r} exited unexpectedly: {log_tail(node)}")
             await node.launch()
 
 

@@ -33,7 +33,7 @@ _PROGRAMS = {
 def why_unprivileged() -> str:
     """Return why network namespaces and loop disks are unavailable, or "". Installs missing programs if possible."""
     if os.environ.get("FLYQ_TEST_PRIVILEGED") != "1" or os.geteuid() != 0:
-        return "networks and disks of their own need root and FLYQ_TEST_PRIVILEGED=1"
+        return "network namespaces and loop devices need root and FLYQ_TEST_PRIVILEGED=1"
     for name, package in _PROGRAMS.items():
         if shutil.which(name) is None:
             install(package)
@@ -41,7 +41,7 @@ def why_unprivileged() -> str:
     return f"this machine has no {', '.join(missing)}" if missing else ""
 
 
-class Ground:
+class ChaosEnvironment:
     """A cluster with its `network` and its `disks` by broker id. Both exist only in privileged runs."""
 
     def __init__(self, cluster: ProcessCluster, network: Network | None, disks: dict[int, LoopDisk]) -> None:
@@ -49,7 +49,7 @@ class Ground:
         self.network = network
         self.disks = disks
 
-    def keep(self) -> None:
+    def preserve_data(self) -> None:
         """Copy the data from the loop disks to the brokers' directories, before the disks are unmounted."""
         for node in self.cluster.nodes.values():
             if node.node_id in self.disks and node.data.exists():
@@ -58,25 +58,25 @@ class Ground:
 
 
 @contextlib.asynccontextmanager
-async def open_ground(directory: Path, *, privileged: bool) -> AsyncIterator[Ground]:
+async def open_environment(directory: Path, *, privileged: bool) -> AsyncIterator[ChaosEnvironment]:
     """Yield a running cluster. Processes, namespaces, mounts and loop devices are always removed afterwards."""
     if not privileged:
         async with ProcessCluster(directory, kafka=True) as cluster:
-            yield Ground(cluster, None, {})
+            yield ChaosEnvironment(cluster, None, {})
         return
-    with contextlib.ExitStack() as left, Network(3) as network, network.entered():
+    with contextlib.ExitStack() as stack, Network(3) as network, network.entered():
         cluster = NetnsCluster(directory, network, kafka=True)
         disks = {}
         for node in cluster.nodes.values():
             disks[node.node_id] = disk = LoopDisk(node.directory, DISK_MIB)
-            left.callback(disk.unmount)
+            stack.callback(disk.unmount)
             disk.mount()
-            _move(node, disk)
+            _move_data_to_disk(node, disk)
         async with cluster:
-            yield Ground(cluster, network, disks)
+            yield ChaosEnvironment(cluster, network, disks)
 
 
-def _move(node: Node, disk: LoopDisk) -> None:
+def _move_data_to_disk(node: Node, disk: LoopDisk) -> None:
     """Move the data directory of a broker that has not started yet to `disk`."""
     data = disk.directory / "data"
     shutil.move(node.data, data)

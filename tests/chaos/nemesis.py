@@ -21,11 +21,11 @@ class Step(NamedTuple):
     kind: str
     hold: float
     rest: float
-    pick: int
+    seed: int
 
     def random(self) -> random.Random:
         """Return a new generator for this step's random choices."""
-        return random.Random(self.pick)
+        return random.Random(self.seed)
 
     def __str__(self) -> str:
         return f"{self.number} {self.kind}"
@@ -34,12 +34,12 @@ class Step(NamedTuple):
 def schedule(seed: int, kinds: Sequence[str]) -> Iterator[Step]:
     """Yield each kind once before repeating any, so that short runs cover many. Raises `ValueError` without kinds."""
     if not kinds:
-        raise ValueError("no kind of fault is left")
-    draw = random.Random(seed)
+        raise ValueError("no kinds of fault were given")
+    rng = random.Random(seed)
     number = 0
     while True:
-        deck = sorted(kinds)
-        draw.shuffle(deck)
-        for kind in deck:
+        shuffled = sorted(kinds)
+        rng.shuffle(shuffled)
+        for kind in shuffled:
             number += 1
-            yield Step(number, kind, draw.uniform(*HOLD_SECONDS), draw.uniform(*REST_SECONDS), draw.getrandbits(32))
+            yield Step(number, kind, rng.uniform(*HOLD_SECONDS), rng.uniform(*REST_SECONDS), rng.getrandbits(32))

@@ -20,29 +20,29 @@ _ROUND_PAUSE_SECONDS = 1.0
 
 
 @contextlib.asynccontextmanager
-async def dead(field, node):
+async def dead(context, node):
     """kill -9, without a restart."""
     await node.kill()
     yield
 
 
 @contextlib.asynccontextmanager
-async def _flushes(order, field, node):
-    seen = node.disk_file.with_name(f"{node.disk_file.name}.seen")
-    seen.unlink(missing_ok=True)
-    node.order_disk(order)
+async def _impair_flushes(fault, context, node):
+    marker = node.disk_file.with_name(f"{node.disk_file.name}.seen")
+    marker.unlink(missing_ok=True)
+    node.order_disk(fault)
     try:
         yield
     finally:
         node.order_disk()
-    if not seen.exists():
+    if not marker.exists():
         raise NoEffect(f"{node!r} did not flush")
 
 
 @contextlib.asynccontextmanager
-async def full(field, node):
+async def full(context, node):
     """Another program takes all free space, including what the broker frees later."""
-    async with disks.filled(field.ground.disks[node.node_id]) as refill:
+    async with disks.filled(context.env.disks[node.node_id]) as refill:
 
         async def keep_full():
             while not done.is_set():
@@ -59,17 +59,17 @@ async def full(field, node):
 
 
 @contextlib.asynccontextmanager
-async def read_only(field, node):
+async def read_only(context, node):
     """The broker exits at its next write, and is not restarted."""
-    await disks.make_read_only(field, node)
+    await disks.make_read_only(context, node)
     yield
-    await disks.power_on(field, [node])
+    await disks.power_on(context, [node])
 
 
 @contextlib.asynccontextmanager
-async def frozen(field, node):
+async def frozen(context, node):
     """Every change to the file system blocks in the kernel."""
-    disk = field.ground.disks[node.node_id]
+    disk = context.env.disks[node.node_id]
     with disk.frozen():
         write = asyncio.ensure_future(asyncio.to_thread((disk.directory / "probe").touch))
         yield
@@ -79,61 +79,61 @@ async def frozen(field, node):
         raise NoEffect("a write did not block")
 
 
-async def _choose(field, step, probe):
+async def _choose_broker(context, step, probe):
     """The controller in half of the steps. Otherwise another voter, if possible one that coordinates a probe group."""
-    draw, controller = step.random(), await field.cluster.raft_leader()
-    others = field.cluster.others(controller)
+    rng, controller = step.random(), await context.cluster.raft_leader()
+    others = context.cluster.others(controller)
     coordinators = [node for node in others if node.node_id in probe.groups]
-    node = controller if draw.random() < 0.5 else draw.choice(coordinators or others)
+    node = controller if rng.random() < 0.5 else rng.choice(coordinators or others)
     roles = ["controller"] * (node is controller) + ["coordinator"] * (node.node_id in probe.groups)
-    field.say(f"impairing {node!r}: {', '.join(roles) or 'replica'}")
+    context.log(f"impairing {node!r}: {', '.join(roles) or 'replica'}")
     return node
 
 
-async def _serve(field, step, probe, node, *, quiet):
+async def _check_service(context, step, probe, node, *, quiet):
     """Check service until the reports have been checked and the fault has been held long enough."""
-    end = time.monotonic() + field.limits.hold
+    end = time.monotonic() + context.limits.hold
     if quiet:
-        await asyncio.sleep(min(2 * step.hold, field.limits.hold))
-    late = await probe.run_round(field.limits.service)
-    witness = field.cluster.others(node)[0]
-    shown = asyncio.create_task(reports.expect_shown(field, step, witness, reports.about_broker(node.node_id)))
+        await asyncio.sleep(min(2 * step.hold, context.limits.hold))
+    late = await probe.run_round(context.limits.service)
+    healthy_node = context.cluster.others(node)[0]
+    shown = asyncio.create_task(reports.expect_shown(context, step, healthy_node, reports.about_broker(node.node_id)))
     try:
         if quiet:
             await shown
-            await expect_idle(field, f"{step}, during the fault")
+            await expect_idle(context, f"{step}, during the fault")
             await asyncio.sleep(max(end - time.monotonic(), 0))
-            late = late or await probe.run_round(field.limits.service)
+            late = late or await probe.run_round(context.limits.service)
         while not late and (time.monotonic() < end or not shown.done()):
             await asyncio.sleep(_ROUND_PAUSE_SECONDS)
-            late = await probe.run_round(field.limits.service)
+            late = await probe.run_round(context.limits.service)
         for text in late:
-            field.violation(f"{step}: no service: {text}")
+            context.violation(f"{step}: no service: {text}")
         await shown
     finally:
         shown.cancel()
-    field.say(f"the slowest of {probe.rounds - 1} rounds of service took {probe.slowest:.1f} s")
+    context.log(f"the slowest of {probe.rounds - 1} rounds of service took {probe.slowest:.1f} s")
 
 
-async def outage(impair, field, step, *, quiet=False):
+async def outage(impair, context, step, *, quiet=False):
     """Impair one broker of a healthy cluster. If `quiet`, nothing is written before the fault or between two rounds."""
-    await field.calm()
-    async with open_probe(field.cluster, RECOVERY_SECONDS) as probe:
-        node = await _choose(field, step, probe)
-        async with impair(field, node):
-            await _serve(field, step, probe, node, quiet=quiet)
-        await field.calm()
-        await reports.expect_cleared(field, step, node)
+    await context.wait_until_healthy()
+    async with open_probe(context.cluster, RECOVERY_SECONDS) as probe:
+        node = await _choose_broker(context, step, probe)
+        async with impair(context, node):
+            await _check_service(context, step, probe, node, quiet=quiet)
+        await context.wait_until_healthy()
+        await reports.expect_cleared(context, step, node)
 
 
-_ALWAYS = {
+_UNPRIVILEGED = {
     "dead": dead,
-    "slow": partial(_flushes, f"slow {SLOW_FLUSH_SECONDS}"),
-    "hung": partial(_flushes, "hang"),
+    "slow": partial(_impair_flushes, f"slow {SLOW_FLUSH_SECONDS}"),
+    "hung": partial(_impair_flushes, "hang"),
 }
 _PRIVILEGED = {"full": full, "read-only": read_only, "frozen": frozen}
 
-FAULTS = {f"held-{name}": partial(outage, impair) for name, impair in _ALWAYS.items()}
+FAULTS = {f"held-{name}": partial(outage, impair) for name, impair in _UNPRIVILEGED.items()}
 PRIVILEGED = {f"held-{name}": partial(outage, impair) for name, impair in _PRIVILEGED.items()}
-QUIET = {f"quiet-{name}": partial(outage, _ALWAYS[name], quiet=True) for name in ("dead", "hung")}
+QUIET = {f"quiet-{name}": partial(outage, _UNPRIVILEGED[name], quiet=True) for name in ("dead", "hung")}
 QUIET_PRIVILEGED = {f"quiet-{name}": partial(outage, _PRIVILEGED[name], quiet=True) for name in ("full", "frozen")}

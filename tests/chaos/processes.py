@@ -9,7 +9,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.chaos.field import Field, NoEffect, log_tail
+from tests.chaos.field import FaultContext, NoEffect, log_tail
 from tests.chaos.nemesis import Step
 from tests.support.cluster import Node
 from tests.support.commands import ROOT, environment
@@ -25,34 +25,34 @@ async def _kill(nodes: Sequence[Node], step: Step) -> None:
         await node.launch()
 
 
-async def kill_one(field: Field, step: Step) -> None:
+async def kill_one(context: FaultContext, step: Step) -> None:
     """kill -9 a random broker."""
-    await _kill([step.random().choice(field.nodes)], step)
+    await _kill([step.random().choice(context.nodes)], step)
 
 
-async def kill_raft_leader(field: Field, step: Step) -> None:
+async def kill_raft_leader(context: FaultContext, step: Step) -> None:
     """kill -9 the controller."""
-    await _kill([await field.cluster.raft_leader()], step)
+    await _kill([await context.cluster.raft_leader()], step)
 
 
-async def kill_partition_leader(field: Field, step: Step) -> None:
+async def kill_partition_leader(context: FaultContext, step: Step) -> None:
     """kill -9 the leader of a partition that is being written to."""
-    await _kill([await field.cluster.leader("exact", step.random().randrange(3))], step)
+    await _kill([await context.cluster.leader("exact", step.random().randrange(3))], step)
 
 
-async def kill_two(field: Field, step: Step) -> None:
+async def kill_two(context: FaultContext, step: Step) -> None:
     """kill -9 a majority of the brokers."""
-    await _kill(step.random().sample(field.nodes, 2), step)
+    await _kill(step.random().sample(context.nodes, 2), step)
 
 
-async def kill_all(field: Field, step: Step) -> None:
+async def kill_all(context: FaultContext, step: Step) -> None:
     """kill -9 all brokers."""
-    await _kill(field.nodes, step)
+    await _kill(context.nodes, step)
 
 
-async def kill_again(field: Field, step: Step) -> None:
+async def kill_during_recovery(context: FaultContext, step: Step) -> None:
     """kill -9 a broker, then three more times while it recovers."""
-    node = step.random().choice(field.nodes)
+    node = step.random().choice(context.nodes)
     for _ in range(3):
         await _kill([node], step._replace(hold=0))
         await asyncio.sleep(step.hold / 2)
@@ -63,96 +63,96 @@ def _is_stopped(node: Node) -> bool:
     return Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
 
 
-async def _pause(field: Field, nodes: Sequence[Node], step: Step) -> None:
+async def _pause(context: FaultContext, nodes: Sequence[Node], step: Step) -> None:
     for node in nodes:
         if not node.running:
-            raise NoEffect(f"{node!r} does not run")
+            raise NoEffect(f"{node!r} is not running")
         node.pause()
-    await field.seen(lambda: all(map(_is_stopped, nodes)), "paused")
+    await context.wait_for_effect(lambda: all(map(_is_stopped, nodes)), "paused")
     await asyncio.sleep(2 * step.hold)
     for node in nodes:
         node.resume()
 
 
-async def pause(field: Field, step: Step) -> None:
+async def pause(context: FaultContext, step: Step) -> None:
     """SIGSTOP a broker, for more or less than the session timeout."""
-    await _pause(field, [step.random().choice(field.nodes)], step)
+    await _pause(context, [step.random().choice(context.nodes)], step)
 
 
-async def pause_leader(field: Field, step: Step) -> None:
+async def pause_leader(context: FaultContext, step: Step) -> None:
     """SIGSTOP a partition leader, which resumes believing that it is still the leader."""
-    await _pause(field, [await field.cluster.leader("exact", step.random().randrange(3))], step)
+    await _pause(context, [await context.cluster.leader("exact", step.random().randrange(3))], step)
 
 
-async def pause_two(field: Field, step: Step) -> None:
+async def pause_two(context: FaultContext, step: Step) -> None:
     """SIGSTOP a majority of the brokers."""
-    await _pause(field, step.random().sample(field.nodes, 2), step)
+    await _pause(context, step.random().sample(context.nodes, 2), step)
 
 
-async def stall(field: Field, step: Step) -> None:
+async def stall(context: FaultContext, step: Step) -> None:
     """Block a broker's event loop for a second while its other threads keep running."""
-    node = step.random().choice(field.nodes)
+    node = step.random().choice(context.nodes)
     await node.ready()
     node.stall()
     begin = time.monotonic()
     await node.get("/livez", timeout=5)
     if time.monotonic() - begin < 0.5:
-        raise NoEffect("it answered as ever")
+        raise NoEffect("the response was not delayed")
 
 
-async def jump_clock(field: Field, step: Step) -> None:
+async def jump_clock(context: FaultContext, step: Step) -> None:
     """Shift a broker's wall clock by seconds, an hour or a day, then restore it."""
-    draw = step.random()
-    node = draw.choice(field.nodes)
-    seen = node.clock_file.with_name("clock.seen")
-    before = seen.stat().st_size if seen.exists() else 0
-    node.jump_clock(draw.choice(JUMPS))
+    rng = step.random()
+    node = rng.choice(context.nodes)
+    marker = node.clock_file.with_name("clock.seen")
+    before = marker.stat().st_size if marker.exists() else 0
+    node.jump_clock(rng.choice(JUMPS))
     try:
-        await field.seen(lambda: seen.exists() and seen.stat().st_size > before, "the clock was read")
+        await context.wait_for_effect(lambda: marker.exists() and marker.stat().st_size > before, "the clock was read")
         await asyncio.sleep(step.hold)
     finally:
         node.jump_clock(0)
 
 
-async def rolling_restart(field: Field, step: Step) -> None:
+async def rolling_restart(context: FaultContext, step: Step) -> None:
     """Restart the brokers gracefully, one at a time."""
-    await field.calm()
-    for node in field.nodes:
-        await _restart(field, node)
+    await context.wait_until_healthy()
+    for node in context.nodes:
+        await _restart(context, node)
 
 
-async def _restart(field: Field, node: Node, **settings: str) -> None:
+async def _restart(context: FaultContext, node: Node, **settings: str) -> None:
     if code := await node.stop():
-        field.violation(f"a clean stop of {node!r} ended with {code}: {log_tail(node)}")
+        context.violation(f"a clean stop of {node!r} exited with {code}: {log_tail(node)}")
     await node.launch(**settings)
     await node.ready()
-    await field.cluster.in_sync()
+    await context.cluster.in_sync()
 
 
-async def rolling_upgrade(field: Field, step: Step) -> None:
+async def rolling_upgrade(context: FaultContext, step: Step) -> None:
     """Run all brokers on the previous commit, then upgrade them one at a time."""
-    old = await asyncio.to_thread(_previous, field.cluster.directory / "previous")
-    await asyncio.gather(*(node.kill() for node in field.nodes))
-    for node in field.nodes:
+    old = await asyncio.to_thread(_previous_version_env, context.cluster.directory / "previous")
+    await asyncio.gather(*(node.kill() for node in context.nodes))
+    for node in context.nodes:
         await node.launch(**old)
-    await field.calm()
-    for node in field.nodes:
-        await _restart(field, node)
+    await context.wait_until_healthy()
+    for node in context.nodes:
+        await _restart(context, node)
 
 
-def _previous(directory: Path) -> dict[str, str]:
+def _previous_version_env(directory: Path) -> dict[str, str]:
     """Unpack the previous commit and return the variables that run it. Raises `NoEffect` without Git history."""
     if not directory.exists():
-        made = subprocess.run(["git", "-C", ROOT, "archive", "HEAD^", "flyq"], capture_output=True, check=False)
-        if made.returncode:
-            raise NoEffect(f"there is no commit before this one: {made.stderr.decode().strip()}")
+        result = subprocess.run(["git", "-C", ROOT, "archive", "HEAD^", "flyq"], capture_output=True, check=False)
+        if result.returncode:
+            raise NoEffect(f"there is no previous commit: {result.stderr.decode().strip()}")
         directory.mkdir()
-        subprocess.run(["tar", "-x", "-C", directory], input=made.stdout, check=True)
+        subprocess.run(["tar", "-x", "-C", directory], input=result.stdout, check=True)
     settings = {"PYTHONPATH": str(directory), "PYTHONSAFEPATH": "1"}
-    look = [sys.executable, "-c", "import flyq; print(flyq.__file__)"]
-    found = subprocess.run(look, capture_output=True, text=True, env=environment(**settings), check=True).stdout
+    command = [sys.executable, "-c", "import flyq; print(flyq.__file__)"]
+    found = subprocess.run(command, capture_output=True, text=True, env=environment(**settings), check=True).stdout
     if not found.startswith(str(directory)):
-        raise NoEffect(f"{found.strip()} would run instead of the old program")
+        raise NoEffect(f"{found.strip()} would run instead of the previous version")
     return settings
 
 
@@ -162,7 +162,7 @@ FAULTS = {
     "kill-partition-leader": kill_partition_leader,
     "kill-two": kill_two,
     "kill-all": kill_all,
-    "kill-again": kill_again,
+    "kill-again": kill_during_recovery,
     "pause": pause,
     "pause-leader": pause_leader,
     "pause-two": pause_two,

@@ -91,8 +91,8 @@ async def _dashboard(cluster, node):
 
 async def _doctor(cluster, node):
     rows = (await _document(cluster, "doctor"))["findings"]
-    wrong = [row for row in rows if row["severity"] in ("error", "warning")]
-    return [Problem(row["code"], f"{row['what']}: {row['seen']}") for row in wrong]
+    problems = [row for row in rows if row["severity"] in ("error", "warning")]
+    return [Problem(row["code"], f"{row['what']}: {row['seen']}") for row in problems]
 
 
 def metric_problems(broker, text):
@@ -147,39 +147,39 @@ def about_availability(problem):
     return problem.code not in UNRELATED
 
 
-async def wrong_reports(cluster, node, selects, *, shown, patience, sources=SOURCES):
+async def wrong_reports(cluster, node, predicate, *, shown, timeout, sources=SOURCES):
     """Poll each source until it has a selected problem, or none if not `shown`. Returns a line for each that did not.
 
     HTTP requests go to `node`.
     """
-    deadline = time.monotonic() + patience
+    deadline = time.monotonic() + timeout
 
     async def poll(name, read):
         while True:
             try:
                 problems = await read(cluster, node)
             except NoReport as error:
-                wrong = f"{name} failed: {error}"
+                mismatch = f"{name} failed: {error}"
             else:
-                selected = [*filter(selects, problems)]
+                selected = [*filter(predicate, problems)]
                 if bool(selected) == shown:
                     return None
                 codes = sorted({problem.code for problem in problems})
-                wrong = f"{name} does not show it, only {codes}" if shown else f"{name} still shows {selected[:3]}"
+                mismatch = f"{name} does not show it, only {codes}" if shown else f"{name} still shows {selected[:3]}"
             if time.monotonic() > deadline:
-                return wrong
+                return mismatch
             await asyncio.sleep(1.0)
 
     return [*filter(None, await asyncio.gather(*(poll(name, read) for name, read in sources.items())))]
 
 
-async def expect_shown(field, step, node, selects):
+async def expect_shown(context, step, node, predicate):
     """Record a violation for each source that does not show the problem."""
-    for text in await wrong_reports(field.cluster, node, selects, shown=True, patience=SHOW_SECONDS):
-        field.violation(f"{step}: {text}")
+    for text in await wrong_reports(context.cluster, node, predicate, shown=True, timeout=SHOW_SECONDS):
+        context.violation(f"{step}: {text}")
 
 
-async def expect_cleared(field, step, node, selects=about_availability):
+async def expect_cleared(context, step, node, predicate=about_availability):
     """Record a violation for each source that keeps showing a problem."""
-    for text in await wrong_reports(field.cluster, node, selects, shown=False, patience=CLEAR_SECONDS):
-        field.violation(f"{step}, afterwards: {text}")
+    for text in await wrong_reports(context.cluster, node, predicate, shown=False, timeout=CLEAR_SECONDS):
+        context.violation(f"{step}, afterwards: {text}")

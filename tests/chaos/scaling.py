@@ -15,7 +15,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.ports import free_ports
 from flyq.model.errors import FlyqError
 from flyq.model.limits import KIB, MIB
-from tests.chaos.field import RECOVERY_SECONDS, Field, NoEffect
+from tests.chaos.field import RECOVERY_SECONDS, FaultContext, NoEffect
 from tests.chaos.nemesis import Step
 from tests.chaos.workload import MIXED
 from tests.support.cluster import Node
@@ -25,9 +25,9 @@ TOPICS = [MIXED.topic]
 MAX_OBSERVERS = 3
 
 
-async def retried(field: Field, call):
+async def retried(context: FaultContext, call):
     """Repeat `call(admin)` until it succeeds, as an operator would while brokers restart and topics change."""
-    admin, last = (await field.cluster.client()).admin, None
+    admin, last = (await context.cluster.client()).admin, None
     try:
         async with asyncio.timeout(RECOVERY_SECONDS):
             while True:
@@ -40,15 +40,15 @@ async def retried(field: Field, call):
         raise TimeoutError(f"an admin operation did not complete; last error: {last!r}") from None
 
 
-async def add_broker(field: Field, step: Step) -> None:
+async def add_broker(context: FaultContext, step: Step) -> None:
     """Add an observer on a voter's host, whose network faults it shares."""
-    cluster, fs = field.cluster, OsFileSystem()
+    cluster, fs = context.cluster, OsFileSystem()
     if len(cluster.observers) == MAX_OBSERVERS:
         raise NoEffect("there are enough observers")
-    await field.calm()
-    number, neighbour = next(cluster.unused_ids), step.random().choice(field.nodes)
-    await retried(field, lambda admin: admin.add_broker(number))
-    described = await retried(field, lambda admin: admin.describe_cluster())
+    await context.wait_until_healthy()
+    number, neighbour = next(cluster.unused_ids), step.random().choice(context.nodes)
+    await retried(context, lambda admin: admin.add_broker(number))
+    described = await retried(context, lambda admin: admin.describe_cluster())
     ports = [port for port in free_ports(len(cluster.ports) + 4) if port not in cluster.ports][:4]
     cluster.ports += ports
     broker = parse_broker(":".join(map(str, [f"{number}@{neighbour.host}", *ports[:3]])))._replace(kafka_port=ports[3])
@@ -58,83 +58,87 @@ async def add_broker(field: Field, step: Step) -> None:
     await node.start()
 
 
-async def _start(make_plan, throttle: int, admin) -> list:
+async def _start_moves(make_plan, throttle: int, admin) -> list:
     if plan := await make_plan(admin):
         await admin.reassign_partitions(plan, throttle=throttle)
     return await admin.list_reassignments(TOPICS)
 
 
-async def _move(field: Field, step: Step, make_plan, *, cancel: bool = False) -> None:
+async def _move(context: FaultContext, step: Step, make_plan, *, cancel: bool = False) -> None:
     """Start slow moves, kill a broker that takes part in one, then cancel them or raise the throttle."""
-    moves = await retried(field, partial(_start, make_plan, 16 * KIB))
+    moves = await retried(context, partial(_start_moves, make_plan, 16 * KIB))
     if moves:
-        draw = step.random()
-        move = draw.choice(moves)
-        node = field.cluster.brokers[draw.choice(sorted({*move.original, *move.target}))]
+        rng = step.random()
+        move = rng.choice(moves)
+        node = context.cluster.brokers[rng.choice(sorted({*move.original, *move.target}))]
         await node.kill()
-        field.say(f"killed {node!r} during {len(moves)} moves, such as {move.original} to {move.target}")
-        field.kills_during_moves += 1
+        context.log(f"killed {node!r} during {len(moves)} moves, such as {move.original} to {move.target}")
+        context.kills_during_moves += 1
         await asyncio.sleep(step.hold)
         await node.launch()
     if cancel:
-        await retried(field, lambda admin: admin.cancel_reassignments())
+        await retried(context, lambda admin: admin.cancel_reassignments())
     else:
-        await retried(field, partial(_start, lambda admin: admin.list_reassignments(), 2 * MIB))
+        await retried(context, partial(_start_moves, lambda admin: admin.list_reassignments(), 2 * MIB))
     if not moves:
         raise NoEffect("no move was in progress")
 
 
-async def reassign(field: Field, step: Step, *, cancel: bool = False) -> None:
+async def reassign(context: FaultContext, step: Step, *, cancel: bool = False) -> None:
     """Move each partition to three random brokers."""
-    if not field.cluster.observers:
-        await add_broker(field, step)
-    await field.calm()
-    draw, brokers = step.random(), sorted(field.cluster.brokers)
-    targets = {tp: draw.sample(brokers, 3) for tp in await field.cluster.partitions() if tp.topic in TOPICS}
-    await _move(field, step, lambda _: asyncio.sleep(0, targets), cancel=cancel)
+    if not context.cluster.observers:
+        await add_broker(context, step)
+    await context.wait_until_healthy()
+    rng, brokers = step.random(), sorted(context.cluster.brokers)
+    targets = {tp: rng.sample(brokers, 3) for tp in await context.cluster.partitions() if tp.topic in TOPICS}
+    await _move(context, step, lambda _: asyncio.sleep(0, targets), cancel=cancel)
 
 
-async def change_replication_factor(field: Field, step: Step) -> None:
+async def change_replication_factor(context: FaultContext, step: Step) -> None:
     """Lower it to two, then raise it to three or four."""
-    await field.calm()
-    await retried(field, partial(_start, lambda admin: admin.plan_reassignments(TOPICS, replication_factor=2), 0))
-    await retried(field, lambda admin: admin.wait_for_reassignments())
-    factor = min(step.random().choice((3, 4)), len(field.cluster.brokers))
-    await _move(field, step, lambda admin: admin.plan_reassignments(TOPICS, replication_factor=factor))
+    await context.wait_until_healthy()
+    await retried(
+        context, partial(_start_moves, lambda admin: admin.plan_reassignments(TOPICS, replication_factor=2), 0)
+    )
+    await retried(context, lambda admin: admin.wait_for_reassignments())
+    factor = min(step.random().choice((3, 4)), len(context.cluster.brokers))
+    await _move(context, step, lambda admin: admin.plan_reassignments(TOPICS, replication_factor=factor))
 
 
-async def rebalance(field: Field, step: Step) -> None:
+async def rebalance(context: FaultContext, step: Step) -> None:
     """Spread replicas evenly."""
-    await field.calm()
-    await _move(field, step, lambda admin: admin.plan_reassignments(TOPICS))
+    await context.wait_until_healthy()
+    await _move(context, step, lambda admin: admin.plan_reassignments(TOPICS))
 
 
-async def decommission(field: Field, step: Step) -> None:
+async def decommission(context: FaultContext, step: Step) -> None:
     """Drain and remove an observer."""
-    if not field.cluster.observers:
+    if not context.cluster.observers:
         raise NoEffect("there is no observer")
-    await field.calm()
-    await retried(field, partial(_start, lambda admin: admin.plan_reassignments(TOPICS, replication_factor=3), 0))
-    await retried(field, lambda admin: admin.wait_for_reassignments())
-    number, node = step.random().choice(sorted(field.cluster.observers.items()))
-    await retried(field, lambda admin: admin.drain_broker(number))
+    await context.wait_until_healthy()
+    await retried(
+        context, partial(_start_moves, lambda admin: admin.plan_reassignments(TOPICS, replication_factor=3), 0)
+    )
+    await retried(context, lambda admin: admin.wait_for_reassignments())
+    number, node = step.random().choice(sorted(context.cluster.observers.items()))
+    await retried(context, lambda admin: admin.drain_broker(number))
 
     def drain(admin):
         return admin.plan_reassignments(drain=[number])
 
     async def drained(admin) -> None:
-        await _start(drain, 0, admin)
+        await _start_moves(drain, 0, admin)
         await admin.wait_for_reassignments()
 
     try:
-        await _move(field, step, drain)
-    except NoEffect as why:
-        field.say(str(why))
-    await field.calm()
-    await retried(field, drained)
-    await retried(field, lambda admin: admin.remove_broker(number))
+        await _move(context, step, drain)
+    except NoEffect as reason:
+        context.log(str(reason))
+    await context.wait_until_healthy()
+    await retried(context, drained)
+    await retried(context, lambda admin: admin.remove_broker(number))
     await node.gone()
-    del field.cluster.observers[number]
+    del context.cluster.observers[number]
 
 
 FAULTS = {

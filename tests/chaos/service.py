@@ -177,16 +177,16 @@ _NUMBERS = itertools.count(1)
 
 
 @contextlib.asynccontextmanager
-async def open_probe(cluster, patience):
+async def open_probe(cluster, timeout):
     """A probe that has completed one round. Raises `TimeoutError` if a healthy cluster does not serve it."""
     probe = ServiceProbe(cluster, f"probe-{next(_NUMBERS)}")
     try:
-        _, late = await late_operations({"the probe's setup": probe.start()}, patience, overtime=0)
-        if late := late or await probe.run_round(patience):
+        _, late = await late_operations({"the probe's setup": probe.start()}, timeout, overtime=0)
+        if late := late or await probe.run_round(timeout):
             raise TimeoutError(f"before the fault: {late[0]}")
         probe.slowest = 0.0
         yield probe
-        _, late = await late_operations({"deleting the probe's topics": probe.delete_topics()}, patience, overtime=0)
+        _, late = await late_operations({"deleting the probe's topics": probe.delete_topics()}, timeout, overtime=0)
         if late:
             raise TimeoutError(f"after the fault: {late[0]}")
     finally:

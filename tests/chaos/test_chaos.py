@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.campaign import ACKNOWLEDGED_A_MINUTE, ALL, ALWAYS, HELD, QUIET, Plan, campaign
-from tests.chaos.field import Field, Limits
+from tests.chaos.campaign import ALL, LONG_OUTAGES, MIN_ACKNOWLEDGED_PER_MINUTE, QUIET, UNPRIVILEGED, Plan, campaign
+from tests.chaos.field import FaultContext, Limits
 from tests.chaos.ground import why_unprivileged
 from tests.chaos.nemesis import Step
 from tests.chaos.workload import Workload
@@ -17,19 +17,19 @@ from tests.support.seed import SEED
 
 STEPS = int(os.environ.get("FLYQ_CHAOS_STEPS", "36"))
 KINDS = 14
-ACKNOWLEDGED_PER_STEP = ACKNOWLEDGED_A_MINUTE // 12
+ACKNOWLEDGED_PER_STEP = MIN_ACKNOWLEDGED_PER_MINUTE // 12
 
 
-async def wait_for_progress(field: Field, work: Workload, step: Step) -> None:
+async def wait_for_progress(context: FaultContext, workload: Workload, step: Step) -> None:
     async with asyncio.timeout(300):
-        while work.acknowledged < ACKNOWLEDGED_PER_STEP * step.number:  # noqa: ASYNC110
+        while workload.acknowledged < ACKNOWLEDGED_PER_STEP * step.number:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
 
 
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
 async def test_acknowledged_records_survive_chaos(tmp_path: Path) -> None:
     privileged = not why_unprivileged()
-    kinds = sorted({*(ALL if privileged else ALWAYS)} - HELD - QUIET)
+    kinds = sorted({*(ALL if privileged else UNPRIVILEGED)} - LONG_OUTAGES - QUIET)
     plan = Plan(SEED, kinds, steps=STEPS, after=wait_for_progress)
     outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
     assert not outcome.violations, f"make chaos SEED={SEED}: {outcome.violations}"

@@ -33,7 +33,7 @@ async def test_an_operation_is_late_only_after_the_limit(limit, count):
 
 
 @pytest.mark.parametrize(
-    ("selects", "problem", "selected"),
+    ("predicate", "problem", "selected"),
     [
         (about_broker(1), Problem("disk-full", "broker 1"), True),
         (about_broker(1), Problem("disk-full", "broker 12"), False),
@@ -45,8 +45,8 @@ async def test_an_operation_is_late_only_after_the_limit(limit, count):
         (about_availability, Problem("under-replicated", "t-1"), True),
     ],
 )
-def test_a_report_must_name_the_right_problem(selects, problem, selected):
-    assert selects(problem) == selected
+def test_a_report_must_name_the_right_problem(predicate, problem, selected):
+    assert predicate(problem) == selected
 
 
 def test_metrics_show_only_nonzero_problems():
@@ -65,7 +65,7 @@ async def test_every_source_must_agree(shown, wrong):
         "silent": lambda *_: asyncio.sleep(0, []),
         "broken": broken,
     }
-    found = await wrong_reports(None, None, about_broker(1), shown=shown, patience=-1, sources=sources)
+    found = await wrong_reports(None, None, about_broker(1), shown=shown, timeout=-1, sources=sources)
     assert [line.split()[0] for line in found] == wrong
 
 

@@ -11,31 +11,31 @@ from pathlib import Path
 import pytest
 
 from tests.chaos import __main__ as command
-from tests.chaos.__main__ import again, arguments, last_line, main
-from tests.chaos.campaign import ALL, ALWAYS, Outcome
-from tests.chaos.damage import HOW, harm
+from tests.chaos.__main__ import main, make_parser, repeat_command, summary_line
+from tests.chaos.campaign import ALL, UNPRIVILEGED, Outcome
+from tests.chaos.damage import CORRUPTIONS, corrupt_file
 from tests.chaos.field import NoEffect
 from tests.chaos.nemesis import schedule
-from tests.chaos.workload import EXACT, PROMISES, Promise, judge
+from tests.chaos.workload import EXACT, PROFILES, ProducerProfile, find_violations
 from tests.support.history import AnyEvent, Info, Invoke, Ok, Poll
 from tests.support.history_check import check
 
-PLAIN, QUICK = PROMISES[1:3]
+PLAIN, QUICK = PROFILES[1:3]
 
 
-def test_a_seed_is_one_schedule() -> None:
-    first, again_, other = (list(itertools.islice(schedule(seed, sorted(ALL)), 100)) for seed in (7, 7, 8))
-    assert first == again_ != other
+def test_the_seed_determines_the_schedule() -> None:
+    first, repeated, other = (list(itertools.islice(schedule(seed, sorted(ALL)), 100)) for seed in (7, 7, 8))
+    assert first == repeated != other
 
 
 def test_every_fault_kind_occurs_before_any_repeats() -> None:
     steps = list(itertools.islice(schedule(1, sorted(ALL)), 2 * len(ALL)))
-    for turn in (steps[: len(ALL)], steps[len(ALL) :]):
-        assert Counter(step.kind for step in turn) == Counter(list(ALL))
+    for cycle in (steps[: len(ALL)], steps[len(ALL) :]):
+        assert Counter(step.kind for step in cycle) == Counter(list(ALL))
 
 
 def test_enough_fault_kinds_need_no_privileges() -> None:
-    assert len(ALWAYS) >= 14
+    assert len(UNPRIVILEGED) >= 14
 
 
 def test_without_kinds_there_is_no_schedule() -> None:
@@ -43,12 +43,12 @@ def test_without_kinds_there_is_no_schedule() -> None:
         next(schedule(1, []))
 
 
-@pytest.mark.parametrize("how", HOW, ids=lambda how: how.__name__)
-def test_damage_changes_the_file(tmp_path: Path, how: object) -> None:
+@pytest.mark.parametrize("corruption", CORRUPTIONS, ids=lambda corruption: corruption.__name__)
+def test_damage_changes_the_file(tmp_path: Path, corruption: object) -> None:
     file = tmp_path / "a.log"
     for seed in range(50):
         file.write_bytes(before := bytes(range(1, 200)))
-        harm([file], random.Random(seed), how)  # type: ignore[arg-type]
+        corrupt_file([file], random.Random(seed), corruption)  # type: ignore[arg-type]
         assert file.read_bytes() != before
 
 
@@ -56,9 +56,9 @@ def test_damage_that_changes_nothing_is_not_counted(tmp_path: Path) -> None:
     file = tmp_path / "a.log"
     file.write_bytes(bytes(100))
     with pytest.raises(NoEffect):
-        harm([file], random.Random(1), HOW[2])
+        corrupt_file([file], random.Random(1), CORRUPTIONS[2])
     with pytest.raises(NoEffect, match="no such file"):
-        harm([tmp_path / "b.log"], random.Random(1))
+        corrupt_file([tmp_path / "b.log"], random.Random(1))
 
 
 def history(topic: str, *read: str) -> list[AnyEvent]:
@@ -68,7 +68,7 @@ def history(topic: str, *read: str) -> list[AnyEvent]:
 
 
 @pytest.mark.parametrize(
-    ("promise", "read", "found"),
+    ("profile", "read", "found"),
     [
         (EXACT, "ab", []),
         (EXACT, "abc", []),
@@ -82,41 +82,41 @@ def history(topic: str, *read: str) -> list[AnyEvent]:
         (QUICK, "ax", ["never-written"]),
     ],
 )
-def test_findings_map_to_the_violated_guarantee(promise: Promise, read: str, found: list[str]) -> None:
-    events = history(promise.topic, *read)
-    told = judge(promise, check(events), events)
-    assert [line.split(": ")[1] for line in told] == found
+def test_findings_map_to_the_violated_guarantee(profile: ProducerProfile, read: str, found: list[str]) -> None:
+    events = history(profile.topic, *read)
+    lines = find_violations(profile, check(events), events)
+    assert [line.split(": ")[1] for line in lines] == found
 
 
-def test_the_last_line_and_the_command() -> None:
+def test_the_summary_line_and_the_repeat_command() -> None:
     outcome = Outcome(Counter({"pause": 3, "loss": 1}), 12_345, 60.0, ["lost"])
-    assert last_line("chaos", 5, outcome) == (
+    assert summary_line("chaos", 5, outcome) == (
         "chaos: seed 5, 4 faults of 2 kinds, 12345 acknowledged, 1 violations"
     )  # fmt: skip
-    given = arguments().parse_args(["--minutes", "2.5", "--kinds", "pause", "loss"])
-    assert again(given, 5) == "make chaos MINUTES=2.5 SEED=5 ARGS='--kinds pause loss'"
-    assert again(arguments().parse_args(["corrupt", "--rounds", "7"]), 5) == "make corrupt ROUNDS=7 SEED=5"
+    args = make_parser().parse_args(["--minutes", "2.5", "--kinds", "pause", "loss"])
+    assert repeat_command(args, 5) == "make chaos MINUTES=2.5 SEED=5 ARGS='--kinds pause loss'"
+    assert repeat_command(make_parser().parse_args(["corrupt", "--rounds", "7"]), 5) == "make corrupt ROUNDS=7 SEED=5"
 
 
 @pytest.mark.parametrize(
-    ("given", "share", "last"),
+    ("args", "share", "last"),
     [
         ("chaos --minutes 30", 10, "chaos: seed 5, 6 faults of 2 kinds, 900000 acknowledged, 0 violations"),
         ("corrupt --rounds 60", 20, "corrupt: seed 5, 6 faults of 2 kinds, 900000 acknowledged, 0 violations"),
     ],
 )
 def test_a_long_run_uses_several_clusters(
-    given: str, share: float, last: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    args: str, share: float, last: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     seeds = []
 
-    def one(given: argparse.Namespace, seed: int, **_: object) -> Outcome:
-        assert share in (given.minutes, given.rounds)
+    def run_cluster(args: argparse.Namespace, seed: int, **_: object) -> Outcome:
+        assert share in (args.minutes, args.rounds)
         seeds.append(seed)
         return Outcome(Counter({"pause": 1, "loss": 1}), 300_000, 600.0, ["lost"] if seed == 13 else [])
 
-    monkeypatch.setattr(command, "one", one)
-    assert main([*given.split(), "--seed", "5"]) == 0
+    monkeypatch.setattr(command, "run_cluster", run_cluster)
+    assert main([*args.split(), "--seed", "5"]) == 0
     assert seeds == [5, 6, 7]
     assert capsys.readouterr().out.splitlines()[-1] == last
-    assert main([*given.split(), "--seed", "12"]) == 1
+    assert main([*args.split(), "--seed", "12"]) == 1

@@ -171,7 +171,7 @@ class TopicChanges:
         while self.acknowledged.keys() - {entry.number for entry in self._handled}:
             ended, _ = await asyncio.wait(self._members, timeout=_PAUSE)
             for member in ended:
-                raise AssertionError(f"a member ended by itself: {member.exception()!r}")
+                raise AssertionError(f"a member stopped unexpectedly: {member.exception()!r}")
 
     @contextlib.asynccontextmanager
     async def _members_stopped_in_odd_cycles(self) -> AsyncIterator[None]:
@@ -191,7 +191,7 @@ class TopicChanges:
         self._step = "stopping the members"
         while self._members:
             member = self._members[-1]
-            assert member.cancel(), f"a member ended by itself: {member.exception()!r}"
+            assert member.cancel(), f"a member stopped unexpectedly: {member.exception()!r}"
             await asyncio.gather(member, return_exceptions=True)
             self._members.pop()
 

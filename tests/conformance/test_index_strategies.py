@@ -17,7 +17,7 @@ from flyq.storage.segment.index_strategy import INDEX_STRATEGIES, MAX_TAG, resol
 from flyq.storage.segment.segment import Segment
 from tests.unit.storage.log_helpers import NOW, batch, check_dense, fill, new_log, put, reopen
 
-FAR = 1 << 60
+MAX_OFFSET = 1 << 60
 FS = OsFileSystem()
 SUFFIXES = (".index", ".timeindex")
 OTHER = {"per-batch": "sparse-bytes"}
@@ -42,12 +42,12 @@ def settings(name: str) -> TopicConfig:
 @pytest.fixture
 def log(name: str, tmp_path: Path) -> Log:
     """600 batches of one record and of up to 5 KB, in several segments."""
-    made = new_log(tmp_path, settings(name))
+    created = new_log(tmp_path, settings(name))
     sizes = random.Random(7)
     for _ in range(600):
-        fill(made, 1, sizes.choice((40, 900, 5_000)), NOW + 10 * made.log_end_offset)
-    assert len(made.segments) > 3
-    return made
+        fill(created, 1, sizes.choice((40, 900, 5_000)), NOW + 10 * created.log_end_offset)
+    assert len(created.segments) > 3
+    return created
 
 
 def entries(log: Log) -> list[tuple[bytes, bytes]]:
@@ -68,13 +68,13 @@ def test_the_tag_names_the_chosen_strategy(name: str) -> None:
 def test_every_offset_is_found(log: Log) -> None:
     check_dense(log)
     for offset in range(0, log.log_end_offset, 7):
-        found = log.read(offset, 1, FAR)
+        found = log.read(offset, 1, MAX_OFFSET)
         assert found is not None and found.start_offset == offset
 
 
 def test_every_time_is_found(log: Log) -> None:
     for offset in range(0, log.log_end_offset, 7):
-        assert log.offset_for_timestamp(NOW + 10 * offset - 3, FAR) == (offset, NOW + 10 * offset)
+        assert log.offset_for_timestamp(NOW + 10 * offset - 3, MAX_OFFSET) == (offset, NOW + 10 * offset)
 
 
 def test_there_are_entries_and_not_more_than_batches(log: Log) -> None:
@@ -89,18 +89,18 @@ def test_the_same_bytes_give_the_same_entries(log: Log) -> None:
 @pytest.mark.parametrize("clean", [True, False])
 def test_after_a_restart(log: Log, clean: bool) -> None:
     before = entries(log)
-    again = reopen(log, clean=clean)
-    assert entries(again) == before
-    fill(again, 50, start_time=NOW + 10 * again.log_end_offset)
-    check_dense(again)
-    assert entries(again) == [rebuilt(segment, again.config) for segment in again._segments.all]
+    reopened = reopen(log, clean=clean)
+    assert entries(reopened) == before
+    fill(reopened, 50, start_time=NOW + 10 * reopened.log_end_offset)
+    check_dense(reopened)
+    assert entries(reopened) == [rebuilt(segment, reopened.config) for segment in reopened._segments.all]
 
 
-@pytest.mark.parametrize("cut", [1, 2, 250, 599])
-def test_after_a_truncation(log: Log, cut: int) -> None:
-    log.truncate_to(cut)
+@pytest.mark.parametrize("offset", [1, 2, 250, 599])
+def test_after_a_truncation(log: Log, offset: int) -> None:
+    log.truncate_to(offset)
     log.begin_epoch(2)
-    fill(log, 300, start_time=NOW + 10 * cut)
+    fill(log, 300, start_time=NOW + 10 * offset)
     check_dense(log)
     assert entries(log) == [rebuilt(segment, log.config) for segment in log._segments.all]
     check_dense(reopen(log))
@@ -125,7 +125,7 @@ def test_non_monotonic_timestamps_and_large_batches(name: str, tmp_path: Path) -
     for i in range(60):
         put(log, batch(3, 3_000, NOW - 50 * i))
     for offset in range(0, 180, 11):
-        found = log.read(offset, 1, FAR)
+        found = log.read(offset, 1, MAX_OFFSET)
         assert found is not None and found.start_offset == offset - offset % 3
-    assert log.offset_for_timestamp(NOW - 100, FAR) == (0, NOW)
+    assert log.offset_for_timestamp(NOW - 100, MAX_OFFSET) == (0, NOW)
     assert entries(log) == [rebuilt(segment, log.config) for segment in log._segments.all]

@@ -50,22 +50,23 @@ class NoPartitions:
         """Return at once, as if the partitions were being served."""
 
 
-class HandMadeRaft:
-    """A fake Raft node. `leads` is the leader's id, and `gone` holds the disconnected voters."""
+class FakeRaft:
+    """A fake Raft node. Tests set the leader and the disconnected voters directly."""
 
-    def __init__(self, me: int) -> None:
-        self.me = me
+    def __init__(self, node_id: int) -> None:
+        self.node_id = node_id
         self.leads = 1
         self.gone: set[int] = set()
         self.voters = (1, 2, 3)
 
     def describe(self) -> DescribeRaftResponse:
         """Return a plausible Raft status."""
-        mine = self.me == self.leads
-        matched = {voter: 40 if voter in self.gone else 42 for voter in self.voters} if mine else {}
+        is_leader = self.node_id == self.leads
+        matched = {voter: 40 if voter in self.gone else 42 for voter in self.voters} if is_leader else {}
         return DescribeRaftResponse(
-            node_id=self.me, role="leader" if mine else "follower", term=7, leader=self.leads, commit=42, applied=41,
-            has_lease=mine, durable=42, last=42, voters=[VoterInfo(v, matched.get(v, -1)) for v in self.voters],
+            node_id=self.node_id, role="leader" if is_leader else "follower", term=7, leader=self.leads,
+            commit=42, applied=41, has_lease=is_leader, durable=42, last=42,
+            voters=[VoterInfo(v, matched.get(v, -1)) for v in self.voters],
         )  # fmt: skip
 
     def successor(self, target: int | None) -> int:
@@ -89,7 +90,7 @@ class AdminBrokers:
         self.metadata = MetadataCluster(0)
         self.lags: dict[PartitionId, dict[int, tuple[int, int, float]]] = {}
         self.health: dict[int, list[str]] = {}
-        self.raft = {broker: HandMadeRaft(broker) for broker in range(1, count + 1)}
+        self.raft = {broker: FakeRaft(broker) for broker in range(1, count + 1)}
         self._count = count
         self._gateways: dict[int, tuple[Gateway, ConnectionRegistry]] = {}
         self._loop = asyncio.new_event_loop()
@@ -123,8 +124,8 @@ class AdminBrokers:
         """Close the broker's port without updating the metadata."""
         self._call(self._stop(broker))
 
-    def _call(self, work: Any) -> Any:
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(20)
+    def _call(self, coroutine: Any) -> Any:
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(20)
 
     async def _start(self, broker: int) -> None:
         metrics = Metrics()
@@ -154,5 +155,5 @@ class AdminBrokers:
 
 def make_pipeline(cluster: ClusterContext, logs: LogContext) -> Pipeline:
     """The real request path, without quotas or an audit log."""
-    auditor = Auditor(cluster.image, lambda event: None, lambda text, who: None)
+    auditor = Auditor(cluster.image, lambda event: None, lambda text, principal: None)
     return Pipeline(BrokerServices(cluster, logs, Quotas(), auditor), cluster, logs.response_size_limit)

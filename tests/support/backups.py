@@ -21,7 +21,7 @@ from flyq.records.reader import read_records
 Event = Callable[[], Awaitable[object]]
 
 
-class Disturbed(Remote):
+class RemoteWithHook(Remote):
     """Runs `event` between the second and the third request for records."""
 
     def __init__(self, client: Client, event: Event | None) -> None:
@@ -38,7 +38,7 @@ class Disturbed(Remote):
 
 async def back_up(client: Client, path: Path, event: Event | None = None, full: bool = False) -> tuple[int, str]:
     """Return the bytes copied and the warnings."""
-    directory, sizes, remote = BackupDirectory(str(path)), [], Disturbed(client, event)
+    directory, sizes, remote = BackupDirectory(str(path)), [], RemoteWithHook(client, event)
     with directory.opened(write=True):
         job = BackupRun(remote, directory, sizes.append, full=full)
         manifest = await job.run(0)
@@ -50,7 +50,7 @@ async def back_up(client: Client, path: Path, event: Event | None = None, full: 
 async def restore(
     client: Client, path: Path, event: Event | None = None, name: str = "manifest", **options
 ) -> RestorePlan:
-    directory, remote = BackupDirectory(str(path)), Disturbed(client, event)
+    directory, remote = BackupDirectory(str(path)), RemoteWithHook(client, event)
     with directory.opened():
         plan = RestorePlan(
             directory.read_manifest(name), await remote.metadata(), RestoreOptions(**options), remote.principal, 0

@@ -30,7 +30,7 @@ class Browser:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._numbers = itertools.count(1)
-        self._answers: dict[int, asyncio.Future[dict[str, Any]]] = {}
+        self._pending: dict[int, asyncio.Future[dict[str, Any]]] = {}
         self._session = ""
         self._process: asyncio.subprocess.Process | None = None
         self._http: aiohttp.ClientSession | None = None
@@ -102,29 +102,29 @@ class Browser:
         assert self._socket is not None
         async for message in self._socket:
             event = message.json()
-            answer = self._answers.pop(event.get("id", 0), None)
-            if answer is not None and not answer.done():
-                answer.set_result(event)
-            self._hear(event.get("method", ""), event.get("params", {}))
+            response = self._pending.pop(event.get("id", 0), None)
+            if response is not None and not response.done():
+                response.set_result(event)
+            self._on_event(event.get("method", ""), event.get("params", {}))
 
-    def _hear(self, method: str, said: dict[str, Any]) -> None:
+    def _on_event(self, method: str, params: dict[str, Any]) -> None:
         if method == "Runtime.exceptionThrown":
-            details = said["exceptionDetails"]
+            details = params["exceptionDetails"]
             self.complaints.append(details.get("exception", {}).get("description") or details["text"])
-        elif method == "Runtime.consoleAPICalled" and said["type"] in ("error", "warning", "assert"):
-            self.complaints.append(" ".join(str(part.get("value", part.get("description"))) for part in said["args"]))
-        elif method == "Log.entryAdded" and said["entry"]["level"] in ("error", "warning"):
-            self.complaints.append(f"{said['entry']['text']} {said['entry'].get('url', '')}")
+        elif method == "Runtime.consoleAPICalled" and params["type"] in ("error", "warning", "assert"):
+            self.complaints.append(" ".join(str(part.get("value", part.get("description"))) for part in params["args"]))
+        elif method == "Log.entryAdded" and params["entry"]["level"] in ("error", "warning"):
+            self.complaints.append(f"{params['entry']['text']} {params['entry'].get('url', '')}")
 
     async def call(self, method: str, **values: Any) -> dict[str, Any]:
         """Send a DevTools command and return its result. Raises `PageError`."""
         assert self._socket is not None
         number = next(self._numbers)
-        answer = self._answers[number] = asyncio.get_running_loop().create_future()
+        response = self._pending[number] = asyncio.get_running_loop().create_future()
         command = {"id": number, "method": method, "params": values}
         await self._socket.send_json(command | ({"sessionId": self._session} if self._session else {}))
         async with asyncio.timeout(TIMEOUT):
-            found = await answer
+            found = await response
         if "error" in found:
             raise PageError(f"{method}: {found['error']}")
         result: dict[str, Any] = found["result"]
@@ -156,9 +156,9 @@ class Browser:
 
     async def press(self, key: str) -> None:
         """Press and release a key, such as `Tab`, `Enter` or `/`."""
-        more = {"text": "\r"} if key == "Enter" else {"text": key} if len(key) == 1 else {}
+        extra = {"text": "\r"} if key == "Enter" else {"text": key} if len(key) == 1 else {}
         code = {"Tab": 9, "Enter": 13, "ArrowDown": 40, "ArrowUp": 38, "Escape": 27}.get(key, 0)
-        await self.call("Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=code, **more)
+        await self.call("Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=code, **extra)
         await self.call("Input.dispatchKeyEvent", type="keyUp", key=key, windowsVirtualKeyCode=code)
 
     async def type(self, text: str) -> None:
@@ -173,7 +173,7 @@ class Browser:
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
         await self.call("Emulation.setEmulatedMedia", features=[scheme])
 
-    async def picture(self) -> bytes:
+    async def screenshot(self) -> bytes:
         """Return a PNG screenshot of the viewport."""
         found = await self.call("Page.captureScreenshot", format="png")
         return base64.b64decode(found["data"])

@@ -42,7 +42,7 @@ PAUSE = 0.02
 TIMEOUT = 60.0
 
 
-class NodeEnded(Exception):
+class NodeExited(Exception):
     """A broker exited unexpectedly. The message holds the tail of its output."""
 
 
@@ -74,14 +74,14 @@ class Node:
 
     async def launch(self, **settings: str) -> None:
         """Start the process without waiting for it to serve. Set PYTHONPATH to run another version of FlyQ."""
-        assert not self.running, f"{self!r} runs already"
-        more = {**self._cluster.settings, **self.settings, **settings}
-        env = environment(**more)
+        assert not self.running, f"{self!r} is already running"
+        overrides = {**self._cluster.settings, **self.settings, **settings}
+        env = environment(**overrides)
         command = ("flyq", "serve", "-c", str(self.directory / "flyq.toml"))
         if self._cluster.shim:
             env["SHIM_CLOCK_FILE"] = str(self.clock_file)
             env["SHIM_DISK_FILE"] = str(self.disk_file)
-        if "PYTHONPATH" in more:
+        if "PYTHONPATH" in overrides:
             await self._execute(command, env)
         else:
             self.process = WarmProcess(command, env, self.log, network=self.network, shim=self._cluster.shim)
@@ -128,14 +128,14 @@ class Node:
 
     async def kill(self) -> None:
         """Send SIGKILL and wait for the process to exit."""
-        self._send(signal.SIGKILL)
+        self._send_signal(signal.SIGKILL)
         self.wanted = False
         await self.gone()
 
     async def stop(self, timeout: float = TIMEOUT) -> int:
         """Stop the broker cleanly and return its exit code."""
         self.resume()
-        self._send(signal.SIGTERM)
+        self._send_signal(signal.SIGTERM)
         self.wanted = False
         return await self.gone(timeout)
 
@@ -145,7 +145,7 @@ class Node:
         try:
             return await asyncio.wait_for(self.process.wait(), timeout)
         except TimeoutError:
-            raise TimeoutError(f"{self!r} did not end within {timeout:g} s\n{self.tail()}") from None
+            raise TimeoutError(f"{self!r} did not exit within {timeout:g} s\n{self.tail()}") from None
 
     async def restart(self) -> None:
         """Stop the broker cleanly and start it again."""
@@ -154,33 +154,33 @@ class Node:
 
     def pause(self) -> None:
         """Send SIGSTOP. The broker's connections stay open."""
-        self._send(signal.SIGSTOP)
+        self._send_signal(signal.SIGSTOP)
         self.paused = True
 
     def resume(self) -> None:
         """Undo `pause`. Does nothing if the broker is not paused."""
         if self.paused:
-            self._send(signal.SIGCONT)
+            self._send_signal(signal.SIGCONT)
             self.paused = False
 
     def stall(self) -> None:
         """Block the broker's event loop for SHIM_STALL_SECONDS. Its other threads keep running."""
-        self._send(signal.SIGUSR2)
+        self._send_signal(signal.SIGUSR2)
 
     def jump_clock(self, seconds: float) -> None:
         """Offset the broker's wall clock by `seconds`; 0 restores it."""
         self.clock_file.write_text(str(seconds))
 
-    def order_disk(self, what: str = "") -> None:
+    def order_disk(self, fault: str = "") -> None:
         """Inject a disk fault: `slow SECONDS` per flush, `hang`, `sync ERRNO` or `write ERRNO`. Empty clears it."""
-        if what:
+        if fault:
             new = self.disk_file.with_suffix(".new")
-            new.write_text(what)
+            new.write_text(fault)
             new.replace(self.disk_file)
         else:
             self.disk_file.unlink(missing_ok=True)
 
-    def _send(self, number: int) -> None:
+    def _send_signal(self, number: int) -> None:
         assert self.process is not None, f"{self!r} was never started"
         with contextlib.suppress(ProcessLookupError):
             self.process.send_signal(number)
@@ -204,14 +204,14 @@ class Node:
                 reader, writer = await asyncio.open_connection(self.host, self.port, ssl=self._cluster.tls)
                 try:
                     writer.write(f"GET {path} HTTP/1.0\r\nHost: {self.address}\r\n\r\n".encode())
-                    answer = await reader.read()
+                    response = await reader.read()
                 finally:
                     writer.close()
         except (OSError, TimeoutError) as error:
             return 0, repr(error)
-        head, _, body = answer.partition(b"\r\n\r\n")
+        head, _, body = response.partition(b"\r\n\r\n")
         words = head.split(b" ", 2)
-        return (int(words[1]), body.decode()) if len(words) > 2 else (0, "no answer")
+        return (int(words[1]), body.decode()) if len(words) > 2 else (0, "no response")
 
     async def metadata(self, timeout: float = 1.0) -> MetadataResponse | None:
         """Return this broker's view of the cluster, or None if the request fails."""
@@ -322,8 +322,8 @@ class ProcessCluster:
         for node in self.brokers.values():
             node.wanted = False
             if node.running:
-                node._send(signal.SIGKILL)
-                node._send(signal.SIGCONT)
+                node._send_signal(signal.SIGKILL)
+                node._send_signal(signal.SIGCONT)
                 await node.gone()
 
     async def stop(self) -> None:
@@ -339,7 +339,7 @@ class ProcessCluster:
     # -- waiting --------------------------------------------------------------------------------------------
 
     async def until(self, done: Callable[[], object], what: str, timeout: float = TIMEOUT) -> None:
-        """Wait until `done()`, which may be async, is true. Raises `TimeoutError` or `NodeEnded`."""
+        """Wait until `done()`, which may be async, is true. Raises `TimeoutError` or `NodeExited`."""
         deadline = time.monotonic() + timeout
         while True:
             found = done()
@@ -350,7 +350,7 @@ class ProcessCluster:
             for node in self.brokers.values():
                 if node.wanted and not node.running:
                     assert node.process is not None
-                    raise NodeEnded(f"{node!r} ended with {node.process.returncode}\n{node.tail()}")
+                    raise NodeExited(f"{node!r} exited with {node.process.returncode}\n{node.tail()}")
             if time.monotonic() > deadline:
                 raise TimeoutError(f"not within {timeout:g} s: {what}\n{self.logs()}")
             await asyncio.sleep(PAUSE)
@@ -380,20 +380,20 @@ class ProcessCluster:
         newest = max((view for view in views if view is not None), key=lambda view: view.index, default=None)
         if newest is None:
             return {}
-        assert not newest.next_page, "more topics than this harness was made for"
+        assert not newest.next_page, "the harness supports only one page of topics"
         return {TopicPartition(topic.name, p.partition): p for topic in newest.topics for p in topic.partitions}
 
     async def in_sync(self, timeout: float = TIMEOUT) -> None:
         """Wait until every partition has a leader and every replica is in sync (I19)."""
         last: dict[TopicPartition, PartitionInfo] = {}
 
-        async def whole() -> bool:
+        async def all_in_sync() -> bool:
             nonlocal last
             last = await self.partitions()
             return bool(last) and all(p.leader is not None and set(p.isr) == set(p.replicas) for p in last.values())
 
         try:
-            await self.until(whole, "every replica is in sync", timeout)
+            await self.until(all_in_sync, "every replica is in sync", timeout)
         except TimeoutError as error:
             raise TimeoutError(f"{error}\n{last}") from None
 
@@ -401,20 +401,20 @@ class ProcessCluster:
         """Wait until the partition has a leader that is not in `but`, and return that leader."""
         found: list[Node] = []
 
-        async def led() -> bool:
+        async def has_leader() -> bool:
             state = (await self.partitions()).get(TopicPartition(topic, partition))
             if state is not None and state.leader is not None and self.nodes[state.leader] not in but:
                 found.append(self.nodes[state.leader])
             return bool(found)
 
-        await self.until(led, f"{topic}-{partition} has a leader")
+        await self.until(has_leader, f"{topic}-{partition} has a leader")
         return found[0]
 
     async def raft_leader(self, *, but: Iterable[Node] = ()) -> Node:
         """Wait for a node outside `but` to report itself as the Raft leader, and return that node."""
         found: list[Node] = []
 
-        async def led() -> bool:
+        async def has_leader() -> bool:
             for node in self.nodes.values():
                 if node.running and not node.paused and node not in but:
                     status, body = await node.get("/v1/brokers")
@@ -422,21 +422,21 @@ class ProcessCluster:
                         found.append(node)
             return bool(found)
 
-        await self.until(led, "somebody leads the metadata")
+        await self.until(has_leader, "a controller is elected")
         return found[0]
 
     async def make_raft_leader(self, node: Node) -> None:
         """Transfer Raft leadership to `node` and wait until it is ready."""
         client = await self.client()
 
-        async def leads() -> bool:
+        async def is_controller() -> bool:
             if await self.raft_leader() is node:
                 return True
             with contextlib.suppress(FlyqError):  # Leadership may have moved in the meantime.
                 await client.admin.transfer_raft(node.node_id)
             return False
 
-        await self.until(leads, f"{node!r} leads the metadata")
+        await self.until(is_controller, f"{node!r} is the controller")
         await self.until(node._is_ready, f"{node!r} is ready")
 
     def others(self, *nodes: Node) -> list[Node]:

@@ -30,13 +30,13 @@ Flyq = Callable[..., Result]
 Spawn = Callable[..., "subprocess.Popen[bytes]"]
 
 
-def environment(**more: str) -> dict[str, str]:
-    """Return the environment without FLYQ_* variables (except FLYQ_NO_EXTENSIONS), with `more` added."""
-    more = {"FLYQ_NO_EXTENSIONS": os.environ.get("FLYQ_NO_EXTENSIONS", ""), **more}
+def environment(**extra: str) -> dict[str, str]:
+    """Return the environment without FLYQ_* variables (except FLYQ_NO_EXTENSIONS), with `extra` added."""
+    extra = {"FLYQ_NO_EXTENSIONS": os.environ.get("FLYQ_NO_EXTENSIONS", ""), **extra}
     clean = {
         name: value for name, value in os.environ.items() if not name.startswith("FLYQ_") and name != "FORCE_COLOR"
     }
-    return clean | {"PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"} | more
+    return clean | {"PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"} | extra
 
 
 def start(*arguments: str, env: dict[str, str] | None = None, **options: object) -> subprocess.Popen[bytes]:
@@ -57,7 +57,7 @@ def read_line(stream: IO[bytes] | None) -> bytes:
     line, deadline = b"", time.monotonic() + START_SECONDS
     while not line.endswith(b"\n"):
         ready, _, _ = select.select([stream], [], [], deadline - time.monotonic())
-        assert ready, f"nothing came within {START_SECONDS} s after {line!r}"
+        assert ready, f"no output within {START_SECONDS} s after {line!r}"
         byte = os.read(stream.fileno(), 1)
         if not byte:
             break

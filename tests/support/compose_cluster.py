@@ -38,17 +38,17 @@ class Compose(DockerCompose):
 
 
 class Fault(NamedTuple):
-    """A container fault: `strike` injects it and `heal` ends it."""
+    """A container fault: `inject` injects it and `heal` ends it."""
 
-    strike: Callable[[Container], object]
+    inject: Callable[[Container], object]
     heal: Callable[[Container], object]
 
 
-def _cut(container: Container) -> None:
+def _disconnect(container: Container) -> None:
     _network(container).disconnect(container)
 
 
-def _join(container: Container) -> None:
+def _reconnect(container: Container) -> None:
     _network(container).connect(container, aliases=[container.labels["com.docker.compose.service"]])
 
 
@@ -60,7 +60,7 @@ def _network(container: Container) -> object:
 FAULTS = {
     "killed": Fault(lambda container: container.kill(), lambda container: container.start()),
     "paused": Fault(lambda container: container.pause(), lambda container: container.unpause()),
-    "disconnected": Fault(_cut, _join),
+    "disconnected": Fault(_disconnect, _reconnect),
     "restarted": Fault(lambda container: container.stop(), lambda container: container.start()),
 }
 
@@ -74,7 +74,7 @@ class ComposeCluster(LocalCluster):
         self.bootstrap = access.bootstrap_servers
         self._access = {"ssl": access.authority, "user": access.user, "password": access.password}
         self._faults = iter(faults)
-        self._struck: dict[int, Fault] = {}
+        self._active_faults: dict[int, Fault] = {}
         self._docker = DockerClient().client
 
     async def __aenter__(self) -> ComposeCluster:
@@ -102,16 +102,16 @@ class ComposeCluster(LocalCluster):
     async def kill(self, broker_id: int) -> None:
         name = next(self._faults)
         print(f"  the container of broker {broker_id} is {name}")
-        self._struck[broker_id] = FAULTS[name]
-        await asyncio.to_thread(FAULTS[name].strike, self.container(broker_id))
+        self._active_faults[broker_id] = FAULTS[name]
+        await asyncio.to_thread(FAULTS[name].inject, self.container(broker_id))
 
     async def launch(self, broker_id: int) -> None:
-        await asyncio.to_thread(self._struck.pop(broker_id).heal, self.container(broker_id))
+        await asyncio.to_thread(self._active_faults.pop(broker_id).heal, self.container(broker_id))
 
     async def fenced(self, broker_id: int) -> None:
         """Wait until the cluster has fenced the broker."""
 
-        async def gone() -> bool:
+        async def is_fenced() -> bool:
             return broker_id not in await self._incarnations()
 
-        await self._wait_until(gone, f"broker {broker_id} is fenced")
+        await self._wait_until(is_fenced, f"broker {broker_id} is fenced")

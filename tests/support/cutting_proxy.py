@@ -49,25 +49,25 @@ class CuttingProxy:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         try:
-            theirs, ours = await asyncio.open_connection("127.0.0.1", self._target)
+            broker_reader, broker_writer = await asyncio.open_connection("127.0.0.1", self._target)
         except OSError:
             writer.transport.abort()
             return
-        forward = asyncio.ensure_future(_copy(reader, ours))
+        forward = asyncio.ensure_future(_copy(reader, broker_writer))
         try:
-            await self._answers(theirs, writer)
+            await self._forward_responses(broker_reader, writer)
         except OSError:
             pass
         finally:
             forward.cancel()
             writer.transport.abort()
-            ours.transport.abort()
+            broker_writer.transport.abort()
 
-    async def _answers(self, theirs: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        pieces = 0
-        while data := await theirs.read(_CHUNK):
-            pieces += 1
-            if pieces > self._quiet and self._rng.random() < self.chance:
+    async def _forward_responses(self, broker_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        chunks = 0
+        while data := await broker_reader.read(_CHUNK):
+            chunks += 1
+            if chunks > self._quiet and self._rng.random() < self.chance:
                 self.cuts += 1
                 return
             writer.write(data)

@@ -14,13 +14,13 @@ from pathlib import Path
 
 import pytest
 
-_RENEWING = threading.Lock()
+_UPDATE_LOCK = threading.Lock()
 
 
-def require_packages(what: str) -> None:
-    """Skip the test if Debian's package tools are missing. `what` names the needed program in the skip message."""
+def require_packages(program: str) -> None:
+    """Skip the test if Debian's package tools are missing. `program` names the needed program in the skip message."""
     if shutil.which("apt-get") is None or shutil.which("dpkg-deb") is None:
-        pytest.skip(f"this machine has no {what} and no Debian packages")
+        pytest.skip(f"this machine has no {program} and no Debian packages")
 
 
 def install(package: str) -> None:
@@ -35,18 +35,18 @@ def fetch(directory: Path, *arguments: str) -> None:
     command = ["apt-get", *arguments]
     if not _run(command, directory):
         return
-    with _RENEWING:
+    with _UPDATE_LOCK:
         if not _run(command, directory):
             return  # Another thread has updated the lists.
         _run(["apt-get", "update"], directory)
-        if trouble := _run(command, directory):
-            pytest.skip(f"Debian's packages cannot be had (apt-get {arguments[-1]}): {trouble[-300:]}")
+        if error := _run(command, directory):
+            pytest.skip(f"cannot download Debian's packages (apt-get {arguments[-1]}): {error[-300:]}")
 
 
-def fetch_with_needs(directory: Path, packages: Sequence[str], *, whole: bool = False) -> None:
-    """Download packages and their missing dependencies; with `whole`, all dependencies, for a standalone root."""
+def fetch_with_needs(directory: Path, packages: Sequence[str], *, standalone: bool = False) -> None:
+    """Download packages and their missing dependencies; with `standalone`, all dependencies, for a standalone root."""
     (directory / "partial").mkdir(parents=True)
-    state = ["-o", "Dir::State::status=/dev/null", "-o", "Dir::Cache::pkgcache="] if whole else []
+    state = ["-o", "Dir::State::status=/dev/null", "-o", "Dir::Cache::pkgcache="] if standalone else []
     install = ["install", "--download-only", "--no-install-recommends", "--yes", *packages]
     fetch(directory, "-o", f"Dir::Cache::archives={directory}", *state, *install)
 
@@ -60,5 +60,5 @@ def unpack(directory: Path, target: Path) -> None:
 
 def _run(command: Sequence[str], directory: Path) -> str:
     """Run a command and return its error message, or an empty string on success."""
-    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
-    return (done.stderr.strip() or f"it ended with {done.returncode}") if done.returncode else ""
+    result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+    return (result.stderr.strip() or f"exit code {result.returncode}") if result.returncode else ""

@@ -26,7 +26,7 @@ from tests.support.netns import inside
 
 START_SECONDS = 60.0
 _PACKAGES = ("docker.io", "docker-compose")
-_BEGIN = """
+_START_SCRIPT = """
 set -e
 ip link set lo up
 mount -t overlay overlay -o "lowerdir=$1/root/usr:/usr" /usr
@@ -50,13 +50,13 @@ PYTHONPATH="{root}/usr/lib/python3/dist-packages" exec /usr/bin/python3 "{progra
 def require_engine() -> None:
     """Skip the test unless privileged tests are enabled and the machine can run a private engine."""
     require_privileges("unshare", "setpriv", "ip", "mount")
-    require_packages("Docker engine of a test's own")
-    tried = subprocess.run(
+    require_packages("private Docker engine")
+    probe = subprocess.run(
         ["unshare", "--net", "--mount", "--pid", "--fork", "mount", "-t", "tmpfs", "tmpfs", "/run"],
         capture_output=True, text=True, check=False,
     )  # fmt: skip
-    if tried.returncode:
-        pytest.skip(f"this machine allows no networks and mounts of a test's own: {tried.stderr.strip()}")
+    if probe.returncode:
+        pytest.skip(f"this machine does not allow network and mount namespaces: {probe.stderr.strip()}")
 
 
 class DockerEngine:
@@ -109,26 +109,26 @@ class DockerEngine:
         with (directory / "log").open("wb") as log:
             self._process = subprocess.Popen(
                 ["setpriv", "--pdeathsig=KILL", "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child",
-                 "--mount-proc", "sh", "-c", _BEGIN, "sh", directory, self._group],
+                 "--mount-proc", "sh", "-c", _START_SCRIPT, "sh", directory, self._group],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, env={**os.environ, **self.environment},
             )  # fmt: skip
         deadline = time.monotonic() + START_SECONDS
         while self.docker("version", check=False).returncode:
-            said = (directory / "log").read_text()[-2000:]
-            assert self._process.poll() is None, f"the Docker engine ended\n{said}"
-            assert time.monotonic() < deadline, f"no Docker engine within {START_SECONDS:g} s\n{said}"
+            log_tail = (directory / "log").read_text()[-2000:]
+            assert self._process.poll() is None, f"the Docker engine exited\n{log_tail}"
+            assert time.monotonic() < deadline, f"no Docker engine within {START_SECONDS:g} s\n{log_tail}"
             time.sleep(0.05)
 
     def docker(self, *arguments: str, check: bool = True, **options: object) -> subprocess.CompletedProcess[str]:
         """Run `docker`. With `check`, a failure raises `AssertionError` with the output."""
-        done = subprocess.run(
+        result = subprocess.run(
             ["docker", *arguments], env={**os.environ, **self.environment}, capture_output=True, text=True, check=False,
             **options,
         )  # type: ignore[call-overload]  # fmt: skip
-        assert done.returncode == 0 or not check, (
-            f"docker {' '.join(arguments)}\n{done.stdout[-4000:]}{done.stderr[-4000:]}"
+        assert result.returncode == 0 or not check, (
+            f"docker {' '.join(arguments)}\n{result.stdout[-4000:]}{result.stderr[-4000:]}"
         )
-        return done
+        return result
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[Mapping[str, str]]:

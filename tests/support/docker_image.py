@@ -21,7 +21,7 @@ from tests.support.memory_directory import new_directory
 IMAGE, BASE = "flyq", "debian-with-python"
 _BASE_PACKAGES = ("python3-venv", "base-files", "coreutils", "dash", "sed")
 _REQUIREMENTS = tuple(ROOT / "deploy" / name for name in ("requirements.txt", "requirements-build.txt"))
-_NOT_SENT = shutil.ignore_patterns("__pycache__")
+_IGNORED = shutil.ignore_patterns("__pycache__")
 WHEELS = Path(sys.prefix, "image-wheels")
 """The wheel cache. It is inside the virtual environment, so that `make clean` removes it."""
 
@@ -41,7 +41,7 @@ class ImageParts:
         shutil.rmtree(self._directory)
 
     def _unpack_base(self) -> Path:
-        fetch_with_needs(self._directory / "packages", _BASE_PACKAGES, whole=True)
+        fetch_with_needs(self._directory / "packages", _BASE_PACKAGES, standalone=True)
         unpack(self._directory / "packages", self._directory / "base")
         return self._directory / "base"
 
@@ -53,7 +53,7 @@ class ImageParts:
         self._wheels.result()
         context = self._directory / "context"
         for name in ("flyq", "deploy", "tools"):
-            shutil.copytree(ROOT / name, context / name, ignore=_NOT_SENT)
+            shutil.copytree(ROOT / name, context / name, ignore=_IGNORED)
         shutil.copytree(WHEELS, context / "wheels")
         for name in (".dockerignore", "pyproject.toml", "README.md", "LICENSE"):
             shutil.copy(ROOT / name, context)
@@ -65,14 +65,14 @@ def fill_wheels(base: Path) -> None:
     """Download the required wheels for the Python version in `base` into `WHEELS`, unless they are cached."""
     version = Path(base, "usr/bin/python3").readlink().name.removeprefix("python")
     wanted = "".join([f"# Python {version}\n", *(path.read_text() for path in _REQUIREMENTS)])
-    mark = WHEELS / "made-of"
-    if mark.exists() and mark.read_text() == wanted:
+    stamp = WHEELS / "made-of"
+    if stamp.exists() and stamp.read_text() == wanted:
         return
     with tempfile.TemporaryDirectory(dir=WHEELS.parent) as directory:
         command = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--python-version", version]
         listed = [part for path in _REQUIREMENTS for part in ("-r", str(path))]
-        compiled = {**os.environ, "PYTHONPYCACHEPREFIX": ""}  # Use the bytecode installed with pip.
-        subprocess.run([*command, "-d", directory, *listed], env=compiled, check=True)
-        Path(directory, mark.name).write_text(wanted)
+        env = {**os.environ, "PYTHONPYCACHEPREFIX": ""}  # Use the bytecode installed with pip.
+        subprocess.run([*command, "-d", directory, *listed], env=env, check=True)
+        Path(directory, stamp.name).write_text(wanted)
         shutil.rmtree(WHEELS, ignore_errors=True)
         shutil.copytree(directory, WHEELS)

@@ -39,7 +39,7 @@ Other actions: a `FlyqError` is sent as an error frame, a callable maps the requ
 request normally.
 """
 
-Answer = tuple[m.Message, Sequence[Buffer]]
+Response = tuple[m.Message, Sequence[Buffer]]
 
 
 class Watch:
@@ -99,19 +99,19 @@ class FakeLog:
     def append(self, data: bytes) -> list[int]:
         """Append batches and return their base offsets. Duplicates and sequence errors are handled as in P3."""
         found = list(iter_headers(data))
-        places = check_sequences(self.producers, found, 0) or [NEW] * len(found)
-        for i, (at, header) in enumerate(found):
-            if places[i] != NEW:
+        offsets = check_sequences(self.producers, found, 0) or [NEW] * len(found)
+        for i, (position, header) in enumerate(found):
+            if offsets[i] != NEW:
                 continue
-            places[i] = self.end
+            offsets[i] = self.end
             if header.producer_id >= 0:
                 self.producers.appended(*header[9:12], header.last_offset_delta, self.end, 0)
-            batch = bytearray(data[at : at + header.size])
+            batch = bytearray(data[position : position + header.size])
             stamp(batch, 0, self.end, self.leader_epoch)
-            moved = header._replace(base_offset=self.end, leader_epoch=self.leader_epoch)
-            self.batches.append((moved, bytes(batch)))
-            self.end = moved.next_offset
-        return places
+            stamped = header._replace(base_offset=self.end, leader_epoch=self.leader_epoch)
+            self.batches.append((stamped, bytes(batch)))
+            self.end = stamped.next_offset
+        return offsets
 
     def read(self, offset: int, max_bytes: int) -> bytes:
         """Return whole batches, starting with the one that contains `offset`."""
@@ -251,38 +251,38 @@ class FakeBroker(Watch):
 
     # -- APIs ---------------------------------------------------------------------------------------------
 
-    async def handle(self, api: apis.Api, message: m.Message, payload: memoryview) -> Answer | None:
+    async def handle(self, api: apis.Api, message: m.Message, payload: memoryview) -> Response | None:
         """Handle a request normally, without a scripted action."""
         if api is apis.FETCH:
             return await self._fetch(message)  # type: ignore[arg-type]
         handler = getattr(self, f"_{api.name}")
-        answer: Answer | None = handler(message, payload)
-        return answer
+        response: Response | None = handler(message, payload)
+        return response
 
-    def _api_versions(self, message: Any, payload: memoryview) -> Answer:
+    def _api_versions(self, message: Any, payload: memoryview) -> Response:
         ranges = [r for r in apis.api_ranges() if r.key not in self.missing_apis]
         return m.ApiVersionsResponse(ranges, "fake", self.cluster_id, self.broker_id, 256 * 1024, 64 * MIB), ()
 
-    def _metadata(self, message: m.MetadataRequest, payload: memoryview) -> Answer:
+    def _metadata(self, message: m.MetadataRequest, payload: memoryview) -> Response:
         names = sorted(self.topics) if message.topics is None else message.topics
         page = [name for name in names if name > message.after][:100] if message.topics is None else names
         brokers = [m.BrokerInfo(b.broker_id, "127.0.0.1", b.port) for b in self.members.values()]
         more = page[-1] if message.topics is None and page and page[-1] != names[-1] else ""
         return m.MetadataResponse(self.cluster_id, self.index, 1, brokers, [self._info(n) for n in page], more), ()
 
-    def _describe_cluster(self, message: Any, payload: memoryview) -> Answer:
+    def _describe_cluster(self, message: Any, payload: memoryview) -> Response:
         brokers = [c.BrokerDescription(b.broker_id, "127.0.0.1", b.port) for b in self.members.values()]
         return c.DescribeClusterResponse(self.cluster_id, self.index, 1, brokers), ()
 
-    def _describe_partitions(self, message: c.DescribePartitionsRequest, payload: memoryview) -> Answer:
+    def _describe_partitions(self, message: c.DescribePartitionsRequest, payload: memoryview) -> Response:
         """Return one partition per page. Only the leader reports the end offsets."""
         found = []
         for name in sorted(self.topics if message.topics is None else message.topics):
             topic = self.topics[name]
             for number, log in enumerate(topic.logs):
-                mine = log.leader == self.broker_id
-                if (mine or not message.led_only) and [name, number] > (message.after or ["", -1]):
-                    end = log.end if mine else -1
+                is_leader = log.leader == self.broker_id
+                if (is_leader or not message.led_only) and [name, number] > (message.after or ["", -1]):
+                    end = log.end if is_leader else -1
                     found.append(
                         c.PartitionDescription(
                             name, topic.topic_id, number, log.leader or None, log.leader_epoch, 0, [1, 2], [1, 2],
@@ -308,20 +308,20 @@ class FakeBroker(Watch):
                 log = topic.logs[ref.partition]
                 if log.leader != self.broker_id:
                     details = {"leader": log.leader, "leader_epoch": log.leader_epoch}
-                    raise NotLeader(f"broker {self.broker_id} does not lead it", details)
+                    raise NotLeader(f"broker {self.broker_id} is not the leader", details)
                 return log
         raise UnknownTopicId(f"there is no topic of id {ref.topic_id}")
 
-    def _produce(self, message: m.ProduceRequest, payload: memoryview) -> Answer | None:
+    def _produce(self, message: m.ProduceRequest, payload: memoryview) -> Response | None:
         results = []
-        at = 0
+        position = 0
         for part in message.partitions:
-            data = bytes(payload[at : at + part.size])
-            at += part.size
+            data = bytes(payload[position : position + part.size])
+            position += part.size
             try:
                 log = self._log(part)
-                places = log.append(data)
-                results.append(m.ProduceResult(base_offset=places[0], next_offset=log.end, offsets=places))
+                offsets = log.append(data)
+                results.append(m.ProduceResult(base_offset=offsets[0], next_offset=log.end, offsets=offsets))
             except FlyqError as error:
                 if message.acks == 0:
                     raise
@@ -329,13 +329,13 @@ class FakeBroker(Watch):
         self.changed()
         return None if message.acks == 0 else (m.ProduceResponse(results), ())
 
-    def _init_producer_id(self, message: InitProducerIdRequest, payload: memoryview) -> Answer:
+    def _init_producer_id(self, message: InitProducerIdRequest, payload: memoryview) -> Response:
         if message.producer_id >= 0:
             return InitProducerIdResponse(message.producer_id, message.producer_epoch + 1), ()
         self._next_producer += 1
         return InitProducerIdResponse(self._next_producer, 0), ()
 
-    async def _fetch(self, message: m.FetchRequest) -> Answer:
+    async def _fetch(self, message: m.FetchRequest) -> Response:
         deadline = asyncio.get_running_loop().time() + message.max_wait_ms / 1000
         while True:
             results, payload = self._fetch_now(message)
@@ -372,7 +372,7 @@ class FakeBroker(Watch):
                 payload.append(data)
         return results, payload
 
-    def _list_offsets(self, message: m.ListOffsetsRequest, payload: memoryview) -> Answer:
+    def _list_offsets(self, message: m.ListOffsetsRequest, payload: memoryview) -> Response:
         results = []
         for query in message.partitions:
             try:
@@ -390,7 +390,7 @@ class FakeBroker(Watch):
                                m.OffsetResult())  # fmt: skip
         return m.ListOffsetsResponse(results), ()
 
-    def _create_topics(self, message: m.CreateTopicsRequest, payload: memoryview) -> Answer:
+    def _create_topics(self, message: m.CreateTopicsRequest, payload: memoryview) -> Response:
         results = []
         for new in message.topics:
             if new.name in self.topics:
@@ -401,23 +401,23 @@ class FakeBroker(Watch):
         self.index += 1
         return m.TopicsResponse(results), ()
 
-    def _delete_topics(self, message: m.DeleteTopicsRequest, payload: memoryview) -> Answer:
+    def _delete_topics(self, message: m.DeleteTopicsRequest, payload: memoryview) -> Response:
         results = []
         for name in message.topics:
-            gone = self.topics.pop(name, None)
-            fields = {} if gone else error_fields(UnknownTopic())
+            deleted = self.topics.pop(name, None)
+            fields = {} if deleted else error_fields(UnknownTopic())
             results.append(m.TopicResult(**fields, name=name))
         self.index += 1
         return m.TopicsResponse(results), ()
 
-    def _alter_topics(self, message: m.AlterTopicsRequest, payload: memoryview) -> Answer:
+    def _alter_topics(self, message: m.AlterTopicsRequest, payload: memoryview) -> Response:
         for change in message.topics:
             logs = self.topics[change.name].logs
             logs += [FakeLog() for _ in range(change.partitions - len(logs))]
         self.index += 1
         return m.TopicsResponse([m.TopicResult(name=change.name) for change in message.topics]), ()
 
-    def _describe_topics(self, message: m.DescribeTopicsRequest, payload: memoryview) -> Answer:
+    def _describe_topics(self, message: m.DescribeTopicsRequest, payload: memoryview) -> Response:
         names = sorted(self.topics) if message.topics is None else message.topics
         found = []
         for name in names:
@@ -430,7 +430,7 @@ class FakeBroker(Watch):
             )  # fmt: skip
         return m.DescribeTopicsResponse(found), ()
 
-    def _describe_logs(self, message: m.DescribeLogsRequest, payload: memoryview) -> Answer:
+    def _describe_logs(self, message: m.DescribeLogsRequest, payload: memoryview) -> Response:
         logs = [
             m.LogInfo(topic_id=topic.topic_id, partition=i, topic=name, log_end_offset=log.end)
             for name, topic in sorted(self.topics.items())
@@ -442,7 +442,7 @@ class FakeBroker(Watch):
         more = [first + 2] if first + 2 < len(logs) else None
         return m.DescribeLogsResponse(page, more), ()
 
-    def _delete_records(self, message: lm.DeleteRecordsRequest, payload: memoryview) -> Answer:
+    def _delete_records(self, message: lm.DeleteRecordsRequest, payload: memoryview) -> Response:
         results = []
         for part in message.partitions:
             log = self._log(part)
@@ -488,8 +488,8 @@ class _FakeConnection(asyncio.BufferedProtocol):
         self._http += self._assembler.get_buffer()[:nbytes]
         if self._http.endswith(b"\r\n\r\n"):
             self._upgraded = True
-            answer = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: flyq/1\r\nConnection: Upgrade\r\n\r\n"
-            self.transport.write(self._broker.handshake or answer)
+            response = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: flyq/1\r\nConnection: Upgrade\r\n\r\n"
+            self.transport.write(self._broker.handshake or response)
 
     def _frame(self, frame: Frame) -> None:
         header = frame.header
@@ -515,7 +515,7 @@ class _FakeConnection(asyncio.BufferedProtocol):
         try:
             if isinstance(action, FlyqError):
                 raise action
-            answer = action(message, payload) if callable(action) else await broker.handle(api, message, payload)
+            result = action(message, payload) if callable(action) else await broker.handle(api, message, payload)
             await broker.running.wait()
         except FlyqError as error:
             head = pack_frame(Kind.ERROR, api.key, 1, correlation, encode_error(error))
@@ -523,8 +523,8 @@ class _FakeConnection(asyncio.BufferedProtocol):
             return
         if action == DROP_AFTER:
             self.transport.abort()
-        elif answer is not None:
-            response, buffers = answer
+        elif result is not None:
+            response, buffers = result
             size = sum(map(len, buffers))
             head = pack_frame(Kind.RESPONSE, api.key, 1, correlation, encode_message(response), size)
             self.transport.write(head)

@@ -16,7 +16,7 @@ from flyq.model.errors import FencedLeaderEpoch, FlyqError, LeaseExpired, NotLea
 from flyq.model.messages import core as m
 from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
-from tests.support.fake_broker import DROP, DROP_AFTER, Answer, FakeBroker, FakeLog
+from tests.support.fake_broker import DROP, DROP_AFTER, FakeBroker, FakeLog, Response
 
 CATCH_UP_SECONDS = 0.02
 """How long a recovered broker keeps serving with stale metadata."""
@@ -33,13 +33,13 @@ class ClusterBroker(FakeBroker):
         self.ends: dict[tuple[int, int], int] = {}
         self._next_producer = broker_id * 1_000  # ids are unique in the cluster
         self.random = Random(broker_id)
-        self.lost_answers = 0.0
-        self.fresh = asyncio.Event()
-        self.fresh.set()
+        self.drop_probability = 0.0
+        self.caught_up = asyncio.Event()
+        self.caught_up.set()
 
     def action_for(self, api: apis.Api) -> Any:
-        """With probability `lost_answers`, drop the connection before or after handling a produce request."""
-        if api is apis.PRODUCE and self.lost_answers and self.random.random() < self.lost_answers:
+        """With probability `drop_probability`, drop the connection before or after handling a produce request."""
+        if api is apis.PRODUCE and self.drop_probability and self.random.random() < self.drop_probability:
             return self.random.choice((DROP, DROP_AFTER))
         return super().action_for(api)
 
@@ -54,12 +54,12 @@ class ClusterBroker(FakeBroker):
             parts = [(t.topic_id, n, log) for t in self.topics.values() for n, log in enumerate(t.logs)]
             self.stale = {(topic_id, n): (log.leader, log.leader_epoch) for topic_id, n, log in parts}
             self.ends = {(topic_id, n): log.end for topic_id, n, log in parts}
-            self.fresh.clear()
+            self.caught_up.clear()
 
     def catch_up(self, index: int) -> None:
         """Bring this broker's metadata up to date."""
         self.stale, self.index = None, index
-        self.fresh.set()
+        self.caught_up.set()
         self.changed()
 
     def leadership(self, topic_id: int, partition: int) -> Leadership:
@@ -78,17 +78,17 @@ class ClusterBroker(FakeBroker):
 
     # -- APIs ---------------------------------------------------------------------------------------------
 
-    async def handle(self, api: apis.Api, message: m.Message, payload: memoryview) -> Answer | None:
+    async def handle(self, api: apis.Api, message: m.Message, payload: memoryview) -> Response | None:
         if api is apis.PRODUCE and self.stale is not None and isinstance(message, m.ProduceRequest):
-            return await self._produce_behind(message)
+            return await self._produce_while_stale(message)
         return await super().handle(api, message, payload)
 
-    async def _produce_behind(self, message: m.ProduceRequest) -> Answer | None:
+    async def _produce_while_stale(self, message: m.ProduceRequest) -> Response | None:
         """Handle a produce on a stale broker: append nothing, and fail at once for acks=1 or else after catching up."""
         if message.acks == 1:
-            lease = error_fields(LeaseExpired("cut off"))
+            lease = error_fields(LeaseExpired("the broker is isolated"))
             return m.ProduceResponse([m.ProduceResult(**lease) for _ in message.partitions]), ()
-        await self.fresh.wait()
+        await self.caught_up.wait()
         unknown = error_fields(NotLeader("the leader has changed", {"outcome": "unknown"}))
         return m.ProduceResponse([m.ProduceResult(**unknown) for _ in message.partitions]), ()
 
@@ -103,15 +103,15 @@ class ClusterBroker(FakeBroker):
     def _log(self, ref: m.PartitionRef) -> FakeLog:
         leader, epoch = self.leadership(ref.topic_id, ref.partition)
         if leader != self.broker_id:
-            at = self.members.get(leader)
-            where = {"host": "127.0.0.1", "port": at.port} if at is not None else {}
+            leader_broker = self.members.get(leader)
+            where = {"host": "127.0.0.1", "port": leader_broker.port} if leader_broker is not None else {}
             raise NotLeader(
-                f"broker {self.broker_id} does not lead it", {"leader": leader or None, "leader_epoch": epoch} | where
+                f"broker {self.broker_id} is not the leader", {"leader": leader or None, "leader_epoch": epoch} | where
             )
-        asked = getattr(ref, "leader_epoch", -1)
-        if 0 <= asked < epoch:
+        requested_epoch = getattr(ref, "leader_epoch", -1)
+        if 0 <= requested_epoch < epoch:
             raise FencedLeaderEpoch(details={"leader_epoch": epoch})
-        if asked > epoch:
+        if requested_epoch > epoch:
             raise NotReady(details={"leader_epoch": epoch})
         return self.log_of(ref.topic_id, ref.partition)
 
@@ -120,10 +120,10 @@ class ClusterBroker(FakeBroker):
         if self.stale is None:
             return results, payload
         known: list[bytes] = []
-        at = 0
+        index = 0
         for part, result in zip(message.partitions, results, strict=True):
-            data = payload[at] if result.size else b""
-            at += bool(result.size)
+            data = payload[index] if result.size else b""
+            index += bool(result.size)
             if result.error:
                 continue
             end = self.ends.get((part.topic_id, part.partition), 0)  # The log end when this broker fell behind.
@@ -165,7 +165,7 @@ class FakeCluster:
     def lose_answers(self, probability: float) -> None:
         """Make every broker drop the connection of a produce request with this probability."""
         for broker in self.brokers.values():
-            broker.lost_answers, broker.random = probability, self.random
+            broker.drop_probability, broker.random = probability, self.random
 
     @property
     def bootstrap(self) -> list[str]:
@@ -177,7 +177,7 @@ class FakeCluster:
         topic = self.brokers[1].add_topic(name, partitions)
         for n, log in enumerate(topic.logs):
             log.leader = leaders[n] if leaders else 1 + n % len(self.brokers)
-        self._news()
+        self._publish_metadata()
 
     def log(self, partition: int, topic: str = "t") -> FakeLog:
         """Return the partition's shared log."""
@@ -188,9 +188,9 @@ class FakeCluster:
         log = self.log(partition, topic)
         log.leader = broker
         log.leader_epoch += 1
-        self._news()
+        self._publish_metadata()
 
-    def _news(self) -> None:
+    def _publish_metadata(self) -> None:
         self.index += 1
         for broker in self.brokers.values():
             if broker.stale is None:
@@ -217,7 +217,7 @@ class FakeCluster:
         """Restart the broker on the same port."""
         broker = self.brokers[broker_id]
         await broker.listen(broker.port)
-        self._soon_fresh(broker)
+        self._schedule_catch_up(broker)
 
     def pause(self, broker_id: int) -> None:
         """Simulate SIGSTOP: the kernel still accepts connections and data."""
@@ -229,7 +229,7 @@ class FakeCluster:
         """Simulate SIGCONT: buffered requests are served, at first with stale metadata."""
         broker = self.brokers[broker_id]
         broker.resume()
-        self._soon_fresh(broker)
+        self._schedule_catch_up(broker)
 
     def cut(self, broker_id: int) -> None:
         """Isolate the broker from the other brokers. Clients can still reach it."""
@@ -237,9 +237,9 @@ class FakeCluster:
 
     def heal(self, broker_id: int) -> None:
         """Undo `cut`."""
-        self._soon_fresh(self.brokers[broker_id])
+        self._schedule_catch_up(self.brokers[broker_id])
 
-    def _soon_fresh(self, broker: ClusterBroker) -> None:
+    def _schedule_catch_up(self, broker: ClusterBroker) -> None:
         async def later() -> None:
             await asyncio.sleep(CATCH_UP_SECONDS)
             if broker.is_up and not broker.is_paused:

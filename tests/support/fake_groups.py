@@ -33,7 +33,7 @@ from flyq.model.messages import offset as o
 from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
 from flyq.raft.interfaces import Applied
-from tests.support.fake_broker import Answer, FakeBroker, Watch
+from tests.support.fake_broker import FakeBroker, Response, Watch
 from tests.support.metadata_cluster import MetadataCluster
 
 
@@ -51,7 +51,7 @@ class FakeGroups(Watch):
         self.lease = True
         self.session_ms = session_ms
         self._configs = {"heartbeat.interval.ms": str(heartbeat_ms)}
-        self._shells: dict[int, GroupDriver] = {}
+        self._drivers: dict[int, GroupDriver] = {}
         self.do(CreateOffsetsTopic(1))
 
     async def __aenter__(self) -> FakeGroups:
@@ -59,26 +59,26 @@ class FakeGroups(Watch):
         for name, topic in first.topics.items():
             topic.topic_id = self.metadata.create(name, len(topic.logs)).topic_id
         for broker_id, broker in self.brokers.items():
-            self._shells[broker_id] = GroupDriver(
+            self._drivers[broker_id] = GroupDriver(
                 broker_id, self.metadata.image, SystemClock(), lambda: self.lease, self._propose
             )
-            self._answer(broker)
+            self._install_handlers(broker)
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        for driver in self._shells.values():
+        for driver in self._drivers.values():
             await driver.stop()
 
     # -- metadata --------------------------------------------------------------------------------------------
 
     async def _propose(self, command: bytes) -> Applied:
         await asyncio.sleep(0)
-        wanted = decode_command(command)
-        if isinstance(wanted, JoinGroup):  # A group cannot be configured before its first member joins.
-            wanted = msgspec.structs.replace(wanted, session_ms=self.session_ms)
-        return self._apply(wanted)
+        decoded = decode_command(command)
+        if isinstance(decoded, JoinGroup):  # A group cannot be configured before its first member joins.
+            decoded = msgspec.structs.replace(decoded, session_ms=self.session_ms)
+        return self._apply(decoded)
 
     def do(self, command: Command) -> None:
         """Apply a command, and raise its error if it is rejected."""
@@ -97,11 +97,11 @@ class FakeGroups(Watch):
                         self.refused.append(code)
                     else:
                         self.commits.append((commit.member, offset))
-        self._seen(outcome)
+        self._notify_drivers(outcome)
         return Applied(cluster.index, outcome)
 
-    def _seen(self, outcome: Outcome) -> None:
-        for driver in self._shells.values():
+    def _notify_drivers(self, outcome: Outcome) -> None:
+        for driver in self._drivers.values():
             driver.changed(outcome.before, outcome.after, outcome.records)
         self.poke()
 
@@ -124,10 +124,10 @@ class FakeGroups(Watch):
         """Return each member's partition numbers, sorted."""
         return sorted(sorted(key[1] for key in member.assigned) for member in self.group(name).members.values())
 
-    def configure(self, name: bytes = b"g", **more: str) -> None:
-        """Set the short heartbeat interval and the configs in `more`. The group must exist."""
+    def configure(self, name: bytes = b"g", **extra: str) -> None:
+        """Set the short heartbeat interval and the configs in `extra`. The group must exist."""
         epoch = self._partition().leader_epoch
-        self.do(SetGroup(epoch, name, self._configs | {k.replace("_", "."): v for k, v in more.items()}))
+        self.do(SetGroup(epoch, name, self._configs | {k.replace("_", "."): v for k, v in extra.items()}))
 
     def _partition(self) -> Any:
         assert self.metadata.image.groups is not None
@@ -146,19 +146,19 @@ class FakeGroups(Watch):
     def news(self) -> None:
         """Notify every broker of a change made directly to `metadata`."""
         image = self.metadata.image
-        for driver in self._shells.values():
+        for driver in self._drivers.values():
             driver.changed(image, image, None)
         self.poke()
 
     def fence_member(self, member: bytes, name: bytes = b"g") -> None:
         """Fence a member, as an operator would."""
         assert self.coordinator is not None
-        assert self._shells[self.coordinator].fence(name, [member]) == 1
+        assert self._drivers[self.coordinator].fence(name, [member]) == 1
 
     # -- request handlers ------------------------------------------------------------------------------------
 
-    def _answer(self, broker: FakeBroker) -> None:
-        async def handle(api: apis.Api, message: Any, payload: memoryview) -> Answer | None:
+    def _install_handlers(self, broker: FakeBroker) -> None:
+        async def handle(api: apis.Api, message: Any, payload: memoryview) -> Response | None:
             if api is apis.FIND_COORDINATOR:
                 return self._find(), ()
             if api is apis.GROUP_HEARTBEAT:
@@ -167,16 +167,19 @@ class FakeGroups(Watch):
                 return await self._commit(broker.broker_id, message), ()
             if api is apis.OFFSET_FETCH:
                 return self._fetch(message), ()
-            return await plain(api, message, payload)
+            return await default_handler(api, message, payload)
 
-        plain, broker.handle = broker.handle, handle  # type: ignore[method-assign]
+        default_handler, broker.handle = broker.handle, handle  # type: ignore[method-assign]
 
     def _find(self) -> o.FindCoordinatorResponse:
         if self.coordinator is None:
-            return o.FindCoordinatorResponse(**error_fields(NotAvailable("all are fenced")))
-        at = self.brokers[self.coordinator]
+            return o.FindCoordinatorResponse(**error_fields(NotAvailable("all brokers are fenced")))
+        broker = self.brokers[self.coordinator]
         return o.FindCoordinatorResponse(
-            coordinator=at.broker_id, leader_epoch=self._partition().leader_epoch, host="127.0.0.1", port=at.port
+            coordinator=broker.broker_id,
+            leader_epoch=self._partition().leader_epoch,
+            host="127.0.0.1",
+            port=broker.port,
         )
 
     async def _heartbeat(self, broker_id: int, message: g.GroupHeartbeatRequest) -> g.GroupHeartbeatResponse:
@@ -184,10 +187,10 @@ class FakeGroups(Watch):
         joins = not self.group(message.group).members
         if broker_id != self.coordinator:
             raise NotCoordinator(details={"coordinator": self.coordinator or -1})
-        answer = await self._shells[broker_id].heartbeat(message, "test", "127.0.0.1")
+        response = await self._drivers[broker_id].heartbeat(message, "test", "127.0.0.1")
         if joins and self.group(message.group).members and not self.group(message.group).configs:
             self.configure(message.group)
-        return answer
+        return response
 
     async def _commit(self, broker_id: int, message: o.OffsetCommitRequest) -> o.OffsetCommitResponse:
         offsets = [
@@ -195,7 +198,7 @@ class FakeGroups(Watch):
             for p in message.partitions
         ]
         commit = Commit(message.group, message.member, message.epoch, message.seq, SystemClock().wall_ms(), offsets)
-        done: CommitResult = await self._shells[broker_id].commit(commit, lambda done: done, 5.0)
+        done: CommitResult = await self._drivers[broker_id].commit(commit, lambda done: done, 5.0)
         return o.OffsetCommitResponse(
             [
                 o.OffsetCommitResult(

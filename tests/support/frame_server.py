@@ -13,7 +13,7 @@ from flyq.net.server import ServerConnection
 from flyq.protocol.request import Peer
 
 
-class UpgradeDoor(asyncio.Protocol):
+class UpgradeProtocol(asyncio.Protocol):
     """Reads the upgrade request, responds with 101 and passes the transport to a `ServerConnection`."""
 
     def __init__(self, registry: ConnectionRegistry) -> None:
@@ -36,7 +36,7 @@ class UpgradeDoor(asyncio.Protocol):
 @asynccontextmanager
 async def frame_server(registry: ConnectionRegistry) -> AsyncIterator[int]:
     """Run a server on loopback and yield its port."""
-    server = await asyncio.get_running_loop().create_server(lambda: UpgradeDoor(registry), "127.0.0.1", 0)
+    server = await asyncio.get_running_loop().create_server(lambda: UpgradeProtocol(registry), "127.0.0.1", 0)
     try:
         yield server.sockets[0].getsockname()[1]
     finally:

@@ -34,9 +34,9 @@ async def main(bootstrap: str, topic: str, group: str, path: str, mode: str) -> 
         if mode == "run":
             await consumer.run(handler, concurrency=16)
             return
-        ended = asyncio.current_task()
-        assert ended is not None
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ended.cancel)
+        task = asyncio.current_task()
+        assert task is not None
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
         async for record in consumer:
             handled(record)
 

@@ -39,7 +39,7 @@ class PlayedMember:
         rebalance_timeout_ms: int = 300_000,
     ) -> None:
         self.connection = connection
-        self.heart = connection
+        self.heartbeat_connection = connection
         """The connection for heartbeats, which must go to the coordinator."""
         self.group, self.topics = group, list(topics)
         self.member = member or secrets.token_bytes(16)
@@ -58,11 +58,11 @@ class PlayedMember:
             self.group, self.member, epoch, self.seq, 0, self.owned, self.topics, self.rebalance_timeout_ms,
             self.instance, self.assignor,
         )  # fmt: skip
-        return await self.heart.call(apis.GROUP_HEARTBEAT, message, g.GroupHeartbeatResponse, timeout=20)
+        return await self.heartbeat_connection.call(apis.GROUP_HEARTBEAT, message, g.GroupHeartbeatResponse, timeout=20)
 
     def use(self, connection: ClientConnection) -> None:
         """Send all further requests over `connection`."""
-        self.connection = self.heart = connection
+        self.connection = self.heartbeat_connection = connection
 
     async def coordinator(self) -> tuple[str, int]:
         """Wait until the group has a coordinator, and return its host and port."""
@@ -103,17 +103,17 @@ async def settle(members: list[PlayedMember], partitions: int, timeout: float = 
 
     The coordinator requests a short heartbeat interval for as long as it expects changes.
     """
-    calm = 0
+    stable_rounds = 0
     async with asyncio.timeout(timeout):
         while True:
             found = await asyncio.gather(*(m.beat() for m in members))
-            for answer in found:
-                assert not answer.error, answer
+            for response in found:
+                assert not response.error, response
             owned = [key for m in members for key in m.owned]
             assert len(owned) == len(set(owned)), "a partition has two owners"
-            eager = any(answer.heartbeat_ms <= REBALANCE_HEARTBEAT_MS for answer in found)
-            calm = 0 if eager or len(owned) != partitions else calm + 1
-            if calm == 2:
+            rebalancing = any(response.heartbeat_ms <= REBALANCE_HEARTBEAT_MS for response in found)
+            stable_rounds = 0 if rebalancing or len(owned) != partitions else stable_rounds + 1
+            if stable_rounds == 2:
                 return
             await asyncio.sleep(BEAT)
 
@@ -145,8 +145,8 @@ async def read_log(connection: ClientConnection, topic_id: int, partition: int) 
     offset = 0
     while True:
         request = m.FetchRequest([m.FetchPartition(topic_id, partition, offset)], 0)
-        answer, payload = await connection.start_call(apis.FETCH, request)
-        result = answer.partitions[0]
+        response, payload = await connection.start_call(apis.FETCH, request)
+        result = response.partitions[0]
         if result.error:
             raise error_from_code(result.error, result.message, result.details)
         if not len(payload):
@@ -157,16 +157,16 @@ async def read_log(connection: ClientConnection, topic_id: int, partition: int) 
 
 def last_offset(payload: Buffer) -> int:
     """Return the last offset of the last batch, counting hole batches too."""
-    at, last = 0, -1
-    while at < len(payload):
-        header = parse_header(payload, at)
-        at, last = at + header.size, header.last_offset
+    position, last = 0, -1
+    while position < len(payload):
+        header = parse_header(payload, position)
+        position, last = position + header.size, header.last_offset
     return last
 
 
 async def fold_of(connection: ClientConnection, topic_id: int, partitions: int = 16) -> dict[Key, OffsetEntry]:
     """Replay the offsets logs into the newest entry per key, dropping tombstones. Waits while a log is rebuilt."""
-    folded: dict[Key, OffsetEntry] = {}
+    replayed: dict[Key, OffsetEntry] = {}
     for number in range(partitions):
         async with asyncio.timeout(20):
             while True:
@@ -179,10 +179,10 @@ async def fold_of(connection: ClientConnection, topic_id: int, partitions: int =
             read = decode_offset_record(record.key, record.value, record.offset)
             key = (read.group, read.topic_id, read.partition)
             if read.entry is None:
-                folded.pop(key, None)
+                replayed.pop(key, None)
             else:
-                folded[key] = read.entry
-    return folded
+                replayed[key] = read.entry
+    return replayed
 
 
 async def logs_follow(connection: ClientConnection, image: Callable[[], MetadataImage], timeout: float = 20.0) -> None:
@@ -191,8 +191,8 @@ async def logs_follow(connection: ClientConnection, image: Callable[[], Metadata
     while True:
         groups = image().groups
         assert groups is not None
-        folded, state = await fold_of(connection, groups.topic_id, len(groups.partitions)), state_of(image())
-        if folded == state:
+        replayed, state = await fold_of(connection, groups.topic_id, len(groups.partitions)), state_of(image())
+        if replayed == state:
             return
-        assert asyncio.get_running_loop().time() < deadline, f"{len(folded)} folded, {len(state)} in metadata"
+        assert asyncio.get_running_loop().time() < deadline, f"{len(replayed)} folded, {len(state)} in metadata"
         await asyncio.sleep(BEAT)

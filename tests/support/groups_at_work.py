@@ -22,7 +22,7 @@ from tests.support.cluster import ProcessCluster
 from tests.support.commands import environment
 from tests.support.warm_process import WarmProcess
 
-_LOOK_SECONDS = 0.1
+_POLL_SECONDS = 0.1
 _BURST = 10
 """Records sent to one partition before moving on to the next."""
 
@@ -68,8 +68,8 @@ class GroupAtWork:
         self.partitions = partitions
         self.members: list[MemberProcess] = []
         self.acked: set[tuple[int, int]] = set()
-        self.went_back: list[str] = []
-        self.looks = 0
+        self.offset_decreases: list[str] = []
+        self.offset_polls = 0
         self._rate = rate
         self._heartbeat_ms = heartbeat_ms
         """The members' heartbeat interval; 0 keeps the group's default."""
@@ -133,22 +133,22 @@ class GroupAtWork:
             self.acked.add((meta.partition, meta.offset))
 
     async def _watch(self) -> None:
-        """Poll the committed offsets and record any decrease in `went_back`."""
+        """Poll the committed offsets and record any decrease in `offset_decreases`."""
         last: dict[TopicPartition, int] = {}
         while True:
             try:
-                for tp, at in (await self._client.admin.group_offsets("crew")).items():
-                    if at.offset < last.get(tp, 0):
-                        self.went_back.append(f"{tp} from {last[tp]} to {at.offset}")
-                    last[tp] = max(at.offset, last.get(tp, 0))
-                self.looks += 1
+                for tp, committed in (await self._client.admin.group_offsets("crew")).items():
+                    if committed.offset < last.get(tp, 0):
+                        self.offset_decreases.append(f"{tp} from {last[tp]} to {committed.offset}")
+                    last[tp] = max(committed.offset, last.get(tp, 0))
+                self.offset_polls += 1
             except FlyqError:
                 pass  # The cluster is unavailable; the next poll will show any decrease.
-            await asyncio.sleep(_LOOK_SECONDS)
+            await asyncio.sleep(_POLL_SECONDS)
 
     def handled(self) -> Counter[tuple[int, int]]:
         """Count how often each (partition, offset) was processed."""
-        return Counter(place for member in self.members for place in member.handled())
+        return Counter(position for member in self.members for position in member.handled())
 
     async def progress(self, records: int, timeout: float = 60.0) -> None:
         """Wait until `records` more distinct records have been processed."""
@@ -160,10 +160,10 @@ class GroupAtWork:
         chosen = [*members] or [member for member in self.members if member.process.returncode is None]
         before = [len(member.handled()) for member in chosen]
 
-        def all_have() -> bool:
+        def all_progressed() -> bool:
             return all(len(member.handled()) > count for member, count in zip(chosen, before, strict=True))
 
-        await self.cluster.until(all_have, "every member handles records")
+        await self.cluster.until(all_progressed, "every member handles records")
 
     async def verify(self, harmed: Sequence[MemberProcess] = (), timeout: float = 90.0) -> dict[str, int]:
         """Stop producing, wait for the group to catch up, check the outcome and return statistics.
@@ -185,12 +185,19 @@ class GroupAtWork:
         handled = self.handled()
         skipped = self.acked - handled.keys()
         assert not skipped, f"{len(skipped)} records were skipped: {sorted(skipped)[:20]}"
-        assert not self.went_back, self.went_back
-        assert self.looks > 5
-        by_others = Counter(place for member in self.members if member not in harmed for place in member.handled())
-        doubled = [place for place, count in by_others.items() if count > 1]
-        assert not doubled, (
-            f"{len(doubled)} records were handled twice by members that nothing happened to: {doubled[:20]}"
+        assert not self.offset_decreases, self.offset_decreases
+        assert self.offset_polls > 5
+        by_others = Counter(
+            position for member in self.members if member not in harmed for position in member.handled()
         )
-        twice = sum(count - 1 for count in handled.values())
-        return {"acknowledged": len(self.acked), "handled": len(handled), "again": twice, "looks": self.looks}
+        duplicates = [position for position, count in by_others.items() if count > 1]
+        assert not duplicates, (
+            f"{len(duplicates)} records were handled twice by members without faults: {duplicates[:20]}"
+        )
+        duplicate_count = sum(count - 1 for count in handled.values())
+        return {
+            "acknowledged": len(self.acked),
+            "handled": len(handled),
+            "duplicates": duplicate_count,
+            "offset_polls": self.offset_polls,
+        }

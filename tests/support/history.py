@@ -145,7 +145,7 @@ class History:
             if outcome.offset >= 0:
                 self.ok(number, outcome.partition, outcome.offset)
             else:
-                self.info(number, "no answer was asked for")
+                self.info(number, "no acknowledgement was requested")
         elif isinstance(outcome, FlyqError) and outcome.details.get("outcome") != "unknown":
             self.fail(number, f"{type(outcome).__name__}: {outcome}")
         else:

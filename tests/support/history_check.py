@@ -29,11 +29,11 @@ KINDS = (
     "lost-write", "unseen", "duplicate", "inconsistent-offsets", "poll-skip", "nonmonotonic-poll",
     "nonmonotonic-send", "failed-write-read", "never-written",
 )  # fmt: skip
-_KEPT = 20
+_MAX_EXAMPLES = 20
 _OPEN, _OK, _INFO, _FAIL = range(4)
-_NOWHERE = -1
+_UNKNOWN = -1
 
-Place = tuple[str, int]
+PartitionKey = tuple[str, int]
 """A partition: topic and number."""
 
 
@@ -57,7 +57,7 @@ class Report(NamedTuple):
     def __str__(self) -> str:
         lines = [
             f"{self.sends} sends ({self.acknowledged} acknowledged, {self.unknown} unknown, {self.refused} refused), "
-            f"{self.records_read} records read, {self.values_read} different ones"
+            f"{self.records_read} records read, {self.values_read} distinct values"
         ]
         for kind, count in self.found.items():
             lines.append(f"{kind}: {count}")
@@ -67,13 +67,13 @@ class Report(NamedTuple):
 
 def check(events: Iterable[AnyEvent]) -> Report:
     """Check a complete history. Raises `BadHistory` if it is malformed."""
-    judge = _Judge()
-    judge.read(events)
-    judge.conclude()
-    return judge.report()
+    checker = _Checker()
+    checker.read(events)
+    checker.conclude()
+    return checker.report()
 
 
-class _Judge:
+class _Checker:
     def __init__(self) -> None:
         self.found: dict[str, int] = defaultdict(int)
         self.examples: dict[str, list[str]] = defaultdict(list)
@@ -83,25 +83,25 @@ class _Judge:
         self.topics: list[str] = []
         self.states = bytearray()
         self.acked: list[int] = []
-        self.acked_in: list[int] = []
-        self.read_at: list[int] = []
-        self.read_in: list[Place | None] = []
-        self.number_of: dict[str, int] = {}
+        self.acked_partition: list[int] = []
+        self.read_offset: list[int] = []
+        self.read_partition: list[PartitionKey | None] = []
+        self.send_id_by_value: dict[str, int] = {}
         # partitions and readers
-        self.logs: dict[Place, dict[int, str]] = defaultdict(dict)
-        self.positions: dict[str, dict[Place, int | None]] = defaultdict(dict)
-        self.gaps: list[tuple[str, Place, int, int]] = []
+        self.logs: dict[PartitionKey, dict[int, str]] = defaultdict(dict)
+        self.positions: dict[str, dict[PartitionKey, int | None]] = defaultdict(dict)
+        self.gaps: list[tuple[str, PartitionKey, int, int]] = []
         self.records_read = 0
 
-    def tell(self, kind: str, what: str) -> None:
+    def add_anomaly(self, kind: str, description: str) -> None:
         self.found[kind] += 1
-        if len(self.examples[kind]) < _KEPT:
-            self.examples[kind].append(what)
+        if len(self.examples[kind]) < _MAX_EXAMPLES:
+            self.examples[kind].append(description)
 
     # -- events -------------------------------------------------------------------------------------------
 
     def read(self, events: Iterable[AnyEvent]) -> None:
-        takes = {
+        handlers = {
             Invoke: self.invoke,
             Ok: self.ok,
             Info: self.info,
@@ -111,32 +111,32 @@ class _Judge:
             Seek: self.seek,
         }
         for event in events:
-            takes[type(event)](event)  # type: ignore[operator]
+            handlers[type(event)](event)  # type: ignore[operator]
 
     def invoke(self, event: Invoke) -> None:
         number = len(self.values)
         if event.id != number:
-            raise BadHistory(f"send {event.id} where {number} was to come")
-        if self.number_of.setdefault(event.value, number) != number:
-            raise BadHistory(f"the value {event.value!r} was sent by {self.number_of[event.value]} already")
+            raise BadHistory(f"expected send {number}, found send {event.id}")
+        if self.send_id_by_value.setdefault(event.value, number) != number:
+            raise BadHistory(f"the value {event.value!r} was already used by send {self.send_id_by_value[event.value]}")
         self.values.append(event.value)
         self.processes.append(event.process)
         self.topics.append(event.topic)
         self.states.append(_OPEN)
-        self.acked.append(_NOWHERE)
-        self.acked_in.append(_NOWHERE)
-        self.read_at.append(_NOWHERE)
-        self.read_in.append(None)
+        self.acked.append(_UNKNOWN)
+        self.acked_partition.append(_UNKNOWN)
+        self.read_offset.append(_UNKNOWN)
+        self.read_partition.append(None)
 
     def end(self, number: int, state: int) -> None:
         if not 0 <= number < len(self.states) or self.states[number] != _OPEN:
-            raise BadHistory(f"send {number} ends without having begun, or twice")
+            raise BadHistory(f"send {number} completed twice or was never invoked")
         self.states[number] = state
 
     def ok(self, event: Ok) -> None:
         self.end(event.id, _OK)
         self.acked[event.id] = event.offset
-        self.acked_in[event.id] = event.partition
+        self.acked_partition[event.id] = event.partition
 
     def info(self, event: Info) -> None:
         self.end(event.id, _INFO)
@@ -147,107 +147,118 @@ class _Judge:
     def assign(self, event: Assign) -> None:
         before = self.positions[event.process]
         self.positions[event.process] = {
-            place: None if event.subscribed else before.get(place) for place in map(_place, event.partitions)
+            tp: None if event.subscribed else before.get(tp) for tp in map(_partition_key, event.partitions)
         }
 
     def seek(self, event: Seek) -> None:
         self.positions[event.process][event.topic, event.partition] = event.offset
 
     def poll(self, event: Poll) -> None:
-        place = (event.topic, event.partition)
-        log, positions, number_of, read_at = (
-            self.logs[place],
+        tp = (event.topic, event.partition)
+        log, positions, send_id_by_value, read_offset = (
+            self.logs[tp],
             self.positions[event.process],
-            self.number_of,
-            self.read_at,
+            self.send_id_by_value,
+            self.read_offset,
         )
-        position = positions.get(place)
+        position = positions.get(tp)
         for offset, value in event.records:
             if log.setdefault(offset, value) != value:
-                self.tell("inconsistent-offsets", f"{_at(place, offset)}: {log[offset]!r} and {value!r} were read")
+                self.add_anomaly(
+                    "inconsistent-offsets", f"{_location(tp, offset)}: {log[offset]!r} and {value!r} were read"
+                )
             if offset != position and position is not None:
-                self.gaps.append((event.process, place, position, offset))
+                self.gaps.append((event.process, tp, position, offset))
             position = offset + 1
-            number = number_of.get(value)
+            number = send_id_by_value.get(value)
             if number is None:
-                self.tell("never-written", f"{_at(place, offset)}: {value!r} was read by {event.process}")
-            elif read_at[number] == _NOWHERE:
-                read_at[number], self.read_in[number] = offset, place
-            elif read_at[number] != offset or self.read_in[number] != place:
-                self.tell("duplicate", f"{value!r} was read at {self.where_read(number)} and {_at(place, offset)}")
-        positions[place] = position
+                self.add_anomaly("never-written", f"{_location(tp, offset)}: {value!r} was read by {event.process}")
+            elif read_offset[number] == _UNKNOWN:
+                read_offset[number], self.read_partition[number] = offset, tp
+            elif read_offset[number] != offset or self.read_partition[number] != tp:
+                self.add_anomaly(
+                    "duplicate", f"{value!r} was read at {self.read_location(number)} and {_location(tp, offset)}"
+                )
+        positions[tp] = position
         self.records_read += len(event.records)
 
     # -- final checks -------------------------------------------------------------------------------------
 
     def conclude(self) -> None:
         acks = self.acknowledgements()
-        self.judge_readers(acks)
-        ends = {place: max(log, default=_NOWHERE) for place, log in self.logs.items()}
-        latest: dict[tuple[str, Place], tuple[int, int]] = {}
+        self.check_readers(acks)
+        ends = {tp: max(log, default=_UNKNOWN) for tp, log in self.logs.items()}
+        latest: dict[tuple[str, PartitionKey], tuple[int, int]] = {}
         for number, state in enumerate(self.states):
-            offset, place = self.read_at[number], self.read_in[number]
+            offset, tp = self.read_offset[number], self.read_partition[number]
             if state == _FAIL:
-                if place is not None:
-                    self.tell("failed-write-read", f"{self.values[number]!r} was read at {self.where_read(number)}")
+                if tp is not None:
+                    self.add_anomaly(
+                        "failed-write-read", f"{self.values[number]!r} was read at {self.read_location(number)}"
+                    )
                 continue
             if state == _OK:
-                acked_in = (self.topics[number], self.acked_in[number])
-                if place is None:
-                    self.judge_unread(number, acked_in, ends.get(acked_in, _NOWHERE))
-                offset, place = (self.acked[number], acked_in) if self.acked[number] >= 0 else (offset, place)
-            if place is not None and offset >= 0:
-                key = (self.processes[number], place)
-                before, first = latest.get(key, (_NOWHERE, _NOWHERE))
+                acked_partition = (self.topics[number], self.acked_partition[number])
+                if tp is None:
+                    self.check_unread(number, acked_partition, ends.get(acked_partition, _UNKNOWN))
+                offset, tp = (self.acked[number], acked_partition) if self.acked[number] >= 0 else (offset, tp)
+            if tp is not None and offset >= 0:
+                key = (self.processes[number], tp)
+                before, first = latest.get(key, (_UNKNOWN, _UNKNOWN))
                 if offset < before:  # Equal offsets were already reported as inconsistent-offsets.
-                    self.tell(
+                    self.add_anomaly(
                         "nonmonotonic-send",
-                        f"{key[0]} sent {self.values[first]!r} ({_at(place, before)}) before {self.values[number]!r} "
-                        f"({_at(place, offset)})",
+                        f"{key[0]} sent {self.values[first]!r} ({_location(tp, before)}) "
+                        f"before {self.values[number]!r} ({_location(tp, offset)})",
                     )
                 latest[key] = (offset, number)
 
-    def acknowledgements(self) -> dict[Place, dict[int, str]]:
+    def acknowledgements(self) -> dict[PartitionKey, dict[int, str]]:
         """Return acknowledged values by partition and offset, reporting conflicts among them and with reads."""
-        acks: dict[Place, dict[int, str]] = defaultdict(dict)
+        acks: dict[PartitionKey, dict[int, str]] = defaultdict(dict)
         for number, offset in enumerate(self.acked):
             if offset < 0:
                 continue
-            value, place = self.values[number], (self.topics[number], self.acked_in[number])
-            if (other := acks[place].setdefault(offset, value)) != value:
-                self.tell("inconsistent-offsets", f"{_at(place, offset)}: {other!r} and {value!r} were acknowledged")
-            read = self.logs[place].get(offset) if place in self.logs else None
+            value, tp = self.values[number], (self.topics[number], self.acked_partition[number])
+            if (other := acks[tp].setdefault(offset, value)) != value:
+                self.add_anomaly(
+                    "inconsistent-offsets", f"{_location(tp, offset)}: {other!r} and {value!r} were acknowledged"
+                )
+            read = self.logs[tp].get(offset) if tp in self.logs else None
             if read is not None and read != value:
-                what = f"{value!r} was acknowledged, {read!r} was read"
-                self.tell("inconsistent-offsets", f"{_at(place, offset)}: {what}")
-            if self.read_in[number] is not None and (self.read_at[number], self.read_in[number]) != (offset, place):
-                what = f"was acknowledged at {_at(place, offset)} and read at {self.where_read(number)}"
-                self.tell("duplicate", f"{value!r} {what}")
+                description = f"{value!r} was acknowledged, {read!r} was read"
+                self.add_anomaly("inconsistent-offsets", f"{_location(tp, offset)}: {description}")
+            if self.read_partition[number] is not None and (self.read_offset[number], self.read_partition[number]) != (
+                offset,
+                tp,
+            ):
+                description = f"was acknowledged at {_location(tp, offset)} and read at {self.read_location(number)}"
+                self.add_anomaly("duplicate", f"{value!r} {description}")
         return acks
 
-    def judge_readers(self, acks: dict[Place, dict[int, str]]) -> None:
-        known: dict[Place, list[int]] = {}
-        for process, place, position, offset in self.gaps:
+    def check_readers(self, acks: dict[PartitionKey, dict[int, str]]) -> None:
+        known: dict[PartitionKey, list[int]] = {}
+        for process, tp, position, offset in self.gaps:
             if offset < position:
-                self.tell("nonmonotonic-poll", f"{process}: {_at(place, offset)} came at position {position}")
+                self.add_anomaly("nonmonotonic-poll", f"{process}: read {_location(tp, offset)} at position {position}")
                 continue
-            if place not in known:
-                known[place] = sorted(self.logs[place].keys() | acks.get(place, {}).keys())
-            at = bisect_left(known[place], position)
-            if known[place][at] < offset:  # `at` is in range, because `offset` itself is known.
-                what = f"{_at(place, offset)} came at position {position}, over {known[place][at]}"
-                self.tell("poll-skip", f"{process}: {what}")
+            if tp not in known:
+                known[tp] = sorted(self.logs[tp].keys() | acks.get(tp, {}).keys())
+            index = bisect_left(known[tp], position)
+            if known[tp][index] < offset:  # In range, because `offset` itself is known.
+                description = f"read {_location(tp, offset)} at position {position}, skipping {known[tp][index]}"
+                self.add_anomaly("poll-skip", f"{process}: {description}")
 
-    def judge_unread(self, number: int, place: Place, end: int) -> None:
+    def check_unread(self, number: int, tp: PartitionKey, end: int) -> None:
         offset, value = self.acked[number], self.values[number]
         if 0 <= offset <= end:
-            self.tell("lost-write", f"{value!r}, acknowledged at {_at(place, offset)}; {end} was read")
+            self.add_anomaly("lost-write", f"{value!r}, acknowledged at {_location(tp, offset)}; {end} was read")
         else:
-            self.tell("unseen", f"{value!r}, acknowledged at {_at(place, offset)}; read up to {end}")
+            self.add_anomaly("unseen", f"{value!r}, acknowledged at {_location(tp, offset)}; read up to {end}")
 
-    def where_read(self, number: int) -> str:
-        place = self.read_in[number]
-        return "?" if place is None else _at(place, self.read_at[number])
+    def read_location(self, number: int) -> str:
+        tp = self.read_partition[number]
+        return "?" if tp is None else _location(tp, self.read_offset[number])
 
     def report(self) -> Report:
         states = self.states
@@ -259,13 +270,13 @@ class _Judge:
             states.count(_OPEN) + states.count(_INFO),
             states.count(_FAIL),
             self.records_read,
-            sum(place is not None for place in self.read_in),
+            sum(tp is not None for tp in self.read_partition),
         )
 
 
-def _place(partition: tuple[str, int]) -> Place:
+def _partition_key(partition: tuple[str, int]) -> PartitionKey:
     return (partition[0], partition[1])
 
 
-def _at(place: Place, offset: int) -> str:
-    return f"{place[0]}-{place[1]}@{offset}"
+def _location(tp: PartitionKey, offset: int) -> str:
+    return f"{tp[0]}-{tp[1]}@{offset}"

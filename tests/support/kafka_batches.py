@@ -38,8 +38,8 @@ def changed(batch: Buffer, body: bytes | None = None, **fields: int) -> bytes:
 
 def kafka_records(data: Buffer) -> list[StoredRecord]:
     records = []
-    for at, header in iter_headers(data):
-        batch = DefaultRecordBatch(bytes(data[at : at + header.size]))
+    for position, header in iter_headers(data):
+        batch = DefaultRecordBatch(bytes(data[position : position + header.size]))
         assert header.magic == 2
         assert not header.is_hole
         assert batch.validate_crc()

@@ -80,9 +80,9 @@ class _KillingFile:
             data = b"".join(buffers)
             self._file.append([data[: len(data) // 2]])
             die()
-        done = self._file.append(buffers)
+        written = self._file.append(buffers)
         self._fs.die_if(due, "after")
-        return done
+        return written
 
     def truncate(self, size: int) -> None:
         due = self._fs.due("truncate", self.path)

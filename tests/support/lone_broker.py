@@ -16,12 +16,12 @@ from tests.support.timeouts import LONG_MS
 
 
 async def _serve(directory: str) -> None:
-    ended = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ended.set)
+    stopping = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
     section = BrokerSection(data_dir=directory, shutdown_timeout_ms=100)
     async with Broker(BrokerConfig(broker=section, listen=ListenSection(port=0))) as broker:
         print(broker.port, flush=True)
-        await ended.wait()
+        await stopping.wait()
 
 
 def main() -> None:

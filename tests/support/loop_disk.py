@@ -21,7 +21,7 @@ _FLUSH, _NO_LOG_FLUSH = 0, 2
 def require_privileges(*programs: str) -> None:
     """Skip the test unless FLYQ_TEST_PRIVILEGED=1, the user is root and `programs` are installed."""
     if os.environ.get("FLYQ_TEST_PRIVILEGED") != "1":
-        pytest.skip("mounts disks of its own: set FLYQ_TEST_PRIVILEGED=1 to allow that")
+        pytest.skip("mounts loop devices: set FLYQ_TEST_PRIVILEGED=1 to allow that")
     if os.geteuid() != 0:
         pytest.skip("mounting a disk needs root")
     for program in programs:
@@ -32,9 +32,9 @@ def require_privileges(*programs: str) -> None:
 class LoopDisk:
     """A disk image that is mounted at `directory` between `mount` and `unmount`."""
 
-    def __init__(self, place: Path, mib: int, *mkfs_options: str) -> None:
-        self.image = place / "disk.img"
-        self.directory = place / "disk"
+    def __init__(self, parent: Path, mib: int, *mkfs_options: str) -> None:
+        self.image = parent / "disk.img"
+        self.directory = parent / "disk"
         self.directory.mkdir()
         with self.image.open("wb") as file:
             file.truncate(mib << 20)
@@ -80,19 +80,19 @@ class LoopDisk:
     def unmount(self) -> None:
         """Unmount the disk if it is mounted."""
         if os.path.ismount(self.directory):
-            self._end(_FLUSH)  # Stop writes from processes that still hold the mount.
+            self._shut_down(_FLUSH)  # Stop writes from processes that still hold the mount.
             subprocess.run(["umount", str(self.directory)], capture_output=True, check=False)
 
     def cut_power(self) -> None:
         """Simulate a power failure: writes stop, and unflushed data is gone after the next mount."""
-        self._end(_NO_LOG_FLUSH)
+        self._shut_down(_NO_LOG_FLUSH)
 
-    def _end(self, how: int) -> None:
+    def _shut_down(self, flags: int) -> None:
         if not os.path.ismount(self.directory):  # The call would shut down the parent file system.
             raise OSError(f"{self.directory} is not mounted")
         fd = os.open(self.directory, os.O_RDONLY)
         try:
-            fcntl.ioctl(fd, _EXT4_IOC_SHUTDOWN, struct.pack("I", how))
+            fcntl.ioctl(fd, _EXT4_IOC_SHUTDOWN, struct.pack("I", flags))
         finally:
             os.close(fd)
 

@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-_ROOM = 4 << 30
+_MIN_FREE_BYTES = 4 << 30
 
 
 def new_directory(prefix: str) -> Path:
     """Create a temporary directory, in memory if possible. The caller must remove it."""
     memory = Path("/dev/shm")  # noqa: S108 (only a new subdirectory is used)
     usable = memory.is_dir() and not os.statvfs(memory).f_flag & os.ST_NOEXEC
-    fits = usable and shutil.disk_usage(memory).free > _ROOM
+    fits = usable and shutil.disk_usage(memory).free > _MIN_FREE_BYTES
     return Path(tempfile.mkdtemp(prefix=prefix, dir=memory if fits else None))
 
 

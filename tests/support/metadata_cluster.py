@@ -54,7 +54,7 @@ class MetadataCluster:
         self.proposed.append(command)
         return self.machine.apply(self.index, encode_command(command)).reply.unwrap()
 
-    def register(self, broker: int, **more: Any) -> None:
+    def register(self, broker: int, **extra: Any) -> None:
         """Register a new incarnation of a broker."""
         known = self.image.brokers.get(broker)
         incarnation = known.incarnation + 1 if known else 1
@@ -62,8 +62,10 @@ class MetadataCluster:
         tried = [(n, nonce) for n in range(1, incarnation + 1)]
         endpoints = {"client": BrokerEndpoint("127.0.0.1", 7170 + broker), "peer": BrokerEndpoint("127.0.0.1", 7270)}
         if known:
-            endpoints = {name: BrokerEndpoint(at.host, at.port) for name, at in known.endpoints.items()}
-        self.do(RegisterBroker(broker, incarnation, nonce, endpoints, **({"tried": tried} | more)))
+            endpoints = {
+                name: BrokerEndpoint(endpoint.host, endpoint.port) for name, endpoint in known.endpoints.items()
+            }
+        self.do(RegisterBroker(broker, incarnation, nonce, endpoints, **({"tried": tried} | extra)))
 
     def fence(self, broker: int) -> None:
         """Fence the broker, as if its session had expired."""
@@ -96,8 +98,8 @@ class MetadataCluster:
         """Change the ISR, as the partition's leader would."""
         state = self.state(name, partition)
         assert state.leader is not None
-        lives = {str(b): self.image.brokers[b].incarnation for b in isr}
-        proposal = IsrProposal(state.topic_id, partition, state.leader_epoch, state.partition_epoch, isr, lives)
+        incarnations = {str(b): self.image.brokers[b].incarnation for b in isr}
+        proposal = IsrProposal(state.topic_id, partition, state.leader_epoch, state.partition_epoch, isr, incarnations)
         self.do(AlterIsr(state.leader, [proposal]))
 
     # -- consensus ----------------------------------------------------------------------------------------

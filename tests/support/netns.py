@@ -27,10 +27,10 @@ _DROP = "10"
 
 def ip(*arguments: str, check: bool = True) -> str:
     """Run `ip` and return its output."""
-    done = subprocess.run(["ip", *arguments], capture_output=True, text=True, check=False)
-    if check and done.returncode:
-        raise OSError(f"ip {' '.join(arguments)}: {done.stderr.strip()}")
-    return done.stdout
+    result = subprocess.run(["ip", *arguments], capture_output=True, text=True, check=False)
+    if check and result.returncode:
+        raise OSError(f"ip {' '.join(arguments)}: {result.stderr.strip()}")
+    return result.stdout
 
 
 @contextlib.contextmanager
@@ -120,12 +120,12 @@ class Network:
 
     def deafen(self, node: int, *, clients: bool = True) -> None:
         """Drop packets to `node`; its outgoing packets still arrive."""
-        for other in self._all_but(node, clients=clients):
+        for other in self._other_hosts(node, clients=clients):
             self.drop(other, node)
 
     def mute(self, node: int, *, clients: bool = True) -> None:
         """Drop packets from `node`; it still receives."""
-        for other in self._all_but(node, clients=clients):
+        for other in self._other_hosts(node, clients=clients):
             self.drop(node, other)
 
     def cut(self, node: int, *, clients: bool = True) -> None:
@@ -140,7 +140,7 @@ class Network:
             while f"{_DROP}:" in ip("-n", name, "rule"):
                 ip("-n", name, "rule", "del", "pref", _DROP)
 
-    def _all_but(self, node: int, *, clients: bool) -> Iterable[int]:
+    def _other_hosts(self, node: int, *, clients: bool) -> Iterable[int]:
         return [*(n for n in self.names if n != node), *([0] if clients else [])]
 
 
@@ -159,5 +159,5 @@ class NetnsCluster(ProcessCluster):
         """Isolate `node`. With `clients`, also check that it no longer responds."""
         self.network.cut(node.node_id, clients=clients)
         if clients:
-            status, why = await node.get("/livez", timeout=0.5)
-            assert status == 0, f"{node!r} still answers: {why}"
+            status, reason = await node.get("/livez", timeout=0.5)
+            assert status == 0, f"{node!r} still responds: {reason}"

@@ -33,7 +33,7 @@ class Programs(NamedTuple):
 def programs(directory: Path) -> Programs:
     """Find or unpack Prometheus. Skips the test if FLYQ_TEST_PRIVILEGED is not 1 or Prometheus is unavailable."""
     if os.environ.get("FLYQ_TEST_PRIVILEGED") != "1":
-        pytest.skip("runs Prometheus, out of Debian's package if need be: set FLYQ_TEST_PRIVILEGED=1 to allow that")
+        pytest.skip("runs Prometheus, from Debian's package if necessary: set FLYQ_TEST_PRIVILEGED=1 to allow that")
     if shutil.which("prometheus") and shutil.which("promtool"):
         return Programs("prometheus", "promtool")
     require_packages("Prometheus")
@@ -65,15 +65,15 @@ class Prometheus:
     async def query(self, expression: str) -> list[dict[str, Any]]:
         """Run an instant query. Raises `AssertionError` if it is invalid, or `OSError` while Prometheus is starting."""
         assert self.process.returncode is None, self._log.read_text()
-        answer = await asyncio.to_thread(self._get, "query?" + urllib.parse.urlencode({"query": expression}))
-        assert answer["status"] == "success", (expression, answer)
-        found: list[dict[str, Any]] = answer["data"]["result"]
+        response = await asyncio.to_thread(self._get, "query?" + urllib.parse.urlencode({"query": expression}))
+        assert response["status"] == "success", (expression, response)
+        found: list[dict[str, Any]] = response["data"]["result"]
         return found
 
     def _get(self, path: str) -> Any:
         try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self._port}/api/v1/{path}", timeout=30) as answer:
-                return json.load(answer)
+            with urllib.request.urlopen(f"http://127.0.0.1:{self._port}/api/v1/{path}", timeout=30) as response:
+                return json.load(response)
         except urllib.error.HTTPError as error:
             if error.code not in (400, 422):
                 raise
@@ -81,16 +81,16 @@ class Prometheus:
 
     async def until(self, cluster: ProcessCluster, expressions: Sequence[str]) -> None:
         """Wait until each expression has returned data."""
-        left = list(expressions)
+        remaining = list(expressions)
 
-        async def told() -> bool:
+        async def has_data() -> bool:
             try:
-                left[:] = [one for one in left if not await self.query(one)]
+                remaining[:] = [expression for expression in remaining if not await self.query(expression)]
             except OSError:
                 return False  # Prometheus is still starting.
-            return not left
+            return not remaining
 
         try:
-            await cluster.until(told, "every expression has data")
+            await cluster.until(has_data, "every expression has data")
         except TimeoutError:
-            raise AssertionError("no data:\n" + "\n".join(left)) from None
+            raise AssertionError("no data:\n" + "\n".join(remaining)) from None

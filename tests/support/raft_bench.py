@@ -31,7 +31,7 @@ LONG = 10**12
 
 def life(node: int) -> bytes:
     """Return a fixed process id for `node`."""
-    return b"life %04d" % node
+    return b"proc %04d" % node
 
 
 def log(*terms: int) -> tuple[Entry, ...]:
@@ -58,16 +58,16 @@ class Bench:
         """Feed events to the machine and collect its output."""
         for event in events:
             self.machine.handle(event, self.now)
-        self._take()
+        self._collect_output()
 
-    def _take(self) -> None:
+    def _collect_output(self) -> None:
         ready = self.machine.ready()
         self.steps += ready.steps
         self.sent += ready.messages
         self.outcomes += ready.outcomes
         if ready.restore is not None:
             self.restored.append(ready.restore)
-        assert ready.commit >= self.commit, "the commit index never falls"
+        assert ready.commit >= self.commit, "the commit index decreased"
         self.commit = ready.commit
 
     def receive(self, peer: int, *messages: Message) -> None:

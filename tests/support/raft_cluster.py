@@ -41,8 +41,8 @@ class NodeProcess:
         self._writer: asyncio.StreamWriter | None = None
         self._waiting: dict[int, asyncio.Future[dict[str, Any]]] = {}
         self._ids = itertools.count(1)
-        self._pump: asyncio.Task[None] | None = None
-        self.said: dict[str, Any] = {}
+        self._reader_task: asyncio.Task[None] | None = None
+        self.last_message: dict[str, Any] = {}
         self.incarnation = 0
         """Increases with every start, like a broker's incarnation (RF19)."""
         self.paused = False
@@ -59,23 +59,27 @@ class NodeProcess:
         self.incarnation += 1
         self.paused = False
         settings = {**self.cluster.options_of(self.node_id), "incarnation": self.incarnation, **options}
-        told, output = multiprocessing.Pipe(duplex=False)
+        read_end, output = multiprocessing.Pipe(duplex=False)
         command = ("tests.support.raft_node", json.dumps(settings))
         self.process = WarmProcess(command, os.environ, self.log, output=output)
         output.close()
         self._output = asyncio.StreamReader()
         protocol = asyncio.StreamReaderProtocol(self._output)
-        await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, told)
+        await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, read_end)
 
     async def ready(self) -> None:
         assert self.process is not None
         line = await asyncio.wait_for(self._output.readline(), TIMEOUT)
-        self.said = json.loads(line) if line else {}
-        if "control" not in self.said:
+        self.last_message = json.loads(line) if line else {}
+        if "control" not in self.last_message:
             await self.process.wait()
-            raise NodeGone(self.said.get("refused", f"node {self.node_id} ended: {self.log.read_text()[-2000:]}"))
-        self._reader, self._writer = await asyncio.open_connection("127.0.0.1", self.said["control"], limit=2**26)
-        self._pump = asyncio.ensure_future(self._read_answers(self._reader))
+            raise NodeGone(
+                self.last_message.get("refused", f"node {self.node_id} exited: {self.log.read_text()[-2000:]}")
+            )
+        self._reader, self._writer = await asyncio.open_connection(
+            "127.0.0.1", self.last_message["control"], limit=2**26
+        )
+        self._reader_task = asyncio.ensure_future(self._read_responses(self._reader))
 
     @property
     def running(self) -> bool:
@@ -108,7 +112,7 @@ class NodeProcess:
         code = await asyncio.wait_for(self.process.wait(), TIMEOUT)
         rest = await self._output.read()
         if rest:
-            self.said = json.loads(rest.splitlines()[-1])
+            self.last_message = json.loads(rest.splitlines()[-1])
         self._drop()
         return code
 
@@ -127,14 +131,14 @@ class NodeProcess:
         if self._writer is not None:
             self._writer.close()
         self._writer = None
-        if self._pump is not None:
-            self._pump.cancel()
+        if self._reader_task is not None:
+            self._reader_task.cancel()
         self._fail_waiting()
 
     def _fail_waiting(self) -> None:
         for future in self._waiting.values():
             if not future.done():
-                future.set_exception(NodeGone(f"node {self.node_id} went away"))
+                future.set_exception(NodeGone(f"node {self.node_id} exited or was paused"))
         self._waiting.clear()
 
     # -- calls ----------------------------------------------------------------------------------------------
@@ -153,13 +157,13 @@ class NodeProcess:
         """Send a control request and return its response. Raises `NodeGone` or `TimeoutError`."""
         return await asyncio.wait_for(self.start_call(op, **fields), timeout)
 
-    async def _read_answers(self, reader: asyncio.StreamReader) -> None:
+    async def _read_responses(self, reader: asyncio.StreamReader) -> None:
         with contextlib.suppress(OSError):
             while line := await reader.readline():
-                answer = json.loads(line)
-                future = self._waiting.pop(answer.pop("id"), None)
+                response = json.loads(line)
+                future = self._waiting.pop(response.pop("id"), None)
                 if future is not None and not future.done():
-                    future.set_result(answer)
+                    future.set_result(response)
         if self._writer is not None:
             self._writer.close()
         self._fail_waiting()
@@ -256,12 +260,12 @@ class Load:
         self._stop = False
         self._width = width
         self._tasks: list[asyncio.Task[None]] = []
-        self._may_go = asyncio.Event()
-        self._may_go.set()
+        self._unpaused = asyncio.Event()
+        self._unpaused.set()
         self._in_flight = 0
 
     def start(self) -> None:
-        self._tasks = [asyncio.ensure_future(self._propose_on()) for _ in range(self._width)]
+        self._tasks = [asyncio.ensure_future(self._propose_loop()) for _ in range(self._width)]
 
     async def stop(self) -> None:
         self._stop = True
@@ -269,14 +273,14 @@ class Load:
 
     async def pause(self) -> None:
         """Stop proposing until `go_on`, and wait for the proposals in flight."""
-        self._may_go.clear()
+        self._unpaused.clear()
         async with asyncio.timeout(TIMEOUT):
             while self._in_flight:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
 
     def go_on(self) -> None:
         """Undo `pause`."""
-        self._may_go.set()
+        self._unpaused.set()
 
     async def confirm(self, more: int, timeout: float = TIMEOUT) -> None:
         """Wait until `more` further proposals are confirmed."""
@@ -287,9 +291,9 @@ class Load:
                 raise AssertionError(f"{len(self.confirmed)} of {wanted} confirmed in time\n{self.cluster.logs()}")
             await asyncio.sleep(0.01)
 
-    async def _propose_on(self) -> None:
+    async def _propose_loop(self) -> None:
         while not self._stop:
-            await self._may_go.wait()
+            await self._unpaused.wait()
             self._in_flight += 1
             await self._propose(next(self._numbers))
             self._in_flight -= 1
@@ -297,19 +301,19 @@ class Load:
     async def _propose(self, number: int) -> None:
         node = self.cluster.nodes[self._target]
         try:
-            answer = await node.call("propose", command=number, size=self.size, timeout=3.0)
+            response = await node.call("propose", command=number, size=self.size, timeout=3.0)
         except (NodeGone, TimeoutError):
             self.unknown.add(number)
             self._target = (node.node_id + 1) % self.cluster.size
             await asyncio.sleep(0.01)
             return
-        if "index" in answer:
+        if "index" in response:
             self.confirmed.append(number)
-        elif answer["error"] in ("OutcomeUnknown", "StorageFailed"):
+        elif response["error"] in ("OutcomeUnknown", "StorageFailed"):
             self.unknown.add(number)
         else:
             self.refused += 1
-            self._target = answer.get("leader", (node.node_id + 1) % self.cluster.size)
+            self._target = response.get("leader", (node.node_id + 1) % self.cluster.size)
             await asyncio.sleep(0.01)
 
     async def check(self) -> dict[str, Any]:
@@ -321,8 +325,8 @@ class Load:
         assert len(applied) == len(set(applied))
         missing = set(self.confirmed) - set(applied)
         assert not missing, f"{len(missing)} confirmed numbers are lost"
-        strange = set(applied) - set(self.confirmed) - self.unknown
-        assert not strange, f"{len(strange)} numbers were applied that were refused"
+        unexpected = set(applied) - set(self.confirmed) - self.unknown
+        assert not unexpected, f"{len(unexpected)} rejected numbers were applied"
         return state
 
 
@@ -343,9 +347,9 @@ class Proxy:
         address = self._server.sockets[0].getsockname()
         return (address[0], address[1])
 
-    async def block(self, *ways: str) -> None:
+    async def block(self, *directions: str) -> None:
         async with self._open:
-            self.blocked = set(ways)
+            self.blocked = set(directions)
             self._open.notify_all()
 
     async def close(self) -> None:
@@ -361,26 +365,26 @@ class Proxy:
         except OSError:
             writer.close()
             return
-        pumps = [
-            asyncio.ensure_future(self._pump(reader, up_writer, "up")),
-            asyncio.ensure_future(self._pump(up_reader, writer, "down")),
+        tasks = [
+            asyncio.ensure_future(self._forward(reader, up_writer, "up")),
+            asyncio.ensure_future(self._forward(up_reader, writer, "down")),
         ]
-        self._tasks |= set(pumps)
+        self._tasks |= set(tasks)
         try:
-            await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for pump in pumps:
-                pump.cancel()
-                self._tasks.discard(pump)
+            for task in tasks:
+                task.cancel()
+                self._tasks.discard(task)
             writer.transport.abort()
             up_writer.transport.abort()
 
-    async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: str) -> None:
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, direction: str) -> None:
         with contextlib.suppress(OSError):
             while data := await reader.read(65536):
-                if way in self.blocked:
+                if direction in self.blocked:
                     self.stalled_bytes += len(data)
                 async with self._open:
-                    await self._open.wait_for(lambda: way not in self.blocked)
+                    await self._open.wait_for(lambda: direction not in self.blocked)
                 writer.write(data)
                 await writer.drain()

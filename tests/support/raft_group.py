@@ -34,7 +34,7 @@ HOLD_SECONDS = 20
 assert 2 * SKIP_SECONDS + TICK_SECONDS < LATE_SECONDS
 
 
-class HurriedClock(SystemClock):
+class FastForwardClock(SystemClock):
     """A clock that can run ahead while the nodes only wait, and that hides the stalls of a busy machine."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class HurriedClock(SystemClock):
             self._last_read = now
             return now + self._skipped
 
-    def leap(self, seconds: float, nodes: Sequence[ClusterNode]) -> None:
+    def jump(self, seconds: float, nodes: Sequence[ClusterNode]) -> None:
         """Advance the clock by `seconds` without `nodes` counting the jump as a stall."""
         with self._lock:
             self._skipped += seconds
@@ -58,7 +58,7 @@ class HurriedClock(SystemClock):
             node.driver.wake()
 
     @contextlib.contextmanager
-    def hurrying(self) -> Iterator[None]:
+    def accelerated(self) -> Iterator[None]:
         """Run the clock five times as fast inside the block."""
         self._next_skip()
         try:
@@ -106,7 +106,7 @@ class Companions:
         """Block the companions' disks, so that they still receive heartbeats but acknowledge no new entries."""
         released = threading.Event()
         for fs in self.disks.values():
-            fs.on_operation = lambda kind, path: _pass(released)
+            fs.on_operation = lambda kind, path: _wait_for_release(released)
         try:
             yield
         finally:
@@ -115,11 +115,11 @@ class Companions:
             released.set()
 
 
-def _pass(released: threading.Event) -> None:
+def _wait_for_release(released: threading.Event) -> None:
     assert released.wait(HOLD_SECONDS)
 
 
-def quick(node: int, **changes: Any) -> RaftConfig:
+def fast_config(node: int, **changes: Any) -> RaftConfig:
     """Return a test configuration in which node 0's election timeout expires first.
 
     The timeouts are long enough to keep the leader while the event loop is briefly blocked. Callers that wait for an
@@ -148,7 +148,7 @@ class Group:
             MemberStore(fs, directory, CLUSTER, 0).initialise()
         hub = Hub()
         self._companions = companions
-        self._clock = HurriedClock()
+        self._clock = FastForwardClock()
         self._report = on_failure
         self._failure: FlyqError | None = None
         self._failed = asyncio.Event()
@@ -160,10 +160,10 @@ class Group:
             machine,
             hub.port(0),
             cluster_id=CLUSTER,
-            config=quick(0, **pending),
+            config=fast_config(0, **pending),
             on_failure=self._on_failure,
             clock=self._clock,
-            rng=_Always(0.0),
+            rng=_ConstantRandom(0.0),
             **options,
         )
         self.others = [
@@ -173,10 +173,10 @@ class Group:
                 Silent(),
                 hub.port(number),
                 cluster_id=CLUSTER,
-                config=quick(number),
+                config=fast_config(number),
                 on_failure=self._on_failure,
                 clock=self._clock,
-                rng=_Always(0.99),
+                rng=_ConstantRandom(0.99),
             )
             for number, disk in companions.disks.items()
         ]
@@ -191,7 +191,7 @@ class Group:
         nodes = (*self.others, self.node)
         for node in nodes:
             await node.start()
-        self._clock.leap(self._until_election(), nodes)
+        self._clock.jump(self._until_election(), nodes)
         ready = asyncio.ensure_future(self._lead())
         failed = asyncio.ensure_future(self._failed.wait())
         await asyncio.wait([ready, failed], timeout=20, return_when=asyncio.FIRST_COMPLETED)
@@ -214,7 +214,7 @@ class Group:
     async def _lead(self) -> None:
         """Make node 0 the leader and wait until it has applied all committed entries."""
         while True:
-            with self._clock.hurrying():
+            with self._clock.accelerated():
                 await self.node.driver.until(lambda: self.node.leader() is not None)
             if self.node.is_leader():
                 try:
@@ -227,7 +227,7 @@ class Group:
             await self.node.driver.until(lambda: self.node.is_leader() or self.node.leader() is None)
 
     @contextlib.asynccontextmanager
-    async def alone(self) -> AsyncIterator[None]:
+    async def companions_blocked(self) -> AsyncIterator[None]:
         """Inside the block, only node 0 can persist new entries.
 
         First waits until node 0's log is durable, because the companions may have committed entries without it.
@@ -263,7 +263,7 @@ class Group:
         await self.node.take_snapshot()
 
 
-class _Always(random.Random):
+class _ConstantRandom(random.Random):
     """A constant random source, which makes election timeouts always the shortest or always the longest."""
 
     def __init__(self, value: float) -> None:

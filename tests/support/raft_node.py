@@ -110,7 +110,7 @@ class Program:
     def __init__(self, options: NodeOptions) -> None:
         self.options = options
         self.machine = Numbers()
-        self.ended = asyncio.Event()
+        self.stopping = asyncio.Event()
         self.failure: FlyqError | None = None
         transport = TlsTransport(
             Identity(options.cluster_id, options.node_id),
@@ -136,16 +136,16 @@ class Program:
 
     def _failed(self, error: FlyqError) -> None:
         self.failure = error
-        self.ended.set()
+        self.stopping.set()
 
     async def run(self) -> int:
         loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGTERM, self.ended.set)
+        loop.add_signal_handler(signal.SIGTERM, self.stopping.set)
         await self.node.start()
         server = await asyncio.start_server(self._serve, "127.0.0.1", 0, limit=2**22)
         port = server.sockets[0].getsockname()[1]
         print(json.dumps({"control": port, "pid": os.getpid()}), flush=True)
-        await self.ended.wait()
+        await self.stopping.wait()
         await close_port(server)
         await self.node.stop()
         if self.failure is not None:
@@ -156,7 +156,7 @@ class Program:
         tasks: set[asyncio.Task[None]] = set()
         try:
             while line := await reader.readline():
-                task = asyncio.ensure_future(self._answer(json.loads(line), writer))
+                task = asyncio.ensure_future(self._respond(json.loads(line), writer))
                 tasks.add(task)
                 task.add_done_callback(tasks.discard)
         except ConnectionError:
@@ -164,16 +164,16 @@ class Program:
         finally:
             writer.close()
 
-    async def _answer(self, request: dict[str, Any], writer: asyncio.StreamWriter) -> None:
+    async def _respond(self, request: dict[str, Any], writer: asyncio.StreamWriter) -> None:
         try:
-            answer = await self._do(request)
+            response = await self._handle(request)
         except FlyqError as error:
-            answer = {"error": type(error).__name__, "message": error.message, **error.details}
-        answer["id"] = request["id"]
+            response = {"error": type(error).__name__, "message": error.message, **error.details}
+        response["id"] = request["id"]
         if not writer.is_closing():
-            writer.write(json.dumps(answer).encode() + b"\n")
+            writer.write(json.dumps(response).encode() + b"\n")
 
-    async def _do(self, request: dict[str, Any]) -> dict[str, Any]:
+    async def _handle(self, request: dict[str, Any]) -> dict[str, Any]:
         op = request["op"]
         if op == "propose":
             command = request["command"].to_bytes(8, "big").ljust(request.get("size", 100), b".")
@@ -186,30 +186,35 @@ class Program:
             await self.node.take_snapshot()
             return {}
         if op == "stop":
-            self.ended.set()
+            self.stopping.set()
             return {}
-        return self._told(op)
+        return self._query(op)
 
     async def _load(self, width: int, seconds: float, size: int, first: int) -> dict[str, Any]:
         """Keep `width` proposals in flight for `seconds`, and return their count, rate and latencies in ms."""
         clock = time.perf_counter  # uvloop's clock has only millisecond resolution.
         numbers = itertools.count(first)
         latencies: list[float] = []
-        ends = clock() + seconds
+        deadline = clock() + seconds
 
-        async def one_by_one() -> None:
-            while (started := clock()) < ends:
+        async def propose_sequentially() -> None:
+            while (started := clock()) < deadline:
                 await self.node.propose(next(numbers).to_bytes(8, "big").ljust(size, b"."))
                 latencies.append(clock() - started)
 
         started = clock()
-        await asyncio.gather(*(one_by_one() for _ in range(width)))
+        await asyncio.gather(*(propose_sequentially() for _ in range(width)))
         spent = clock() - started
         latencies.sort()
-        at = [latencies[int(len(latencies) * share)] * 1000 for share in (0.5, 0.99)]
-        return {"count": len(latencies), "per_second": len(latencies) / spent, "p50_ms": at[0], "p99_ms": at[1]}
+        percentiles = [latencies[int(len(latencies) * share)] * 1000 for share in (0.5, 0.99)]
+        return {
+            "count": len(latencies),
+            "per_second": len(latencies) / spent,
+            "p50_ms": percentiles[0],
+            "p99_ms": percentiles[1],
+        }
 
-    def _told(self, op: str) -> dict[str, Any]:
+    def _query(self, op: str) -> dict[str, Any]:
         if op == "state":
             return self.machine.state()
         if op == "numbers":

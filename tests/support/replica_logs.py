@@ -42,45 +42,45 @@ def directories(data: Path) -> dict[str, Path]:
     return {name: data / name for name in partition_directories(_FS, str(data))}
 
 
-def difference(datas: Mapping[int, Path], replicas: Mapping[str, Sequence[int]] = {}) -> str:
+def difference(data_dirs: Mapping[int, Path], replicas: Mapping[str, Sequence[int]] = {}) -> str:
     """Describe the first difference between these brokers' logs; empty if there is none.
 
     A partition in `replicas` must be on exactly the listed brokers, and any other partition on all of them. Logs are
     compared from the highest start offset. For the offsets topic only the newest record of each key is compared,
     because a broker may rebuild that log from the metadata (O5).
     """
-    everywhere = {node: directories(data) for node, data in datas.items()}
-    names = set().union(*everywhere.values())
+    directories_by_node = {node: directories(data) for node, data in data_dirs.items()}
+    names = set().union(*directories_by_node.values())
     for name in sorted(names):
-        of_groups = name.startswith(OFFSETS_TOPIC)
+        is_offsets_topic = name.startswith(OFFSETS_TOPIC)
         logs: dict[int, Log] = {}
-        for node, there in everywhere.items():
-            if not of_groups and node not in replicas.get(name, everywhere):
-                if name in there:
+        for node, node_directories in directories_by_node.items():
+            if not is_offsets_topic and node not in replicas.get(name, directories_by_node):
+                if name in node_directories:
                     return f"node {node} still has {name}"
                 continue
-            if name not in there:
+            if name not in node_directories:
                 return f"node {node} has no {name}"
             try:
-                logs[node] = read_live(there[name]) if of_groups else read_log(there[name])
+                logs[node] = read_live(node_directories[name]) if is_offsets_topic else read_log(node_directories[name])
             except (Damage, UnknownPartition, OSError) as error:  # The broker may be writing to the log.
                 return f"node {node}, {name}: {error!r}"
-        start = 0 if of_groups else max((next(iter(log)) for log in logs.values() if log), default=0)
+        start = 0 if is_offsets_topic else max((next(iter(log)) for log in logs.values() if log), default=0)
         if found := _difference(name, {node: _tail(log, start) for node, log in logs.items()}):
             return found
     return ""
 
 
 def _tail(log: Log, start: int) -> list[tuple[int, bytes]]:
-    return sorted((offset, what) for offset, what in log.items() if offset >= start)
+    return sorted((offset, digest) for offset, digest in log.items() if offset >= start)
 
 
 def _difference(name: str, logs: Mapping[int, list[tuple[int, bytes]]]) -> str:
     first_node, first = next(iter(logs.items()))
     for node, log in logs.items():
         if log != first:
-            at = next((a for a, b in zip(first, log, strict=False) if a != b), None)
-            where = f"at offset {at[0]}" if at else f"in length, {len(first)} and {len(log)} entries"
+            mismatch = next((a for a, b in zip(first, log, strict=False) if a != b), None)
+            where = f"at offset {mismatch[0]}" if mismatch else f"in length, {len(first)} and {len(log)} entries"
             return f"{name} of nodes {first_node} and {node} differ {where}"
     return ""
 

@@ -117,13 +117,13 @@ class Bench:
 
     # -- as a follower ----------------------------------------------------------------------------------------------
 
-    def push(self, *batches: bytes, prev: tuple[int, int] = (-1, -1), epoch: int = 1, **more: Any) -> None:
+    def push(self, *batches: bytes, prev: tuple[int, int] = (-1, -1), epoch: int = 1, **extra: Any) -> None:
         """Deliver a push from the leader (default: broker 1)."""
         fields = {"epoch_start": 0, "high_watermark": 0, "log_start": 0, "horizon": 0, "generation": 0, "round": 0}
-        sender = more.pop("sender", 1)
-        fields |= more
-        places = {"prev_offset": prev[0], "prev_epoch": prev[1]}
-        push = PartitionPush(*TP, epoch, data=b"".join(batches), **places, **fields)
+        sender = extra.pop("sender", 1)
+        fields |= extra
+        previous = {"prev_offset": prev[0], "prev_epoch": prev[1]}
+        push = PartitionPush(*TP, epoch, data=b"".join(batches), **previous, **fields)
         self.replica.pushed(sender, push, self.now)
 
     def acks(self, peer: int = 1) -> list[PartitionAck]:
@@ -143,11 +143,11 @@ class Bench:
         """Return the pushes sent to `peer` since the last call."""
         return self.out.pushes.pop(peer, [])
 
-    def ack(self, peer: int, matched: int, flushed: int | None = None, **more: Any) -> None:
+    def ack(self, peer: int, matched: int, flushed: int | None = None, **extra: Any) -> None:
         """Deliver an ack from follower `peer` (default: in incarnation 1)."""
-        incarnation = more.pop("incarnation", 1)
+        incarnation = extra.pop("incarnation", 1)
         fields = {"leader_epoch": self.replica.state.leader_epoch, "round": 0, "code": OK, "log_start": 0}
-        fields |= {"high_watermark": 0} | more
+        fields |= {"high_watermark": 0} | extra
         ack = PartitionAck(*TP, matched=matched, flushed=matched if flushed is None else flushed, **fields)
         self.replica.acknowledged(peer, incarnation, ack, self.now)
         self.settle()

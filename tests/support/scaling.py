@@ -23,7 +23,7 @@ def procedure(heading: str) -> str:
 
 async def shell(cluster: ProcessCluster, script: str, code: int = 0) -> str:
     """Run a script of `flyq` commands, assert its exit code, and return its standard output and error."""
-    done = await asyncio.to_thread(
+    result = await asyncio.to_thread(
         subprocess.run,
         ["bash", "-ec", f'flyq() {{ "{sys.executable}" -m flyq "$@"; }}\n{script}'],
         cwd=cluster.directory.parent,
@@ -32,8 +32,8 @@ async def shell(cluster: ProcessCluster, script: str, code: int = 0) -> str:
         text=True,
         timeout=120,
     )
-    assert done.returncode == code, done.stdout + done.stderr
-    return done.stdout + done.stderr
+    assert result.returncode == code, result.stdout + result.stderr
+    return result.stdout + result.stderr
 
 
 def adopt(cluster: ProcessCluster, broker_id: int) -> Node:

@@ -18,7 +18,7 @@ from typing import Literal, NamedTuple, TypeAlias
 
 SECTOR = 512
 
-Fate: TypeAlias = Literal["random", "lose", "keep"]
+CrashMode: TypeAlias = Literal["random", "lose", "keep"]
 """How much unsynced state survives a power failure: a random part, none or all."""
 
 
@@ -28,7 +28,7 @@ class Append(NamedTuple):
     data: bytes
 
 
-class Cut(NamedTuple):
+class Truncation(NamedTuple):
     """Unsynced truncation."""
 
     size: int
@@ -43,7 +43,7 @@ class FileNode:
     def __init__(self) -> None:
         self.live = bytearray()
         self.durable = bytearray()
-        self.pending: list[Append | Cut] = []
+        self.pending: list[Append | Truncation] = []
         self.map_sizes: list[int] = []
 
     def append(self, data: bytes) -> None:
@@ -55,7 +55,7 @@ class FileNode:
             del self.live[size:]
         else:
             self.live += bytes(size - len(self.live))
-        self.pending.append(Cut(size))
+        self.pending.append(Truncation(size))
 
     def sync(self) -> None:
         for change in self.pending:
@@ -66,57 +66,57 @@ class FileNode:
         """Lose the unsynced bytes: they never reach the disk, although readers still see them."""
         self.pending = [Append(bytes(len(c.data))) if isinstance(c, Append) else c for c in self.pending]
 
-    def overwrite(self, at: int, data: bytes) -> None:
+    def overwrite(self, position: int, data: bytes) -> None:
         """Corrupt bytes both on the disk and in the page cache."""
-        _patch(self.live, 0, at, data)
-        _patch(self.durable, 0, at, data)
+        _patch(self.live, 0, position, data)
+        _patch(self.durable, 0, position, data)
         end = len(self.durable)
         for i, change in enumerate(self.pending):
-            if isinstance(change, Cut):
+            if isinstance(change, Truncation):
                 end = change.size
                 continue
             unsynced = bytearray(change.data)
-            _patch(unsynced, end, at, data)
+            _patch(unsynced, end, position, data)
             self.pending[i] = Append(bytes(unsynced))
             end += len(unsynced)
 
-    def after_power_cut(self, rng: random.Random, fate: Fate) -> bytearray:
+    def after_power_cut(self, rng: random.Random, fate: CrashMode) -> bytearray:
         """Return the file's contents after a power failure."""
-        found = bytearray(self.durable)
+        contents = bytearray(self.durable)
         if fate == "lose" or not self.pending:
-            return found
+            return contents
         kept = len(self.pending)
         if fate == "random":
             kept = rng.choice((0, kept, rng.randint(0, kept)))
         for change in self.pending[:kept]:
-            _apply(found, change)
+            _apply(contents, change)
         if kept < len(self.pending):
-            self._tear(rng, found, self.pending[kept:])
-        if fate == "random" and len(found) > len(self.durable) and rng.random() < 0.15:
-            _zero_a_sector(rng, found, len(self.durable))
-        return found
+            self._tear(rng, contents, self.pending[kept:])
+        if fate == "random" and len(contents) > len(self.durable) and rng.random() < 0.15:
+            _zero_a_sector(rng, contents, len(self.durable))
+        return contents
 
     @staticmethod
-    def _tear(rng: random.Random, found: bytearray, lost: list[Append | Cut]) -> None:
+    def _tear(rng: random.Random, contents: bytearray, lost: list[Append | Truncation]) -> None:
         """Keep a prefix of the first lost append, sometimes followed by zeros or garbage in place of the lost bytes."""
         first = lost[0]
-        if isinstance(first, Cut):
+        if isinstance(first, Truncation):
             return
-        cut = rng.randint(0, len(first.data))
+        kept_bytes = rng.randint(0, len(first.data))
         if rng.random() < 0.3:
-            cut -= (len(found) + cut) % SECTOR
-        cut = max(cut, 0)
-        found += first.data[:cut]
-        rest = -cut
+            kept_bytes -= (len(contents) + kept_bytes) % SECTOR
+        kept_bytes = max(kept_bytes, 0)
+        contents += first.data[:kept_bytes]
+        rest = -kept_bytes
         for change in lost:
-            if isinstance(change, Cut):
+            if isinstance(change, Truncation):
                 break
             rest += len(change.data)
         chance = rng.random()
         if chance < 0.25:
-            found += bytes(rng.randint(0, rest))
+            contents += bytes(rng.randint(0, rest))
         elif chance < 0.3:
-            found += rng.randbytes(rng.randint(0, min(rest, 4096)))
+            contents += rng.randbytes(rng.randint(0, min(rest, 4096)))
 
 
 class DirNode:
@@ -162,14 +162,14 @@ class SimDisk:
                 needed |= change.directories()
                 chosen.append(change)
         for change in reversed(chosen):
-            self._settle(change)
+            self._make_durable(change)
         done = {id(change) for change in chosen}
         self.journal = [change for change in self.journal if id(change) not in done]
 
     def sync_all(self) -> None:
         """Make all files and directories durable."""
         for change in self.journal:
-            self._settle(change)
+            self._make_durable(change)
         self.journal.clear()
         for _, file in self.files():
             file.sync()
@@ -182,21 +182,21 @@ class SimDisk:
         """Return the total size of the visible files."""
         return sum(len(file.live) for _, file in self.files())
 
-    def power_cut(self, rng: random.Random, fate: Fate) -> None:
+    def power_cut(self, rng: random.Random, fate: CrashMode) -> None:
         """Discard unsynced state according to `fate`."""
-        luck = {"lose": 0.0, "keep": 1.0}.get(fate, rng.choice((0.0, 0.5, 0.8, 0.95, 1.0)))
+        survival_probability = {"lose": 0.0, "keep": 1.0}.get(fate, rng.choice((0.0, 0.5, 0.8, 0.95, 1.0)))
         stopped: set[int] = set()
         for change in self.journal:
             directories = change.directories()
-            if directories & stopped or rng.random() >= luck:
+            if directories & stopped or rng.random() >= survival_probability:
                 stopped |= directories
             else:
-                self._settle(change)
+                self._make_durable(change)
         self.journal.clear()
-        _come_back(self.root, rng, fate)
+        _restore_durable_state(self.root, rng, fate)
 
     @staticmethod
-    def _settle(change: NameChange) -> None:
+    def _make_durable(change: NameChange) -> None:
         for directory, name, node in change.names:
             _set(directory.durable, name, node)
 
@@ -208,27 +208,27 @@ def _set(names: dict[str, Node], name: str, node: Node | None) -> None:
         names[name] = node
 
 
-def _apply(found: bytearray, change: Append | Cut) -> None:
+def _apply(contents: bytearray, change: Append | Truncation) -> None:
     if isinstance(change, Append):
-        found += change.data
-    elif change.size <= len(found):
-        del found[change.size :]
+        contents += change.data
+    elif change.size <= len(contents):
+        del contents[change.size :]
     else:
-        found += bytes(change.size - len(found))
+        contents += bytes(change.size - len(contents))
 
 
-def _patch(target: bytearray, start: int, at: int, data: bytes) -> None:
-    """Write the part of `data` that overlaps `target`. In the file, `target` begins at `start` and `data` at `at`."""
-    low, high = max(at, start), min(at + len(data), start + len(target))
+def _patch(target: bytearray, start: int, position: int, data: bytes) -> None:
+    """Write the part of `data` that overlaps `target`. `start` and `position` are their offsets in the file."""
+    low, high = max(position, start), min(position + len(data), start + len(target))
     if low < high:
-        target[low - start : high - start] = data[low - at : high - at]
+        target[low - start : high - start] = data[low - position : high - position]
 
 
-def _zero_a_sector(rng: random.Random, found: bytearray, start: int) -> None:
+def _zero_a_sector(rng: random.Random, contents: bytearray, start: int) -> None:
     """Zero an unsynced sector, as if the disk had written later sectors but not this one."""
-    at = rng.randrange(start, len(found))
-    end = min(len(found), at - at % SECTOR + SECTOR)
-    found[at:end] = bytes(end - at)
+    position = rng.randrange(start, len(contents))
+    end = min(len(contents), position - position % SECTOR + SECTOR)
+    contents[position:end] = bytes(end - position)
 
 
 def _walk(path: str, directory: DirNode) -> Iterator[tuple[str, FileNode]]:
@@ -240,14 +240,14 @@ def _walk(path: str, directory: DirNode) -> Iterator[tuple[str, FileNode]]:
             yield from _walk(f"{path}/{name}", node)
 
 
-def _come_back(directory: DirNode, rng: random.Random, fate: Fate) -> None:
+def _restore_durable_state(directory: DirNode, rng: random.Random, fate: CrashMode) -> None:
     directory.live = dict(directory.durable)
     for name in sorted(directory.live):
         node = directory.live[name]
         if isinstance(node, DirNode):
-            _come_back(node, rng, fate)
+            _restore_durable_state(node, rng, fate)
             continue
-        found = bytearray(node.after_power_cut(rng, fate))
-        node.live, node.durable = found, bytearray(found)
+        contents = bytearray(node.after_power_cut(rng, fate))
+        node.live, node.durable = contents, bytearray(contents)
         node.pending.clear()
         node.map_sizes.clear()

@@ -20,7 +20,7 @@ class SimFile:
         self._machine = machine
         self._node = node
         self._writable = writable
-        self._life = machine.life
+        self._incarnation = machine.incarnation
 
     def size(self) -> int:
         return len(self._open().live)
@@ -65,18 +65,18 @@ class SimFile:
             raise
 
     def close(self) -> None:
-        self._life = -1
+        self._incarnation = -1
 
     def _open(self) -> FileNode:
         self._machine.check_alive()
-        if self._life != self._machine.life:
+        if self._incarnation != self._machine.incarnation:
             raise OSError(errno.EBADF, os.strerror(errno.EBADF), self.path)
         return self._node
 
-    def _writable_node(self, refusal: int) -> FileNode:
+    def _writable_node(self, error_code: int) -> FileNode:
         node = self._open()
         if not self._writable:
-            raise OSError(refusal, os.strerror(refusal), self.path)
+            raise OSError(error_code, os.strerror(error_code), self.path)
         return node
 
 

@@ -36,12 +36,12 @@ class SimFileSystem(SimMachine):
 
     def fork(self, seed: int) -> SimFileSystem:
         """Copy the machine, including unsynced state, so that one state can be crashed in many ways."""
-        twin = SimFileSystem(seed, cold_chance=self.cold_chance)
+        clone = SimFileSystem(seed, cold_chance=self.cold_chance)
         with self._lock:
-            twin._disk = copy.deepcopy(self._disk)
-            twin._capacity, twin._boots = self._capacity, self._boots
-            twin._operations, twin._dead = self._operations, self._dead
-        return twin
+            clone._disk = copy.deepcopy(self._disk)
+            clone._capacity, clone._boots = self._capacity, self._boots
+            clone._operations, clone._dead = self._operations, self._dead
+        return clone
 
     def open_append(self, path: str, *, exclusive: bool = False) -> File:
         with self._lock:
@@ -200,7 +200,7 @@ class SimFileSystem(SimMachine):
         with self._lock:
             directory = self.directory(path)
             if id(directory) in self._locks:
-                raise DataFolderLocked(f"data folder {path} is in use by another broker (simulated)")
+                raise DataFolderLocked(f"data directory {path} is in use by another broker (simulated)")
             self.open_append(f"{path}/.lock").close()
             return SimDirectoryLock(self._locks, directory)
 
@@ -212,10 +212,10 @@ class SimFileSystem(SimMachine):
 def _check_replace(node: Node, replaced: Node, target: str) -> None:
     """Raise `OSError` if rename(2) would refuse to replace `replaced` with `node`."""
     if isinstance(node, FileNode):
-        refusal = errno.EISDIR if isinstance(replaced, DirNode) else 0
+        error_code = errno.EISDIR if isinstance(replaced, DirNode) else 0
     elif isinstance(replaced, FileNode):
-        refusal = errno.ENOTDIR
+        error_code = errno.ENOTDIR
     else:
-        refusal = errno.ENOTEMPTY if replaced.live else 0
-    if refusal:
-        raise OSError(refusal, os.strerror(refusal), target)
+        error_code = errno.ENOTEMPTY if replaced.live else 0
+    if error_code:
+        raise OSError(error_code, os.strerror(error_code), target)

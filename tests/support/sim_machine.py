@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
-from tests.support.sim_disk import DirNode, Fate, FileNode, Node, SimDisk
+from tests.support.sim_disk import CrashMode, DirNode, FileNode, Node, SimDisk
 
 T = TypeVar("T")
 
@@ -47,7 +47,7 @@ class SimMachine:
     """The disk, the process and the faults. Thread-safe, but deterministic for a `seed` only with one thread."""
 
     def __init__(self, seed: int = 0, *, cold_chance: float = 0.0) -> None:
-        self.life = 0
+        self.incarnation = 0
         self.read_only = False
         self.cold_chance = cold_chance
         self.counts: Counter[str] = Counter()
@@ -72,7 +72,7 @@ class SimMachine:
         """Mutating operations so far."""
         return self._operations
 
-    def crash(self, fate: Fate = "random") -> None:
+    def crash(self, fate: CrashMode = "random") -> None:
         """Simulate a power failure and a reboot."""
         with self._lock:
             self._disk.power_cut(self._rng, fate)
@@ -128,7 +128,7 @@ class SimMachine:
         return {path: bytes(node.live) for path, node in self._disk.files()}
 
     def _restart(self) -> None:
-        self.life += 1
+        self.incarnation += 1
         self._dead = False
         self._crash_operation = None
         self._locks.clear()
@@ -190,13 +190,13 @@ class SimMachine:
                 partial(self._rng)
 
     def _raise_due_fault(self, kind: str, path: str) -> None:
-        for at, (left, fault) in enumerate(self._faults):
+        for index, (remaining, fault) in enumerate(self._faults):
             if fault.kind != kind or fault.path not in path:
                 continue
-            if left > 1:
-                self._faults[at] = (left - 1, fault)
+            if remaining > 1:
+                self._faults[index] = (remaining - 1, fault)
                 continue
-            del self._faults[at]
+            del self._faults[index]
             raise OSError(fault.error, os.strerror(fault.error), path)
 
     def is_cold(self) -> bool:

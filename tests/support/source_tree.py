@@ -22,7 +22,7 @@ def source_tree(root: Path, count: int, lines: int = 7) -> None:
         (root / name).write_bytes(data)
     for number in range(count - len(AWKWARD)):
         (root / f"module_{number}.py").write_bytes(b"line\n" * (number % lines))
-    for foreign in ("site-packages", "dist-packages", "__pycache__"):
-        (root / foreign).mkdir()
-        (root / foreign / "other.py").write_text("not ours")
+    for ignored in ("site-packages", "dist-packages", "__pycache__"):
+        (root / ignored).mkdir()
+        (root / ignored / "other.py").write_text("third-party code")
     (root / "notes.txt").write_text("no Python")

@@ -24,7 +24,7 @@ from tests.support.history_check import Report, check
 from tests.support.replica_logs import batch_count, difference
 
 _NAMES = itertools.count(1)
-_AT_ONCE = 500
+_FILL_BATCH = 500
 
 
 class Traffic:
@@ -63,7 +63,7 @@ class Traffic:
         self._client = flyq.connect(cluster.bootstrap, client_id="traffic", **(client or {}))
         self._stopping = asyncio.Event()
         self._progress = asyncio.Event()
-        self._open = 0
+        self._in_flight = 0
         self._ends: dict[TopicPartition, int] | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._producers: list[Producer] = []
@@ -95,16 +95,18 @@ class Traffic:
         """Start another producer, recorded in the history as process `name`."""
         producer = self._client.producer(**self._settings)
         self._producers.append(producer)
-        self._tasks += [asyncio.ensure_future(self._send_on(producer, name, self.tps[number])) for number in self.acked]
+        self._tasks += [
+            asyncio.ensure_future(self._send_loop(producer, name, self.tps[number])) for number in self.acked
+        ]
 
-    async def _send_on(self, producer: Producer, name: str, tp: TopicPartition) -> None:
+    async def _send_loop(self, producer: Producer, name: str, tp: TopicPartition) -> None:
         due = time.monotonic()
         for number in itertools.count():
             if self._stopping.is_set():
                 return
             value = f"{name}.{tp.partition}.{number}"
             op = self.history.invoke(name, tp.topic, value)
-            self._open += 1
+            self._in_flight += 1
             try:
                 delivery = await producer.send(tp.topic, value.encode(), partition=tp.partition)
             except FlyqError as error:
@@ -120,10 +122,10 @@ class Traffic:
         """Quickly send `records` values of `size` bytes to one partition, and wait for their outcomes."""
         name, tp = f"{self.topic}.fill.{partition}", self.tps[partition]
         async with self._client.producer(**self._settings) as producer:
-            for start in range(0, records, _AT_ONCE):
-                values = [f"{name}.{n}.".ljust(size, "=") for n in range(start, min(start + _AT_ONCE, records))]
+            for start in range(0, records, _FILL_BATCH):
+                values = [f"{name}.{n}.".ljust(size, "=") for n in range(start, min(start + _FILL_BATCH, records))]
                 ops = [self.history.invoke(name, tp.topic, value) for value in values]
-                self._open += len(ops)
+                self._in_flight += len(ops)
                 for op, result in zip(
                     ops,
                     await producer.send_many(tp.topic, [v.encode() for v in values], partition=partition),
@@ -137,7 +139,7 @@ class Traffic:
 
     def _settle(self, op: int, outcome: RecordMetadata | FlyqError) -> None:
         self.history.settle(op, outcome)
-        self._open -= 1
+        self._in_flight -= 1
         if isinstance(outcome, FlyqError):
             self.errors.append(outcome)
         else:
@@ -154,9 +156,9 @@ class Traffic:
                     self._progress.clear()
                     await self._progress.wait()
         except TimeoutError:
-            told = [f"{type(e).__name__}: {e}" for e in self.errors[-3:]]
+            errors = [f"{type(e).__name__}: {e}" for e in self.errors[-3:]]
             raise TimeoutError(
-                f"acknowledged in {timeout:g} s: {self.acked} of {wanted}; errors: {told}\n{self.cluster.logs()}"
+                f"acknowledged in {timeout:g} s: {self.acked} of {wanted}; errors: {errors}\n{self.cluster.logs()}"
             ) from None
 
     async def stop(self, timeout: float = 150.0) -> None:
@@ -165,7 +167,7 @@ class Traffic:
         await asyncio.gather(*self._tasks)
         self._tasks = []
         async with asyncio.timeout(timeout):
-            while self._open:
+            while self._in_flight:
                 self._progress.clear()
                 await self._progress.wait()
 
@@ -213,16 +215,16 @@ class Traffic:
 
     async def identical(self, timeout: float = 60.0, replicas: Mapping[str, Sequence[int]] = {}) -> None:
         """Wait until all brokers have the same logs; see `difference`."""
-        datas = {node.node_id: node.data for node in self.cluster.brokers.values()}
+        data_dirs = {node.node_id: node.data for node in self.cluster.brokers.values()}
         last = ""
 
         def same() -> bool:
             nonlocal last
-            last = difference(datas, replicas)
+            last = difference(data_dirs, replicas)
             return not last
 
         try:
             await self.cluster.until(same, "all logs are identical", timeout)
         except TimeoutError as error:
             raise AssertionError(f"{last}: {error}") from None
-        assert all(batch_count(datas[voter]) for voter in self.cluster.nodes), "there is nothing in the logs"
+        assert all(batch_count(data_dirs[voter]) for voter in self.cluster.nodes), "there is nothing in the logs"

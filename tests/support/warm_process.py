@@ -21,12 +21,12 @@ from pathlib import Path
 SHIM = Path(__file__).parent / "process_shim" / "sitecustomize.py"
 _CLONE_NEWNET = 0x40000000
 _FORKS = multiprocessing.get_context("forkserver")
-_LATER = (
+_LAZY_MODULES = (
     "flyq.client.api", "flyq.client.group.consumer", "flyq.client.producer.producer", "flyq.host.standard_streams",
     "flyq.raft.core.engine", "flyq.security.tls.certificates", "flyq.telemetry.logs", "uvloop",
 )  # fmt: skip
 """Modules that brokers and group members import lazily. Importing them takes two thirds of the startup CPU time."""
-_FORKS.set_forkserver_preload(["flyq.cli.serve", "flyq.app.broker", "flyq.app.peers", *_LATER, __name__])
+_FORKS.set_forkserver_preload(["flyq.cli.serve", "flyq.app.broker", "flyq.app.peers", *_LAZY_MODULES, __name__])
 
 
 class WarmProcess:
@@ -67,11 +67,11 @@ class WarmProcess:
 
     async def wait(self) -> int:
         """Wait for the process to exit and return its exit code."""
-        loop, ended = asyncio.get_running_loop(), asyncio.Event()
+        loop, exited = asyncio.get_running_loop(), asyncio.Event()
         while self.returncode is None:
-            loop.add_reader(self._process.sentinel, ended.set)
+            loop.add_reader(self._process.sentinel, exited.set)
             try:
-                await ended.wait()
+                await exited.wait()
             finally:
                 loop.remove_reader(self._process.sentinel)
         return self._process.exitcode  # type: ignore[return-value]
@@ -84,10 +84,10 @@ def _run(
     _enter(network)
     os.environ.clear()
     os.environ.update(environment)
-    nothing, output = os.open(os.devnull, os.O_RDONLY), os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o640)
-    for source, target in ((nothing, 0), (output, 1), (output, 2)):
+    devnull, output = os.open(os.devnull, os.O_RDONLY), os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o640)
+    for source, target in ((devnull, 0), (output, 1), (output, 2)):
         os.dup2(source, target)
-    os.close(nothing)
+    os.close(devnull)
     os.close(output)
     if pipe is not None:
         os.dup2(pipe.fileno(), 1)

@@ -23,67 +23,69 @@ _clock = os.environ.get("SHIM_CLOCK_FILE", "")
 _disk = os.environ.get("SHIM_DISK_FILE", "")
 _stall = float(os.environ.get("SHIM_STALL_SECONDS", "1.0"))
 _time_ns, _sleep = time.time_ns, time.sleep
-_known = ""
+_last_offset_text = ""
 
 
-def _tell(path: str) -> None:
+def _mark_seen(path: str) -> None:
     with open(f"{path}.seen", "ab") as seen:
         seen.write(b"x")
 
 
 def _offset_ns() -> int:
-    global _known
+    global _last_offset_text
     try:
         with open(_clock) as file:
             text = file.read()
-        if text != _known:
-            _known = text
-            _tell(_clock)
+        if text != _last_offset_text:
+            _last_offset_text = text
+            _mark_seen(_clock)
         return int(float(text or 0) * 1e9)
     except (OSError, ValueError):
         return 0
 
 
-def _moved_time_ns() -> int:
+def _shifted_time_ns() -> int:
     return _time_ns() + _offset_ns()
 
 
-def _moved_time() -> float:
-    return _moved_time_ns() / 1e9
+def _shifted_time() -> float:
+    return _shifted_time_ns() / 1e9
 
 
 def _on_stall(number: int, frame: FrameType | None) -> None:
     _sleep(_stall)
 
 
-def _breakable(call: Callable[..., Any], verb: str) -> Callable[..., Any]:
-    def broken(*arguments: Any) -> Any:
+def _with_faults(call: Callable[..., Any], operation: str) -> Callable[..., Any]:
+    def wrapper(*arguments: Any) -> Any:
         try:
             with open(_disk) as file:
-                order, _, value = file.read().partition(" ")
+                fault, _, value = file.read().partition(" ")
         except OSError:
             return call(*arguments)
-        if order == verb and (verb == "sync" or os.readlink(f"/proc/self/fd/{arguments[0]}").endswith(".log")):
-            _tell(_disk)
+        if fault == operation and (
+            operation == "sync" or os.readlink(f"/proc/self/fd/{arguments[0]}").endswith(".log")
+        ):
+            _mark_seen(_disk)
             raise OSError(int(value), os.strerror(int(value)))
-        if order == "slow" and verb == "sync":
-            _tell(_disk)
+        if fault == "slow" and operation == "sync":
+            _mark_seen(_disk)
             _sleep(float(value))
-        if order == "hang" and verb == "sync":
-            _tell(_disk)
+        if fault == "hang" and operation == "sync":
+            _mark_seen(_disk)
             while os.path.exists(_disk):
                 _sleep(0.1)
         return call(*arguments)
 
-    return broken
+    return wrapper
 
 
 if _clock:
-    time.time, time.time_ns = _moved_time, _moved_time_ns
+    time.time, time.time_ns = _shifted_time, _shifted_time_ns
     signal.signal(signal.SIGUSR2, _on_stall)
 if _disk:
-    os.fsync, os.writev = _breakable(os.fsync, "sync"), _breakable(os.writev, "write")
+    os.fsync, os.writev = _with_faults(os.fsync, "sync"), _with_faults(os.writev, "write")
     if hasattr(os, "fdatasync"):
-        os.fdatasync = _breakable(os.fdatasync, "sync")
+        os.fdatasync = _with_faults(os.fdatasync, "sync")
         if files := sys.modules.get("flyq.host.os_filesystem"):  # Once imported, it holds the original function.
             files._DATASYNC = os.fdatasync  # type: ignore[attr-defined]
