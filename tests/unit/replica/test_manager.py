@@ -430,7 +430,7 @@ async def test_a_full_disk_does_not_keep_a_broker_with_deleted_topics_from_start
         raise OSError(errno.ENOSPC, "full")
 
     with monkeypatch.context() as patch:
-        patch.setattr(Manifest, "strike", full)
+        patch.setattr(Manifest, "remove", full)
         async with cluster.running() as manager:
             assert (tmp_path / "orders-0").exists()
             patch.undo()

@@ -82,7 +82,7 @@ async def test_a_late_deletion_never_hits_the_log_that_moved_back(cluster, monke
     async with cluster.running() as manager:
         with monkeypatch.context() as patch:
             if disk_full:
-                patch.setattr(Manifest, "strike", full)
+                patch.setattr(Manifest, "remove", full)
             for broker in (2, 1, 2, 1):
                 cluster.move(broker)
             await manager.wait_applied(LONG_SECONDS)
