@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.architecture.source import ROOT, modules
+ROOT = Path(__file__).parents[2]
 
 CLOCKS = {"time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns", "clock_gettime"}
 FILE_CALLS = {
@@ -56,10 +56,10 @@ def touches(tree: ast.Module) -> set[str]:
     return found
 
 
-def test_only_host_accesses_files_and_clocks() -> None:
+def test_only_host_accesses_files_and_clocks(modules) -> None:
     violations = {
         name: extra
-        for name, module in modules().items()
+        for name, module in modules.items()
         if not name.startswith("flyq/host/") and (extra := touches(module.tree) - ALLOWED.get(name, set()))
     }
     assert not violations, "use flyq/host for these calls"
@@ -78,21 +78,21 @@ def test_the_check_sees_what_it_is_for() -> None:
     assert touches(ast.parse("import os\nos.environ['x']\nos.path.join('a')")) == set()
 
 
-def test_the_exceptions_are_used() -> None:
+def test_the_exceptions_are_used(modules) -> None:
     for name, allowed in ALLOWED.items():
-        assert name in modules(), f"remove {name} from ALLOWED"
-        assert touches(modules()[name].tree) >= allowed, f"shorten the entry of {name}"
+        assert name in modules, f"remove {name} from ALLOWED"
+        assert touches(modules[name].tree) >= allowed, f"shorten the entry of {name}"
 
 
-def test_only_one_module_imports_pysyncobj() -> None:
-    users = [name for name, m in modules().items() if any(n.split(".")[0] == "pysyncobj" for n in imports_of(m.tree))]
+def test_only_one_module_imports_pysyncobj(modules) -> None:
+    users = [name for name, m in modules.items() if any(n.split(".")[0] == "pysyncobj" for n in imports_of(m.tree))]
     assert len(users) <= 1, users
 
 
-def test_broken_imports_are_found(tmp_path: Path) -> None:
+def test_broken_imports_are_found(modules, tmp_path: Path) -> None:
     """The contracts are not vacuous: a module that breaks one is reported."""
     package = tmp_path / "flyq"
-    for name in modules():
+    for name in modules:
         empty = tmp_path / name
         empty.parent.mkdir(parents=True, exist_ok=True)
         empty.touch()

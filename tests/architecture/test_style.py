@@ -6,8 +6,6 @@ import ast
 import re
 from collections.abc import Iterator
 
-from tests.architecture.source import modules
-
 FUNCTION_LINES = 60
 
 
@@ -20,25 +18,25 @@ def functions(tree: ast.AST) -> Iterator[tuple[str, int]]:
             yield node.name, node.end_lineno - node.lineno + 1 - docstring
 
 
-def test_functions_are_short() -> None:
+def test_functions_are_short(modules) -> None:
     too_long = [
         f"{name}: {function} has {lines} lines"
-        for name, module in modules().items()
+        for name, module in modules.items()
         for function, lines in functions(module.tree)
         if lines > FUNCTION_LINES
     ]
     assert not too_long
 
 
-def test_every_module_has_a_docstring() -> None:
-    assert not [name for name, module in modules().items() if not ast.get_docstring(module.tree)]
+def test_every_module_has_a_docstring(modules) -> None:
+    assert not [name for name, module in modules.items() if not ast.get_docstring(module.tree)]
 
 
 LEFT_OVER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b|NotImplementedError|#\s*type:\s*ignore(?!\[)|#\s*noqa(?!:)")
 
 
-def test_no_unfinished_work_is_marked() -> None:
-    assert not [(name, found[0]) for name, module in modules().items() if (found := LEFT_OVER.search(module.text))]
+def test_no_unfinished_work_is_marked(modules) -> None:
+    assert not [(name, found[0]) for name, module in modules.items() if (found := LEFT_OVER.search(module.text))]
 
 
 def test_the_function_counter_counts() -> None:

@@ -1,9 +1,10 @@
-"""The modules of `flyq`, parsed once for all tests."""
+"""Fixtures of the architecture tests."""
 
 import ast
-import functools
 from pathlib import Path
 from typing import NamedTuple
+
+import pytest
 
 ROOT = Path(__file__).parents[2]
 
@@ -13,9 +14,9 @@ class Module(NamedTuple):
     tree: ast.Module
 
 
-@functools.cache
+@pytest.fixture(scope="module")
 def modules() -> dict[str, Module]:
-    """Return the modules by their path in the repository."""
+    """The modules of `flyq`, by their path in the repository."""
     texts = {str(path.relative_to(ROOT)): path.read_text() for path in sorted((ROOT / "flyq").rglob("*.py"))}
     assert texts
     return {name: Module(text, ast.parse(text)) for name, text in texts.items()}
