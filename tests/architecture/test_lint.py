@@ -52,15 +52,16 @@ REJECTED = [
 ]
 
 
-def test_handlers_are_checked_against_their_operations() -> None:
+def test_handlers_are_checked_against_their_operations(tmp_path: Path) -> None:
     """mypy rejects a handler for the wrong request or response type. This reuses the previous test's cache."""
     declarations = [
         f'ServiceOperation("x", m.{request}Request, m.{response}Response, lambda d: {handler}, '
         "SUPERUSER, quotas.RATES, audit.DENIALS_ONLY)"
         for request, response, handler in ACCEPTED + REJECTED
     ]
-    program = HANDLER_IMPORTS + "\n".join(declarations)
-    _, output = run("mypy", "-c", program)
+    program = tmp_path / "handlers.py"
+    program.write_text(HANDLER_IMPORTS + "\n".join(declarations))
+    _, output = run("mypy", str(program))
     first = HANDLER_IMPORTS.count("\n") + len(ACCEPTED) + 1
-    lines = {int(line) for line in re.findall(r"<string>:(\d+): error", output)}
+    lines = {int(line) for line in re.findall(r"handlers\.py:(\d+): error", output)}
     assert lines == set(range(first, first + len(REJECTED))), output
