@@ -26,13 +26,13 @@ def _rewritten(module: Any, function: Any, old: str, new: str) -> Any:
 def i19_an_emptied_log_is_read_again() -> Patches:
     """I19, F6: a follower behind an emptied log is not told to reset, because the leader looks for records to push."""
     old = "while max(progress.next, log.log_start_offset) <"
-    yield Pusher, "pump_one", _rewritten(push, Pusher.pump_one, old, "while progress.next <")
+    yield Pusher, "push_to_follower", _rewritten(push, Pusher.push_to_follower, old, "while progress.next <")
 
 
 @mutant
 def i19_followers_are_polled() -> Patches:
     """I19, L3: a leader keeps pushing to followers that have everything."""
-    yield Pusher, "is_settled", lambda self, progress: False
+    yield Pusher, "is_fully_acknowledged", lambda self, progress: False
 
 
 @mutant
@@ -51,7 +51,7 @@ def i20_dead_brokers_are_not_fenced() -> Patches:
 @mutant
 def m12_successors_need_not_be_in_sync() -> Patches:
     """M12: an impaired leader is replaced by any unimpaired replica."""
-    old, new = "successor := _first(order, isr, fenced)", "successor := _first(order, order, fenced)"
+    old, new = "successor := _first_unfenced(order, isr, fenced)", "successor := _first_unfenced(order, order, fenced)"
     yield decision, "apply_isr_change", _rewritten(isr_change, isr_change.apply_isr_change, old, new)
 
 

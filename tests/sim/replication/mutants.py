@@ -64,12 +64,12 @@ def i10_held_pushes_outlive_their_epoch() -> Patches:
     left: dict[Any, Any] = {}
 
     def keep(self: Follower) -> None:
-        left[self._store] = list(self._held)
+        left[self._store] = list(self._queue)
         end(self)
 
     def inherit(self: Follower, shared: Any, store: Any, state: Any) -> None:
         begin(self, shared, store, state)
-        self._held.extend(left.pop(store, ()))
+        self._queue.extend(left.pop(store, ()))
 
     yield Follower, "__init__", inherit
     yield Follower, "end", keep
@@ -78,19 +78,19 @@ def i10_held_pushes_outlive_their_epoch() -> Patches:
 @mutant
 def f2_strays_stay() -> Patches:
     """F2: records beyond LESO are not cut."""
-    yield Follower, "_strays", lambda self, push: NONE
+    yield Follower, "_stale_tail_offset", lambda self, push: NONE
 
 
 @mutant
 def f3_no_look_before() -> Patches:
     """F3: the record before a push is not compared."""
-    yield Follower, "_agrees_before", lambda self, push, batches: True
+    yield Follower, "_previous_record_matches", lambda self, push, batches: True
 
 
 @mutant
 def f4_present_means_equal() -> Patches:
     """F4: what is present is skipped whatever its epoch is."""
-    yield follower, "first_stray", lambda *_: NONE
+    yield follower, "first_epoch_mismatch", lambda *_: NONE
 
 
 @mutant
@@ -139,7 +139,7 @@ def f6_begins_again_within_a_batch() -> Patches:
     def must(self: Follower, push: Any, start: int) -> bool:
         return self._store.log.log_end_offset < push.log_start
 
-    yield Follower, "_must_restart", must
+    yield Follower, "_must_reset", must
 
 
 # -- leaders ----------------------------------------------------------------------------------------------------
@@ -163,9 +163,9 @@ def l1_waiters_survive_the_epoch() -> Patches:
     fail = ProduceQueue.fail
 
     def succeed(self: ProduceQueue) -> None:
-        for _, _, answer in self._all:
-            self._store.out.answers.append(answer)
-        self._all.clear()
+        for _, _, answer in self._awaiting_quorum:
+            self._store.out.outcomes.append(answer)
+        self._awaiting_quorum.clear()
         fail(self)
 
     yield ProduceQueue, "fail", succeed
@@ -232,7 +232,7 @@ def l5_watermark_moves_below_m() -> Patches:
     """L5: with fewer than M in sync the high watermark moves on."""
 
     def moves(own: int, me: int, members: Any, q: Any, min_insync: int, position: Any) -> int:
-        return leader.least(own, me, q, position)
+        return leader.min_position(own, me, q, position)
 
     yield leader, "new_high_watermark", moves
 
@@ -240,8 +240,8 @@ def l5_watermark_moves_below_m() -> Patches:
 @mutant
 def l5_own_end_counts_unflushed() -> Patches:
     """L5: under `group` the leader counts its own unflushed records (and L6's second look is blind too)."""
-    yield Store, "own", property(lambda self: self.log.log_end_offset)
-    yield Leader, "_acknowledgeable", lambda self: self._store.log.high_watermark
+    yield Store, "position", property(lambda self: self.log.log_end_offset)
+    yield Leader, "_acks_all_offset", lambda self: self._store.log.high_watermark
 
 
 @mutant
@@ -251,7 +251,7 @@ def l6_flushes_are_not_asked_again() -> Patches:
     def committed(self: Leader) -> int:
         return self._store.log.high_watermark if len(self.state.isr) >= self.min_insync else NONE
 
-    yield Leader, "_acknowledgeable", committed
+    yield Leader, "_acks_all_offset", committed
 
 
 @mutant
@@ -265,10 +265,10 @@ def l6_flushed_by_fewer_than_m() -> Patches:
             return log.high_watermark
         return min(
             log.high_watermark,
-            leader.least(log.flushed_offset, self._shared.me, self._members, self.pusher.flushed),
+            leader.min_position(log.flushed_offset, self._shared.me, self._members, self.pusher.flushed),
         )
 
-    yield Leader, "_acknowledgeable", bound
+    yield Leader, "_acks_all_offset", bound
 
 
 @mutant
@@ -304,7 +304,7 @@ def l7_start_is_not_followed() -> Patches:
     def stay(self: Follower) -> None:
         pass
 
-    yield Follower, "_follow_start", stay
+    yield Follower, "_advance_log_start", stay
 
 
 @mutant
@@ -328,7 +328,7 @@ def l10_answered_before_it_is_everywhere() -> Patches:
         start = self._store.log.log_start_offset
         move(self, before, now, None)
         if request is not None:
-            self._store.out.answers.append(leader.WriteOutcome(request, start, start))
+            self._store.out.outcomes.append(leader.WriteOutcome(request, start, start))
 
     yield Leader, "move_start", at_once
 
@@ -405,7 +405,7 @@ def m3_incarnations_are_not_compared() -> Patches:
     """M3: a member joins in another life than the leader saw."""
     yield (
         partition_commands,
-        "_may_join",
+        "_may_join_isr",
         lambda image, partition, proposal: set(proposal.isr) <= set(partition.replicas),
     )
 
@@ -459,7 +459,7 @@ def b3_marks_go_before_the_flush() -> Patches:
         marks.unmark_unflushed([log.identity.partition_id])
         return log.sync()
 
-    yield steps, "_DO", {**steps._DO, steps.ApplyConfig: apply}
+    yield steps, "_HANDLERS", {**steps._HANDLERS, steps.ApplyConfig: apply}
 
 
 @mutant
@@ -477,7 +477,7 @@ def s5_set_aside_while_counted() -> Patches:
 @mutant
 def s5_damage_is_not_told() -> Patches:
     """S5: DropReplica is never proposed."""
-    yield Replica, "_drop", lambda self, now: None
+    yield Replica, "_request_drop", lambda self, now: None
 
 
 @mutant
@@ -528,7 +528,7 @@ def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[in
             try:
                 run_seed(first + number, steps_each, raft=False, trap=TRAPS.get(name), **modes)
             except AssertionError as error:
-                if isinstance(error.__cause__, TypeError):
+                if isinstance(error.__cause__, TypeError | NameError | AttributeError):
                     raise  # the mutant no longer fits the code that it replaces
                 return number + 1, str(error).partition("\n")[0]
     return None

@@ -50,7 +50,7 @@ def p2_followers_do_not_fold() -> Patches:
     """P2: only a leader's appends change what is known of producers."""
     append = Log.append_stamped
 
-    def forget(self: Any, *args: Any) -> Any:
+    def forget(self: Log, *args: Any) -> Any:
         kept, self.producers = self.producers, ProducerTable()
         try:
             return append(self, *args)
@@ -176,17 +176,17 @@ def p3_copies_are_told_the_newest_offset() -> Patches:
 @mutant
 def p3_copies_are_answered_at_once() -> Patches:
     """P3, L6: the answer to a copy does not wait for the high watermark."""
-    wait = ProduceQueue._wait
+    wait = ProduceQueue._await_acks
 
     def at_once(
         self: ProduceQueue, queued: Any, end: int, base: int, following: int, offsets: Any = (), **flags: bool
     ) -> None:
         if end < self._store.log.log_end_offset or base < self._store.log.log_end_offset - 5:
-            self._store.out.answers.append(WriteOutcome(queued.request, base, following, offsets=offsets))
+            self._store.out.outcomes.append(WriteOutcome(queued.request, base, following, offsets=offsets))
         else:
             wait(self, queued, end, base, following, offsets, **flags)
 
-    yield ProduceQueue, "_wait", at_once
+    yield ProduceQueue, "_await_acks", at_once
 
 
 @mutant

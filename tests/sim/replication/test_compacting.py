@@ -28,7 +28,7 @@ def test_the_same_seed_gives_the_same_trace() -> None:
 
 def test_removing_the_last_batch_of_a_producer_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """S8, P2."""
-    monkeypatch.setattr(log_module, "windows", lambda rows: frozenset())
+    monkeypatch.setattr(log_module, "window_base_offsets", lambda rows: frozenset())
     with pytest.raises(AssertionError, match=r"I1[23]"):
         for seed in range(20_000, 20_060):
             run_seed(seed, compact=True)

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import ast
+import inspect
+import re
+from functools import reduce
 from random import Random
 
 import pytest
@@ -55,6 +59,22 @@ def test_every_mutant_has_its_targets() -> None:
     for name, make in MUTANTS.items():
         for target, attribute, _ in make():
             assert isinstance(target, dict) or hasattr(target, attribute), f"{name} no longer applies"
+
+
+def test_every_mutant_uses_existing_attributes() -> None:
+    """After a rename, a replacement method would otherwise set an unused attribute or raise AttributeError."""
+    for module in {inspect.getmodule(make) for make in MUTANTS.values()}:
+        for function in ast.walk(ast.parse(inspect.getsource(module))):
+            if not isinstance(function, ast.FunctionDef):
+                continue
+            match = re.match(r"self: (\w+)", ast.unparse(function.args))
+            if match is None or match[1] == "Any":
+                continue
+            owner = ast.unparse(function.args.args[0].annotation)
+            cls = reduce(getattr, owner.split("."), module)
+            known = {*dir(cls), *re.findall(r"self\.(\w+)", inspect.getsource(cls))}
+            missing = set(re.findall(r"self\.(\w+)", ast.unparse(function))) - known
+            assert not missing, f"{module.__name__}: {function.name} uses {missing}, which {owner} does not have"
 
 
 def test_evicting_producers_duplicates_nothing() -> None:
