@@ -55,7 +55,7 @@ def record_first_start(fs: FileSystem, data_dir: str, cluster_id: str, broker_id
     The copied files look like those of any follower, so this must precede the first lock, which writes `flyq.meta`.
     """
     raft_dir = f"{data_dir}/raft"
-    # Raft reports damaged or missing files, with the remedy.
+    # Damaged or missing files are ignored here, because Raft reports them when it starts and says how to repair them.
     with translate_os_errors(f"opening {raft_dir}", data_dir), contextlib.suppress(CorruptState, FileNotFoundError):
         if not fs.exists(f"{data_dir}/{DIRECTORY_META}") and is_full_member(fs, raft_dir):
             brokers = stored_image(fs, raft_dir, cluster_id).brokers

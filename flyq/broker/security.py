@@ -48,6 +48,7 @@ class SecurityServices:
             session_ms=settings.session_ms,
             observer=self._on_login,
             starting=starting,
+            # Hides metrics and health details while the broker is starting and has no ACLs yet.
             private=settings.reachable or bool(settings.first_user),
         )
         self.isolation = Isolation(settings.validation)
@@ -95,6 +96,7 @@ class SecurityServices:
 
     def _on_login(self, outcome: str, remote: str, name: str) -> None:
         """Count and audit an outcome reported by `Logins`."""
+        # This outcome is not a login: a client was denied access to the metrics.
         if outcome == "metrics":
             self.audit(Event(DENIED, name, remote, "metrics", "metrics require the describe permission on the cluster"))
             return

@@ -20,7 +20,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     """The settings of one broker.
 
     Attributes:
-        cluster_id: If empty, the data directory's cluster id, or else a new one.
+        cluster_id: If this is an empty string, the id stored in the data directory is used, or a new one is generated.
         advertised: If None, each client is given the address that it connected to.
         certificates: Returns the broker's certificates, for monitoring.
         encrypted: Connections to other brokers use TLS.

@@ -109,7 +109,7 @@ class BrokerMetrics:
         self.logins.cell(outcome).value += 1
 
     def refused_by(self, topic: str, rule: str) -> None:
-        self.topic(topic)  # so that `keep_topics` drops this counter with the topic
+        self.topic(topic)  # registers the topic, so that `keep_topics` drops this counter when the topic is deleted
         self._validator_refusals.cell(topic, rule).value += 1
 
     def audit_lost(self, count: int) -> None:

@@ -147,6 +147,7 @@ class ClusterControlPlane(ControlPlane):
     async def start(self) -> None:
         """See `ControlPlane`. The broker takes part in Raft from now on, but replicates only after `join` (B1)."""
         context, journal = self._context, f"{self._raft_dir}/journal"
+        # The only voter has partitions on disk, so it has run before and must have a journal.
         if not self._other_voters and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
             raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE_ADVICE}")
         await asyncio.to_thread(check_not_marked, context.fs, context.data_dir)
@@ -184,9 +185,8 @@ class ClusterControlPlane(ControlPlane):
         if self._partitions is not None:
             self._disk.start(self._partitions, context.logs.incarnation_tracker.incarnation)
         await asyncio.to_thread(self._voter_check.store)
-        await self._membership.wait_for_lease(
-            FIRST_HEARTBEAT_SECONDS
-        )  # so that the lease is held when the first requests arrive
+        # Wait, so that the broker has its lease when the first requests arrive.
+        await self._membership.wait_for_lease(FIRST_HEARTBEAT_SECONDS)
         return self._lease
 
     def _activate_incarnation(self, incarnation_tracker: IncarnationTracker) -> None:
@@ -262,6 +262,7 @@ class ClusterControlPlane(ControlPlane):
                 f"no quorum: this broker is connected to {total - len(disconnected)} of {total} other "
                 f"brokers (unreachable: {', '.join(map(str, disconnected))})"
             )
+        # A voter is not a full member while it rejoins Raft, and does not vote until it has finished (RF18).
         if self._started and not self._observer and not self._node.status().full:
             reasons.append(
                 "local metadata is missing or outdated; waiting for all other brokers to restore it. For a new "

@@ -40,7 +40,7 @@ class RequestConsensus(Protocol):
 
 
 class ControlPlaneContext(NamedTuple):
-    """What a control plane needs from its broker. `on_failure` stops the broker."""
+    """What a control plane needs from its broker. `on_failure` stops it; `make_room` releases the disk reserve."""
 
     fs: FileSystem
     clock: Clock
@@ -76,6 +76,7 @@ class ControlPlane(ABC):
     frames: FrameSender | None = None
     calls: Calls | None = None
     bounded: Callable[[float], RequestConsensus] | None = None
+    """Given a deadline in event loop time, returns consensus operations that time out at that deadline."""
     _watch: MetadataWatch
     _proposals: Proposals
 
@@ -151,7 +152,7 @@ class StandaloneControlPlane(ControlPlane):
             cluster_id=context.cluster_id,
             on_failure=context.on_failure,
             node_id=context.broker_id,
-            create=not context.logs.owned,  # with partitions, an empty directory means lost metadata (RF18)
+            create=not context.logs.owned,  # if partitions exist, an empty raft/ means lost metadata (RF18)
             clock=context.clock,
         )
         node.disk.on_sync = context.on_journal_sync

@@ -59,7 +59,7 @@ class DiskMonitor:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
         if self._probe_result is not None:
-            # Heartbeats and Raft stop after this, so waiting for a hung disk would keep the broker in its roles.
+            # Heartbeats and Raft stop after this, so waiting for a hung disk would delay failover to other brokers.
             await asyncio.wait((self._probe_result,), timeout=SUSPECT_SECONDS)
         self._thread.shutdown(wait=False)
 

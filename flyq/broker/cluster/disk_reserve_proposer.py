@@ -42,7 +42,7 @@ _ESSENTIAL_COMMANDS = (
     RegisterBroker,
     Resign,
     SetDiskState,
-    SetFeatureLevel,  # Deleting a topic may raise the level first.
+    SetFeatureLevel,  # Deleting a topic may have to raise the feature level first.
     UncleanRecover,
     UnfenceBroker,
 )

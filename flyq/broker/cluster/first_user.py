@@ -46,6 +46,7 @@ async def create_first_user(path: str, control_plane: ControlPlane, fs: FileSyst
     except FlyqError as error:
         raise ConfigError(f"{path}: {error.message}") from None
     scram = Scram(credential.salt, credential.iterations, credential.stored_key, credential.server_key)
+    # This command enables access control and creates the user. `first` makes it fail if that was already done.
     switch = SwitchSecurity(True, secrets.token_bytes(32), clock.wall_ms(), name, scram, first=True)
     while not _security_configured(control_plane):
         image = control_plane.machine.image

@@ -3,7 +3,7 @@
 If the controller's own timer fires late, it first processes queued heartbeats and extends every session by the delay.
 The controller responds only while it is certain that it leads Raft, because a response renews the sender's lease (L9).
 
-BEAT: body `[1, number, incarnation, applied index]`; response `[number]`.
+HEARTBEAT: body `[1, number, incarnation, applied index]`; response `[number]`.
 """
 
 from __future__ import annotations
@@ -162,7 +162,7 @@ class Membership:
     def handle_heartbeat(
         self, peer: int, body: bytes, payload: memoryview
     ) -> Awaitable[tuple[bytes, Sequence[Buffer]]]:
-        """Handle BEAT. Raises `NotLeader`, `MalformedCbor` or `InvalidRequest`."""
+        """Handle HEARTBEAT. Raises `NotLeader`, `MalformedCbor` or `InvalidRequest`."""
         heartbeat = decode_heartbeat(body)
         if not self._record_heartbeat(peer, heartbeat, self._clock.monotonic()):
             raise NotLeader("this broker is not the confirmed controller, or the sender's metadata is outdated")

@@ -37,6 +37,7 @@ CHECKPOINT_ENTRIES = 256
 _MAX_CHECKPOINTS = 8
 _INITIAL_INTERVAL_SECONDS, _INTERVAL_SECONDS, _CALL_TIMEOUT_SECONDS = 0.5, 5.0, 2.0
 _SLICE_SECONDS = 0.002
+"""How long a checksum computation runs before it yields to other tasks."""
 _CPU_SHARE = 0.01
 """Checks become less frequent if computing checksums takes more than this fraction of the time."""
 
@@ -128,7 +129,7 @@ class MetadataCheck:
             await asyncio.sleep(max(interval, busy / _CPU_SHARE))
             interval = min(2 * interval, _INTERVAL_SECONDS)
             if (reason := await self.compare()) is not None:
-                # A hung disk must not keep the broker serving.
+                # The write has a timeout, so that a hung disk cannot prevent the broker from stopping.
                 await asyncio.wait(
                     [asyncio.create_task(asyncio.to_thread(self._mark, reason))], timeout=_CALL_TIMEOUT_SECONDS
                 )
@@ -159,9 +160,9 @@ class MetadataCheck:
                         "because a data directory was restored or copied. Keep this directory: it may hold "
                         f"acknowledged data that the others lack. See {reasons.runbook(reasons.METADATA_DIFFERS)}"
                     )
-            if (
-                None not in results
-            ):  # retrying at a checkpoint cannot help with voters that are down or on an old release
+            # Retry at a checkpoint only if a voter responded that it has no image at this index (None). A retry cannot
+            # help with voters that are down or run an old release.
+            if None not in results:
                 break
         return None
 
@@ -203,7 +204,7 @@ class MetadataCheck:
             except StopIteration as done:
                 return int(done.value)
             if (spent := self._clock.monotonic() - started_at) >= _SLICE_SECONDS:
-                self._busy_seconds += min(spent, _INTERVAL_SECONDS / 10)  # the process may have been paused
+                self._busy_seconds += min(spent, _INTERVAL_SECONDS / 10)  # capped in case of a process pause
                 await asyncio.sleep(0)
                 started_at = self._clock.monotonic()
 

@@ -38,7 +38,7 @@ class PeerDispatcher:
         self._handlers[method] = handler
 
     def peer_connected(self, peer: int) -> None:
-        """Do nothing: senders follow their own schedules, and need no notice of a new connection."""
+        """Do nothing: components that send to peers retry on timers, so they need no notice of a new connection."""
 
     def peer_lost(self, peer: int) -> None:
         if self.partitions is not None:

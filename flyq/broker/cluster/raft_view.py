@@ -139,6 +139,7 @@ class ClusterRaftView:
             commit=status.commit,
             applied=self._node.applied_index(),
             has_lease=status.has_lease,
+            # A full member is a voter that is not rejoining the cluster (RF18).
             full=status.full and not observer,
             base=status.base_index,
             durable=status.durable,
@@ -147,6 +148,7 @@ class ClusterRaftView:
             writer_stalled=status.writer_stalled,
             voters=[VoterInfo(voter, matched.get(voter, -1)) for voter in voters],
             observers=[VoterInfo(node, index) for node, index in sorted(matched.items()) if node not in voters],
+            # The brokers whose metadata checksum differs from this broker's (M13).
             differs_from=list(self._differing()),
         )
 

@@ -60,6 +60,8 @@ class BrokerRegistrar:
         consensus errors.
         """
         incarnation_tracker = self._logs.incarnation_tracker
+        # `lossy` replicas may have lost acknowledged records (B3). `tried` lists the incarnations that this data
+        # directory may have registered before.
         registration = Registration(
             self._broker_id,
             endpoints,

@@ -43,7 +43,8 @@ async def rollback_check(
     with translate_os_errors("reading the metadata index", data_dir):
         index = await asyncio.to_thread(read_metadata_index, fs, data_dir)
         accepted = await asyncio.to_thread(fs.exists, f"{data_dir}/{ACCEPT_OLDER_FILE}")
-    # The first entry of `tried` is the last registered incarnation, unless the list is full and has dropped it.
+    # `tried` lists the incarnations that this directory has tried to register. It starts with the last one that
+    # succeeded, unless the list is full and has dropped it. Without local partitions (`owned`), no data is at risk.
     incarnation = tried[0][0] if logs.owned and len(tried) < MAX_TRIED_INCARNATIONS else 0
 
     def is_older() -> bool:

@@ -42,9 +42,10 @@ class VoterCheck:
             try:
                 image = stored_image(fs, raft_dir, self._cluster_id)
             except CorruptState:
-                return  # Raft reports it, with the remedy
+                return  # Raft reports the corruption when it starts, and says how to repair it
         self.check_image(image)
-        if 0 < len(image.brokers) <= len(self._voters) - 2:  # the metadata may be that of a smaller cluster
+        # If two or more listed voters have never registered, the list may have been extended by hand.
+        if 0 < len(image.brokers) <= len(self._voters) - 2:
             raise self._mismatch_error(image)
         self.confirmed = True
 

@@ -137,7 +137,7 @@ class GroupDriver:
         return future
 
     def fence(self, group: bytes, members: Iterable[bytes]) -> int:
-        """Remove members at an operator's request, and return how many of them this coordinator knew."""
+        """Remove members at an operator's request, and return how many of them this coordinator found in the group."""
         moment = self._moment()
         fenced = sum(self.coordinator.fence(group, m, moment) or self.classic.fence(group, m, moment) for m in members)
         self._execute_outputs()
@@ -149,9 +149,8 @@ class GroupDriver:
 
     def _execute_output(self, output: Output) -> None:
         if isinstance(output, Propose):
-            if (
-                output.purpose not in self._proposals_in_flight
-            ):  # the coordinator repeats unconfirmed proposals every second
+            # The coordinator repeats unconfirmed proposals every second, so skip one that is already in flight.
+            if output.purpose not in self._proposals_in_flight:
                 self._proposals_in_flight.add(output.purpose)
                 self._spawn(self._propose_for_coordinator(output))
             return
@@ -166,6 +165,7 @@ class GroupDriver:
     async def _propose_for_coordinator(self, proposal: Propose) -> None:
         try:
             async with self._proposal_slots:
+                # Below this feature level, the command could remove a group as a side effect.
                 if should_keep_unused_groups(self._image, proposal.command):
                     await self._try_propose(SetFeatureLevel(UNUSED_GROUPS_LEVEL))
                 error = await self._try_propose(proposal.command)

@@ -19,7 +19,10 @@ _READ_BYTES = 64 * KIB
 
 
 class KafkaOffsetsReader:
-    """Translates one read at a time, in a worker. A waiting reader has not read yet, so it holds no records."""
+    """Translates one read at a time, in a worker.
+
+    To limit memory use, a request waits for its turn before it reads any records from the log.
+    """
 
     def __init__(self, context: ReplicaContext) -> None:
         self._context = context
@@ -28,7 +31,7 @@ class KafkaOffsetsReader:
         self._one_at_a_time = asyncio.Semaphore()
 
     def update(self, image: MetadataImage) -> None:
-        """Track topic names. Those of deleted topics are kept, to translate the tombstones of their offsets."""
+        """Track topic names. Deleted topics are remembered too, to translate the tombstones of their offsets."""
         if image.topics_by_id is not self._topics:
             for topic_id in self._topics.keys() - image.topics_by_id.keys():
                 self._deleted[topic_id] = self._topics[topic_id].name

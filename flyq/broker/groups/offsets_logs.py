@@ -143,6 +143,7 @@ class OffsetsLogs:
         manager = self._context.logs
         try:
             for partition_id in missing:
+                # The manifest lists this log, but it could not be opened at startup.
                 if partition_id in manager.owned:
                     manager.set_aside(partition_id)
             created = manager.create_many(identities)
@@ -234,6 +235,7 @@ class OffsetsLogs:
         except BaseException:
             self._stale.add(number)  # `rebuilding` stays set, so the partial log is never read
             raise
+        # After `stop`, the flag stays set so that reads keep failing.
         partition.rebuilding = self._task is None
         partition.advanced()
 

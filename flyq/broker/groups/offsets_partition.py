@@ -39,6 +39,7 @@ class OffsetsPartition:
         self.log = log
         self.leader_epoch = 0
         self.damage = ""
+        """Always empty, because a corrupt offsets log is rebuilt."""
         self.rebuilding = False
         self._rebuild = rebuild
         self._context = context

@@ -30,6 +30,7 @@ class _Pattern:
     error: str | None = None
     """Empty if the pattern is valid, and None until it has been compiled."""
     position: int = -1
+    """The number of the last topic name that the pattern was tested against."""
     matched: list[str] = field(default_factory=list)
     is_slow: bool = False
     has_warned: bool = False
@@ -55,7 +56,7 @@ class TopicPatterns:
     async def match(
         self, pattern: bytes, topics: Collection[str], timeout: float, previous: Iterable[str] = ()
     ) -> list[str]:
-        """Return the names in `topics` that are known to match, waiting at most `timeout` seconds.
+        """Return the names in `topics` that have matched so far, waiting at most `timeout` seconds.
 
         `topics` must be immutable.
 

@@ -56,6 +56,7 @@ class BrokerCollector:
         self._certificates = certificates
 
     def snapshots(self) -> Iterable[Snapshot | None]:
+        """Yield all metrics. A None lets the caller yield to other tasks."""
         yield from self._broker()
         yield from self._connections()
         yield from self._cluster()

@@ -29,7 +29,7 @@ class HealthFacts(msgspec.Struct, frozen=True):
         leader: The controller's id.
         offline: The partitions that are not served, with the reason.
         damaged: Served partitions in which some records are unreadable.
-        apart: The reasons why the broker cannot serve as a member of its cluster.
+        membership_problems: The reasons why the broker cannot serve as a member of its cluster.
         disk_free, disk_total: Bytes on the data directory's file system.
         warnings: Insecure settings that an operator has chosen.
         brokers: The unfenced brokers, according to this broker's metadata.
@@ -59,7 +59,14 @@ class HealthFacts(msgspec.Struct, frozen=True):
 
 
 def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: bool) -> list[str]:
-    """Return the security warnings for all health pages. `enforced` means that access control is enabled."""
+    """Return the security warnings for all health pages.
+
+    Args:
+        reachable: Clients on other machines can connect.
+        exposed: Remote clients can connect in plain text.
+        peers_exposed: Remote brokers can connect in plain text.
+        enforced: Access control is enabled.
+    """
     found = []
     if exposed:
         found.append("remote clients connect in plain text (listen.insecure)")

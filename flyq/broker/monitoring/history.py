@@ -21,6 +21,7 @@ SAMPLE_MS = 2_000
 MAX_SAMPLES = 450
 """15 minutes of samples, about 100 KiB."""
 TREND_MS = 20_000
+"""The interval between the values of a trend, which is a group's lag over time."""
 MAX_TREND_POINTS = 45
 """15 minutes of lag values."""
 MAX_TRENDS = 10_000
@@ -29,7 +30,7 @@ _ROWS_PER_YIELD = 200
 
 
 class History:
-    """Collects the history and handles describe_history (40). Call `start` and `stop` on the event loop."""
+    """Collects the history and handles describe_history requests. Call `start` and `stop` on the event loop."""
 
     def __init__(
         self,

@@ -24,7 +24,7 @@ from flyq.telemetry.exposition import Snapshot
 from flyq.telemetry.metrics import metric_snapshot, single_snapshot
 
 MAX_ROWS = 10_000
-"""The limit on rows per refresh. Further rows are only counted."""
+"""The limit on rows per refresh. A row is one group's lag in one partition. Further rows are only counted."""
 MAX_READS = 2_000
 """The limit on log reads per refresh. Rows beyond it have no lag in seconds for that refresh."""
 MAX_CACHED_TIMESTAMPS = 50_000
@@ -164,6 +164,7 @@ class GroupLag:
             if self._reads_left <= 0 or offset >= partition.high_watermark:
                 break
             self._reads_left -= 1
+            # Read a single batch, without leader epoch checks.
             result = partition.read(offset, 1, -1, -1)
             if isinstance(result, asyncio.Future):
                 result = await result
@@ -175,7 +176,7 @@ class GroupLag:
         return None, offset
 
     def snapshots(self) -> Iterable[Snapshot | None]:
-        """Yield the lag as of the last `refresh`, and the current group metrics."""
+        """Yield the lag as of the last `refresh`, and the group metrics. A None lets the caller run other tasks."""
         lag = Series("flyq_consumer_group_lag", self._by_topic)
         seconds = Series("flyq_consumer_group_lag_seconds", self._by_topic)
         for number, row in enumerate(self.rows):

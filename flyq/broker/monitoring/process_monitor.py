@@ -40,6 +40,7 @@ class ProcessMonitor:
         self._gc_started_at = 0.0
         self._process_stats: dict[str, float] = {}
         self.disk: tuple[int, int] | None = None
+        """The free and total bytes of the disk, or None until they have been read."""
 
     def start(self) -> None:
         gc.callbacks.append(self._on_gc)
@@ -58,7 +59,8 @@ class ProcessMonitor:
         now = self._loop.time()
         self._counts.loop_lag.observe(max(0.0, now - due))
         self._slow_clients.evict_stalled(now)
-        if now >= self._disk_due and (self._disk_check is None or self._disk_check.done()):  # the disk may hang
+        # Start no new check while one is running, so that a hung disk blocks at most one worker.
+        if now >= self._disk_due and (self._disk_check is None or self._disk_check.done()):
             self._disk_due = now + _DISK_SECONDS
             self._disk_check = self._loop.run_in_executor(self._workers, self._read_disk_usage)
         self._schedule_tick()

@@ -12,8 +12,8 @@ PER_PARTITION_LABELS = ("partition", "follower")
 class Series:
     """The samples of one metric.
 
-    With `by_topic`, a topic's partitions share one series. Ages, ratios and densities take the maximum; the rest, the
-    sum.
+    With `by_topic`, a topic's partitions share one series. Ages, ratios and densities are aggregated by
+    maximum, and all other metrics by sum.
     """
 
     def __init__(self, name: str, by_topic: bool = False) -> None:

@@ -39,6 +39,7 @@ class SlowClientEvictor:
             self._progress.clear()
             return 0
         progress: dict[ResponseBuffer, _ReadProgress] = {}
+        # `held` has the other buffers of unsent responses, such as those of HTTP clients.
         for connection in (*registry.connections, *registry.held):
             unsent = connection.unsent
             if unsent:

@@ -53,7 +53,8 @@ def authenticate(logins: Logins, request: Request[AuthenticateRequest]) -> Reply
     peer.login = None
     if login is None:
         return _begin_login(logins, peer, message)
-    logins.check_pause(peer.remote, login.server.user)  # or concurrent logins would evade the rate limit
+    # Check the limit on failed logins again at this step, because concurrent logins would otherwise evade it.
+    logins.check_pause(peer.remote, login.server.user)
     try:
         if message.mechanism != login.mechanism:
             raise AuthenticationFailed(f"the mechanism changed from {login.mechanism} to {message.mechanism}")

@@ -95,6 +95,7 @@ class RequestAuthorizer:
             return handle(request)
         if permission.listing is not None:
             return self._handle_listing(request, operation, permission.listing, handle)
+        # `permission.each` is checked for each item of the request, and `permission.whole` for the request as a whole.
         if permission.each is None:
             return handle(request)
         refused = self._denied_items(operation, request, permission.each)

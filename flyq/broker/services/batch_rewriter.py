@@ -30,7 +30,7 @@ class AppendedWithTimes(NamedTuple):
 
 
 class BatchRewriter:
-    """Rewrites batches within a memory limit of its own.
+    """Rewrites batches, with a separate limit on the memory that the results use.
 
     Rewritten batches are outside the request memory budget and can be far larger than their request. A new rewrite
     therefore waits while earlier results that are not yet appended total `MAX_REWRITTEN_BYTES` or more.

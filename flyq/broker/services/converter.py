@@ -3,6 +3,10 @@
 Cheap conversions run on the event loop, within a time budget per loop iteration. The others run in dedicated threads,
 so that they delay neither the loop nor the broker's other workers. A fetch that must wait for a thread drops its data,
 and reads it again once a thread is free. Readers of the same batches share the results through an LRU cache.
+
+Decompressing a big batch needs one of the two locks of the memory budget, `budget.MEDIUM` or `budget.LARGE`. Instead of
+waiting for that lock, `budget.attempt` aborts the conversion and returns the lock (a `budget.Share`), and the
+conversion is run again with it.
 """
 
 from __future__ import annotations
@@ -36,7 +40,7 @@ _THREADS = 2
 _MAX_JOBS = 4
 """The limit on jobs that are running, or queued with their data."""
 _MAX_WAITING_BYTES = 32 * MIB
-"""The limit on bytes held by backward reads and lookups, which keep their data while they wait."""
+"""The limit on the memory of backward reads and lookups, which keep their data while they wait for a thread."""
 
 # Estimated costs in nanoseconds.
 _INLINE_BUDGET = 500_000
@@ -184,7 +188,7 @@ class Converter:
         cost = self._inline_cost + len(data) * _BYTE_COST
         for _, header in iter_headers(data):
             cost += _BATCH_COST
-            if header.codec or cost > _INLINE_BUDGET:  # the uncompressed size, and so the cost, is unknown
+            if header.codec or cost > _INLINE_BUDGET:  # the cost of a compressed batch is unknown
                 return False
         if not self._inline_cost:
             asyncio.get_running_loop().call_soon(self._reset_inline_cost)
@@ -205,6 +209,7 @@ class Converter:
         read: Read | None = await result if isinstance(result, asyncio.Future) else result
         if read is not None and not needs_conversion(read.data, formats):
             return read
+        # Free the data while waiting for a job slot. It is read again afterwards.
         if self.is_busy:
             read = result = None
         async with self._jobs:
@@ -216,13 +221,14 @@ class Converter:
         if not isinstance(converted, budget.Share):
             return converted
         read = result = None
-        async with self._large_job:  # not one of `_jobs`, so that other conversions continue
+        async with self._large_job:  # uses no slot of `_jobs`, so that other conversions continue
             read = await await_read(reread())
             if not len(read.data):
                 return read
             return await _run_large(partial(work, read.data, min(max_bytes, self._response_size_limit())))
 
     async def _run_holding(self, held: Sequence[Buffer], work: Callable[[], _T]) -> _T:
+        """Run `work` in a thread. Its input buffers count towards `_MAX_WAITING_BYTES` until it ends."""
         if self._waiting_bytes >= _MAX_WAITING_BYTES:
             raise BrokerBusy("too many responses are waiting for format conversion; retry with backoff")
         size = sum(map(len, held))
@@ -235,7 +241,7 @@ class Converter:
             self._waiting_bytes -= size
 
     async def _run(self, work: Callable[[], _T]) -> _T | budget.Share:
-        """Run `work` in a thread. Returns `budget.LARGE` if the caller must rerun it with that memory share."""
+        """Run `work` in a thread. Returns the lock `budget.LARGE` if the caller must rerun `work` under that lock."""
         try:
             future = asyncio.get_running_loop().run_in_executor(self._threads, budget.attempt, work)
         except RuntimeError as error:  # after `join`, or if no thread can be started
@@ -303,7 +309,7 @@ def _leading_parts(parts: Iterable[Part], max_bytes: int) -> list[Part]:
         if selected and (part.error or max_bytes < 0):
             break
         if part.error:
-            # It must be `CorruptLog`: released clients can skip to `next` only after that error.
+            # It must be `CorruptLog`: older FlyQ clients skip to `next` only after that error.
             raise CorruptLog(
                 f"offsets {part.base_offset} to {part.next_offset - 1} cannot be converted to the client's record "
                 f"format: {part.error}",

@@ -13,6 +13,7 @@ def divergence(state: PartitionState, partition: ServedPartition, offset: int, e
     The consumer's records are from leader epoch `epoch` or earlier; -1 means unknown. Raises a retriable error if
     this broker cannot confirm that it is the leader.
     """
+    # `recovery_epoch` is the leader epoch of the last unclean recovery, or negative if there was none.
     if state.recovery_epoch < 0 or epoch > state.leader_epoch:
         return None
     if not 0 <= epoch < state.recovery_epoch:
@@ -23,6 +24,7 @@ def divergence(state: PartitionState, partition: ServedPartition, offset: int, e
     end = max(end, partition.log_start_offset)
     if offset <= end:
         return None
+    # Called for its check: it raises unless this broker can confirm that it is the leader.
     partition.latest_offset()
     return end
 

@@ -1,4 +1,4 @@
-"""Continues a read up to the next record if it found only empty batches, which compaction leaves behind.
+"""Extends a read to the next record if the read found only empty batches, which compaction leaves behind.
 
 Some Kafka clients advance only by the records that they receive, and would fetch the same empty batches for ever.
 """
@@ -21,6 +21,7 @@ _SCAN_BYTES = 64 * KIB
 _MAX_VERBATIM = 4
 """Empty batches beyond this count are merged, because librdkafka accepts only 512 bytes over `fetch.max.bytes`."""
 _MAX_SPAN = 2**31
+"""The most offsets that one merged batch can cover, because its last offset delta is a signed 32-bit integer."""
 _NO_RECORDS = bytes(4)
 
 

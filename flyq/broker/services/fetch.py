@@ -326,6 +326,7 @@ class WaitingFetch:
                 and not slot.size
                 and self._handler.oversized.size(slot.fetch_partition) > slot.fetch_partition.max_bytes
             ):
+                # The next batch is known to be too large, so it is not read. Any count above 0 prevents sleeping.
                 self._discarded_bytes += 1
                 continue
             try:
@@ -411,7 +412,7 @@ class WaitingFetch:
             self._total_bytes += size
             if isinstance(result, ConvertedRead):
                 self._converted_bytes += result.plain_size
-                # Respond early instead of holding this data during further conversions.
+                # Respond early, so that this data does not stay in memory during further conversions.
                 if self._converted_bytes >= RESPONSE_BYTES or self._handler.converter.is_busy:
                     self._max_bytes = max(self._min_bytes, min(self._max_bytes, self._total_bytes))
 
@@ -440,7 +441,7 @@ class WaitingFetch:
             or (self._total_bytes and self._total_bytes >= self._min_bytes)
         )
         ready = ready or self._discarded_bytes > 0 or self._first_slot > 0  # data was left out, so do not wait for more
-        # Full slots are not watched: they would wake the fetch immediately, with no room for more data.
+        # Partitions that have reached their size limit are not watched: they would wake the fetch at once, in vain.
         if ready or not (watched := [slot for slot in self._slots if not slot.size or self._remaining_bytes(slot) > 0]):
             self._respond()
             return

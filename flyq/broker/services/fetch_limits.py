@@ -13,6 +13,7 @@ MAX_WAITING = 20_000
 
 def partition_limit(fetch_partition: FetchPartition, size: int) -> int:
     """Return the limit that applies to a partition's read of `size` bytes."""
+    # `ONE_BATCH` is a special value of `max_bytes` that requests one batch of any size.
     return size if fetch_partition.max_bytes == ONE_BATCH else fetch_partition.max_bytes
 
 
@@ -36,7 +37,7 @@ class OversizedBatches:
             del self._waiting[next(iter(self._waiting))]
 
     def remove(self, fetch_partition: FetchPartition) -> None:
-        """Forget an offset that was served."""
+        """Remove a partition's fetch offset from the queue, because its batch was sent."""
         if self._waiting:
             self._waiting.pop(_key(fetch_partition), None)
 

@@ -188,6 +188,8 @@ class GroupHandlers:
 
     async def _prepare_and_commit(self, message: OffsetCommitRequest) -> Reply[OffsetCommitResponse]:
         group = (await self._directory.groups_for(message.partitions)).group(message.group)
+        # `START_MEMBER` marks start offsets, which say where a group begins before its first commit. Setting them for a
+        # group that has members needs a higher feature level.
         if message.member == START_MEMBER and group is not None and len(group.members):
             deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
             await self._proposer.raise_level(START_OFFSETS_LEVEL, deadline)
@@ -231,6 +233,7 @@ async def fetch_offsets(
     results = [committed(key, offsets.get(key)) for key in keys]
     for key, result in zip(keys, results, strict=True):
         if result.offset > 0 and (state := image.partition(PartitionId(*key))) is not None:
+            # The consumer sends `position_epoch` in its first fetch, so that the leader can detect truncation.
             known = 0 <= result.leader_epoch <= state.leader_epoch
             result.position_epoch = result.leader_epoch if known else state.leader_epoch
     return Reply(OffsetFetchResponse(results))

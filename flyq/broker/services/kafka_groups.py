@@ -110,6 +110,7 @@ class KafkaGroupHandlers:
                 request, kafka_heartbeat.subscription, changed=kafka_heartbeat.subscription != current
             )
         response = await driver.heartbeat(kafka_heartbeat, request.peer.client_id, request.peer.remote)
+        # A member epoch is a Raft index, which must be mapped to the 32 bits of Kafka's protocol.
         if response.epoch > 0:
             response.epoch = short_epoch(response.epoch)
         return Reply(response)

@@ -89,6 +89,7 @@ class KafkaOffsetHandlers:
             result = NamedOffset(topic=item.topic, partition=item.partition)
             if (key := _key(image, item)) is not None and (entry := offsets.get(key)) is not None:
                 result.offset, result.leader_epoch, result.metadata = entry.offset, entry.leader_epoch, entry.metadata
+                # This reserved member id marks a commit of Kafka's special offset for "earliest".
                 if entry.member == KAFKA_EARLIEST_MEMBER:
                     result.offset = KAFKA_EARLIEST_OFFSET
             results.append(result)

@@ -94,6 +94,8 @@ class OffsetRewinder:
             rewinds = []
             for group_id, entry in entries.items():
                 epoch = entry.leader_epoch
+                # An offset committed before the recovery refers to records of an earlier epoch, whatever epoch it
+                # states.
                 if entry.index <= recovered_at and not 0 <= epoch < state.recovery_epoch:
                     epoch = state.recovery_epoch - 1
                 if (offset := divergence(state, partition, entry.offset, epoch)) is not None:

@@ -153,6 +153,7 @@ _DECLARED = (
     # Logs
     ServiceOperation(
         "describe_logs", m.DescribeLogsRequest, m.DescribeLogsResponse, lambda d: _bind(logs.describe_logs, d.logs),
+        # `operator_field` is emptied in the response unless the client may describe the cluster.
         acl.PARTITION_LISTING._replace(operator_field="health"), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(

@@ -129,6 +129,7 @@ class ProduceHandler:
                 raise InternalTopic(f"topic {partition.topic} is internal; clients cannot write to it")
             config = partition.config
             batches = check_produced(data, config.max_message_bytes, magic)
+            # With `resume`, a producer for which the partition has no state may start at any sequence number (P6).
             if produce_partition.resume:
                 batches = ResumingBatches(batches)
             check_owner(batches, principal, self._context.image())
@@ -230,7 +231,7 @@ class ProduceHandler:
         previous: asyncio.Future[None] | None,
         append_done: asyncio.Future[None],
     ) -> Appended:
-        """Prepare the batches if `config` is given, wait for the previous request, append, and release the next."""
+        """Prepare the batches if `config` is given, wait for the previous request, append, and unblock the next one."""
         resuming, size = isinstance(batches, ResumingBatches), len(data)
         async with AsyncExitStack() as stack:
             try:
@@ -424,6 +425,7 @@ class AckStages:
         self._unflushed = 0
         image = context.image()
         states = [image.partition(partition_id) for partition_id in waiting]
+        # A negative `acks` means acks=all.
         self._awaits_followers = acks < 0 and any(state is not None and len(state.replicas) > 1 for state in states)
         if context.when_flushed is None:
             return

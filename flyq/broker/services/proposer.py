@@ -27,7 +27,10 @@ _MAX_PROPOSALS_IN_FLIGHT = 64
 """Proposals in flight per `Proposer`: enough to share each fsync, but few enough to leave room for other handlers."""
 
 _MARGIN_SECONDS = 0.05
-"""Consensus times out this much earlier than the request, as only its error says whether the command was proposed."""
+"""The consensus call times out this much earlier than the request.
+
+The client then gets the consensus error, which unlike a plain timeout says whether the command was proposed.
+"""
 
 
 class Proposer:
@@ -38,7 +41,10 @@ class Proposer:
         self._semaphore = asyncio.Semaphore(_MAX_PROPOSALS_IN_FLIGHT)
 
     def validate(self, command: Command, *, after: Command | None = None) -> dict[str, Any]:
-        """Dry-run `command` on the current image and return its result, or raise. The command `after` runs first."""
+        """Dry-run `command` on the current image and return its result, or raise.
+
+        If the command `after` is given, `command` is checked against the state after that command.
+        """
         image = self._context.image()
         if after is not None:
             records, reply = handle(image, image.index + 1, after)
@@ -65,7 +71,8 @@ class Proposer:
         try:
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
                 if isinstance(command, AddPartitions | DeleteTopic) and self._context.image().groups is not None:
-                    # Raise the feature level only once groups exist, so that brokers can be downgraded until then.
+                    # These commands affect groups' start offsets, which needs a higher feature level. It is raised only
+                    # once groups exist, so that brokers can be downgraded until then.
                     await self.raise_level(START_OFFSETS_LEVEL, deadline)
                 if should_keep_unused_groups(self._context.image(), command):
                     await self.raise_level(UNUSED_GROUPS_LEVEL, deadline)

@@ -2,7 +2,7 @@
 
 All partitions are read first. If there is too little data, each leader gets a long poll whose response omits the
 records. The first leader with data or an error ends the wait, and all partitions are read again. An idle consumer
-therefore holds no records in memory, reads per leader are bounded, and an idle partition never delays a response.
+therefore uses no memory for records, reads per leader are bounded, and an idle partition never delays a response.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ READS_PER_LEADER = 4
 READ_SECONDS = 5.0
 WAIT_GRACE_SECONDS = 1.0
 _EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
+"""Response memory counts as exhausted when the size limit for a response is at or below this."""
 
 RunLocal = Callable[[Request, Sequence[int]], Awaitable[PartialResponse]]
 RunRemote = Callable[[Request, int, Sequence[int], bytes, Sequence[Buffer], float], Awaitable[PartialResponse]]

@@ -252,6 +252,7 @@ class Forwarding:
         if getattr(message, "acks", None) == 0:
             return None
         response, payload = merge(request.api, len(message.partitions), responses)
+        # A `settled` future completes when a part that has timed out no longer uses the request's payload.
         settled = [part.settled for _, part in responses if part.settled is not None]
         return Reply(response, payload, settled[0] if settled else None)
 
@@ -333,6 +334,7 @@ class Forwarding:
             reply = result if result is None or isinstance(result, Reply) else await result
             if reply is None:
                 return b"", ()
+            # If this future is set, the request's payload stays in use, and counts as received bytes, until it is done.
             settled = reply.settled
             if wait_only:
                 return _without_records(reply), ()

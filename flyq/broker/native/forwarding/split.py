@@ -52,7 +52,7 @@ class PartialResponse(NamedTuple):
     results: Sequence[Any]
     payload: Sequence[Buffer] = ()
     settled: Future[Any] | None = None
-    """As in `Reply`."""
+    """If the request's payload is still in use after this response, a future that completes when it is released."""
 
 
 def group_by_leader(partitions: Iterable[m.PartitionRef], leader_of: Callable[[int, int], int]) -> PositionsByBroker:

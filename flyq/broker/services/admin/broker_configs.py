@@ -35,7 +35,8 @@ class BrokerConfigHandlers:
         await self._proposer.refresh(deadline)
         image = self._context.image()
         removed = [key for key in image.broker_configs.get(message.broker_id, ()) if key in message.remove_configs]
-        # kafka-reassign-partitions always clears its throttles, which must not need a newer feature level.
+        # Propose nothing if nothing changes. kafka-reassign-partitions always removes its throttles, even if none are
+        # set, and that must not require a higher feature level.
         if values or removed:
             command = AlterBrokerConfigs(message.broker_id, values, removed)
             self._proposer.validate(command, after=SetFeatureLevel(max(image.feature_level, BROKER_CONFIG_LEVEL)))

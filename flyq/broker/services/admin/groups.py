@@ -125,6 +125,7 @@ def _member(image: MetadataImage, classic: Generation | None, member: MemberStat
         member.instance,
         list(member.topics),
         sorted(member.assigned),
+        # Set for a static member that has left temporarily.
         member.away,
         member.kafka.subscription if member.kafka else None,
     )

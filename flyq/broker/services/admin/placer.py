@@ -1,7 +1,7 @@
 """Keeps new partitions off fenced and impaired brokers (M7).
 
-The default placement of a command without an assignment must never change, because stored commands are replayed. To
-avoid a broker, the proposing broker therefore adds an explicit assignment to the command.
+A command without a replica assignment gets the default placement when it is applied. That algorithm must never change,
+because stored commands are replayed. To avoid a broker, the proposer therefore adds an explicit assignment.
 """
 
 from __future__ import annotations
@@ -51,7 +51,8 @@ class Placer:
         else:
             return []
         if image.feature_level < KAFKA_LEVEL:
-            # Raising the level prevents a downgrade, which is not justified if only the order of replicas changes.
+            # An explicit assignment needs a higher feature level, which prevents a downgrade. That is not justified if
+            # every broker gets a replica anyway, so that the assignment would change only their order.
             supported = all(broker.level >= KAFKA_LEVEL for broker in image.brokers.values())
             if not supported or factor == len(image.assignable):
                 return []

@@ -13,7 +13,7 @@ from flyq.model.messages.core import Result, error_fields
 from flyq.model.request import Reply, ServiceRequest
 
 MAX_DESCRIBED_PRODUCERS = 200_000
-"""The limit for one response: twenty full producer tables, which take about 40 MiB of memory."""
+"""The limit for one response: twenty partitions at their producer limit, or about 40 MiB of memory."""
 
 
 class ReplicaHandlers:

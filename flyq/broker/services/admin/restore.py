@@ -38,6 +38,7 @@ class RestoreHandlers:
         message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         await self._proposer.refresh(deadline)
+        # `complete` is the id of the topic whose restore has finished, or None to create the topic.
         if message.complete is None:
             return Reply(b.RestoreTopicResponse(await self._create(message, deadline)))
         command = AlterTopicConfigs(

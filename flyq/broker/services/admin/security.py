@@ -240,6 +240,7 @@ class SecurityController:
             await self._propose(DeleteUser(change.name), deadline, dry_run)
             return
         scram, sha512 = _scram(Scram, change.scram), _scram(ScramSha512, change.scram_sha512)
+        # A Kafka client changes the credential of one SCRAM mechanism, which `only` names. None means all mechanisms.
         only = change.only if isinstance(change, KafkaUserChange) else None
         if (only or sha512) and self._context.image().feature_level < SCRAM_SHA_512_LEVEL:
             await self._proposer.refresh(deadline)  # the local feature level and broker versions may be outdated

@@ -227,7 +227,7 @@ class TopicController:
         check_strategies(configs, count)
         commands: list[Command] = []
         if spec.set_configs or spec.remove_configs:
-            # A key that needs a higher feature level cannot be set yet, and the command would reject its removal.
+            # Do not remove keys that need a higher feature level: they cannot be set yet, and the command would fail.
             removed = [key for key in spec.remove_configs if is_storable(key, self._context.image().feature_level)]
             commands.append(AlterTopicConfigs(topic.topic_id, configs, removed))
         if not commands and not spec.partitions:
