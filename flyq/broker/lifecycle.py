@@ -244,7 +244,7 @@ class BrokerCore:
             disk_full=partitions.context.recheck_disk,
             raft=control_plane.raft,
             peer_calls=control_plane.calls,
-            consensus_until=control_plane.bounded,
+            consensus_until=control_plane.consensus_until,
         )
         logs = LogContext(
             *common,
@@ -293,8 +293,8 @@ class BrokerCore:
             cluster, logs, self._security.quotas, auditor, groups.driver, describer.describe, self._history.describe
         )
         self._pipeline = Pipeline(self._services, cluster, logs.response_size_limit, self.logins)
-        waits = ServingWait(settings.broker_id, partitions, cluster.image)
-        control_plane.serve(Method.WAIT_SERVING, waits.handle_call)
+        serving_wait = ServingWait(settings.broker_id, partitions, cluster.image)
+        control_plane.serve(Method.WAIT_SERVING, serving_wait.handle_call)
         if self._pipeline.forwarding is not None:
             control_plane.serve(Method.FORWARD, self._pipeline.forwarding.receive)
 

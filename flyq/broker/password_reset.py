@@ -102,7 +102,7 @@ class PasswordResets:
 
     async def run(self) -> None:
         """Serve requests until cancelled."""
-        directory, reported = self._settings.data_dir, ""
+        directory, last_logged_error = self._settings.data_dir, ""
         while True:
             await asyncio.sleep(POLL_SECONDS)
             try:
@@ -111,11 +111,11 @@ class PasswordResets:
                 ):
                     result = msgspec.json.encode(await self._serve(*found))
                     await asyncio.to_thread(write_durably, self._fs, f"{directory}/{RESULT_FILE}", result)
-                reported = ""
+                last_logged_error = ""
             except OSError as error:
-                if str(error) != reported:
+                if str(error) != last_logged_error:
                     _log.error("cannot process a password reset request: %s", error)
-                reported = str(error)
+                last_logged_error = str(error)
 
     def _consume_request(self, path: str) -> tuple[bytes, bytes] | None:
         if not self._fs.exists(path):

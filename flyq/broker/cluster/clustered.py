@@ -10,7 +10,7 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls, ClusterConsensus
-from flyq.broker.cluster.control_plane import ControlPlane, ControlPlaneContext, Links, Partitions
+from flyq.broker.cluster.control_plane import ConnectionCounts, ControlPlane, ControlPlaneContext, Partitions
 from flyq.broker.cluster.disk_monitor import DiskMonitor
 from flyq.broker.cluster.membership import Membership
 from flyq.broker.cluster.metadata_check import MetadataCheck, RecentImages, check_not_marked, mark_metadata_differs
@@ -112,7 +112,7 @@ class ClusterControlPlane(ControlPlane):
         raft = self.raft = ClusterRaftView(self._node, self.differing_brokers, self._consensus.query)
         self.frames = parts.network
         self.calls = parts.network
-        self.bounded = self._consensus.within
+        self.consensus_until = self._consensus.within
         self._watch = MetadataWatch(
             self._node, self.machine, self._broker_id, context.on_failure, self._on_peer_incarnation
         )
@@ -121,7 +121,7 @@ class ClusterControlPlane(ControlPlane):
         self._membership = Membership(
             self._node, parts.network, context.clock, lambda: self.machine.image, self._controller_proposals
         )
-        self._disk = DiskMonitor(self._node, context.clock, lambda: self.machine.image, self._proposals)
+        self._disk_monitor = DiskMonitor(self._node, context.clock, lambda: self.machine.image, self._proposals)
         self._partitions: Partitions | None = None
         self._dispatcher = PeerDispatcher(self._membership.peer_refused)
         self._dispatcher.serve(Method.HEARTBEAT, self._membership.handle_heartbeat)
@@ -183,7 +183,7 @@ class ClusterControlPlane(ControlPlane):
         self._joined = True
         self._watch.registered(context.logs.incarnation_tracker)
         if self._partitions is not None:
-            self._disk.start(self._partitions, context.logs.incarnation_tracker.incarnation)
+            self._disk_monitor.start(self._partitions, context.logs.incarnation_tracker.incarnation)
         await asyncio.to_thread(self._voter_check.store)
         # Wait, so that the broker has its lease when the first requests arrive.
         await self._membership.wait_for_lease(FIRST_HEARTBEAT_SECONDS)
@@ -232,10 +232,10 @@ class ClusterControlPlane(ControlPlane):
         self._dispatcher.serve(method, handler)
 
     def flushed(self, seconds: float) -> None:
-        self._disk.detector.write_finished(seconds)
+        self._disk_monitor.detector.write_finished(seconds)
 
     def disk_stalled(self) -> bool:
-        return self._disk.detector.stalled
+        return self._disk_monitor.detector.stalled
 
     def _journal_flushed(self, seconds: float) -> None:
         self._context.on_journal_sync(seconds)
@@ -282,11 +282,13 @@ class ClusterControlPlane(ControlPlane):
     def differing_brokers(self) -> Mapping[int, int]:
         return self._metadata_check.differing()
 
-    def links(self) -> Links:
+    def connection_counts(self) -> ConnectionCounts:
         network = self._parts.network
         brokers = {*self._parts.voters, *self.machine.image.brokers}
         connected = sum(map(network.connected, brokers))
-        return Links(len(brokers), connected, sum(network.refused[reason] for reason in _AUTHENTICATION_FAILURES))
+        return ConnectionCounts(
+            len(brokers), connected, sum(network.refused[reason] for reason in _AUTHENTICATION_FAILURES)
+        )
 
     def _in_majority(self) -> bool:
         connected = sum(self._parts.network.connected(peer) for peer in self._other_voters)
@@ -314,7 +316,7 @@ class ClusterControlPlane(ControlPlane):
             )
 
     async def stop(self) -> None:
-        await self._disk.stop()
+        await self._disk_monitor.stop()
         await self._metadata_check.stop()
         await self._membership.stop()
         await self._controller_proposals.stop()

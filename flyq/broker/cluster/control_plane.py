@@ -54,7 +54,7 @@ class ControlPlaneContext(NamedTuple):
     """Called with the seconds that each write to the metadata journal took."""
 
 
-class Links(NamedTuple):
+class ConnectionCounts(NamedTuple):
     """Counts of expected brokers (including this one), connected peers, and connections that failed identity checks."""
 
     brokers: int
@@ -75,7 +75,7 @@ class ControlPlane(ABC):
     raft: RaftView
     frames: FrameSender | None = None
     calls: Calls | None = None
-    bounded: Callable[[float], RequestConsensus] | None = None
+    consensus_until: Callable[[float], RequestConsensus] | None = None
     """Given a deadline in event loop time, returns consensus operations that time out at that deadline."""
     _watch: MetadataWatch
     _proposals: Proposals
@@ -136,8 +136,8 @@ class ControlPlane(ABC):
         """The brokers whose metadata differs from this broker's, each with the Raft index of the comparison (M13)."""
         return {}
 
-    def links(self) -> Links:
-        return Links(1, 0, 0)
+    def connection_counts(self) -> ConnectionCounts:
+        return ConnectionCounts(1, 0, 0)
 
 
 class StandaloneControlPlane(ControlPlane):

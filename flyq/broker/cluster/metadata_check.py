@@ -38,7 +38,7 @@ _MAX_CHECKPOINTS = 8
 _INITIAL_INTERVAL_SECONDS, _INTERVAL_SECONDS, _CALL_TIMEOUT_SECONDS = 0.5, 5.0, 2.0
 _SLICE_SECONDS = 0.002
 """How long a checksum computation runs before it yields to other tasks."""
-_CPU_SHARE = 0.01
+_MAX_CPU_FRACTION = 0.01
 """Checks become less frequent if computing checksums takes more than this fraction of the time."""
 
 
@@ -100,16 +100,16 @@ class MetadataCheck:
         self._other_voters = [voter for voter in voters if voter != broker_id]
         self._majority = len(voters) // 2 + 1
         self._images, self._calls, self._clock = images, calls, clock
-        self._mark, self._on_failure = mark, on_failure
+        self._store_reason, self._on_failure = mark, on_failure
         self._checksum = ImageChecksum()
-        self._differing: dict[int, int] = {}
+        self._differing_brokers: dict[int, int] = {}
         self._busy_seconds = 0.0
         self._task: asyncio.Task[None] | None = None
 
     def differing(self) -> dict[int, int]:
         """Return the brokers whose metadata differed at the last comparison, each with the Raft index compared."""
-        removed = self._images.current()[1].roster.removed if self._differing else ()
-        return {peer: index for peer, index in sorted(self._differing.items()) if peer not in removed}
+        removed = self._images.current()[1].roster.removed if self._differing_brokers else ()
+        return {peer: index for peer, index in sorted(self._differing_brokers.items()) if peer not in removed}
 
     def start(self) -> None:
         """Begin to compare periodically."""
@@ -126,12 +126,12 @@ class MetadataCheck:
         interval = _INITIAL_INTERVAL_SECONDS  # differences most often appear at startup
         while True:
             busy, self._busy_seconds = self._busy_seconds, 0.0
-            await asyncio.sleep(max(interval, busy / _CPU_SHARE))
+            await asyncio.sleep(max(interval, busy / _MAX_CPU_FRACTION))
             interval = min(2 * interval, _INTERVAL_SECONDS)
             if (reason := await self.compare()) is not None:
                 # The write has a timeout, so that a hung disk cannot prevent the broker from stopping.
                 await asyncio.wait(
-                    [asyncio.create_task(asyncio.to_thread(self._mark, reason))], timeout=_CALL_TIMEOUT_SECONDS
+                    [asyncio.create_task(asyncio.to_thread(self._store_reason, reason))], timeout=_CALL_TIMEOUT_SECONDS
                 )
                 self._on_failure(CorruptState(reason))
                 return
@@ -187,14 +187,14 @@ class MetadataCheck:
         return cbor.encode([own_checksum]), ()
 
     def _record_comparison(self, peer: int, index: int, *, equal: bool) -> None:
-        differing_index = self._differing.get(peer)
+        differing_index = self._differing_brokers.get(peer)
         if not equal:
-            self._differing[peer] = max(index, differing_index or 0)
+            self._differing_brokers[peer] = max(index, differing_index or 0)
             if differing_index is None:
                 fields = {"event": "metadata_differs"}
                 _log.error("broker %d has different metadata at index %d", peer, index, extra={"fields": fields})
         elif differing_index is not None and index >= differing_index:
-            del self._differing[peer]
+            del self._differing_brokers[peer]
 
     async def _compute_checksum(self, image: MetadataImage) -> int:
         steps, started_at = self._checksum.compute(image), self._clock.monotonic()

@@ -118,10 +118,10 @@ class ClusterRaftView:
     def __init__(
         self,
         node: ClusterNode,
-        differing: Callable[[], Iterable[int]] = tuple,
+        differing_brokers: Callable[[], Iterable[int]] = tuple,
         query: Callable[[Method, Callable[[], bytes]], Awaitable[bytes]] = _query_locally,
     ) -> None:
-        self._node, self._differing, self._query = node, differing, query
+        self._node, self._differing_brokers, self._query = node, differing_brokers, query
 
     def _machine(self) -> Machine:
         return self._node.driver.engine.machine
@@ -149,7 +149,7 @@ class ClusterRaftView:
             voters=[VoterInfo(voter, matched.get(voter, -1)) for voter in voters],
             observers=[VoterInfo(node, index) for node, index in sorted(matched.items()) if node not in voters],
             # The brokers whose metadata checksum differs from this broker's (M13).
-            differs_from=list(self._differing()),
+            differs_from=list(self._differing_brokers()),
         )
 
     async def quorum(self) -> DescribeQuorumResponse:

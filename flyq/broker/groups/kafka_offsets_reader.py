@@ -27,16 +27,16 @@ class KafkaOffsetsReader:
     def __init__(self, context: ReplicaContext) -> None:
         self._context = context
         self._topics: Mapping[int, TopicState] = {}
-        self._deleted: OrderedDict[int, str] = OrderedDict()
+        self._deleted_topic_names: OrderedDict[int, str] = OrderedDict()
         self._one_at_a_time = asyncio.Semaphore()
 
     def update(self, image: MetadataImage) -> None:
         """Track topic names. Deleted topics are remembered too, to translate the tombstones of their offsets."""
         if image.topics_by_id is not self._topics:
             for topic_id in self._topics.keys() - image.topics_by_id.keys():
-                self._deleted[topic_id] = self._topics[topic_id].name
-            while len(self._deleted) > MAX_DELETED_TOPICS:
-                self._deleted.popitem(last=False)
+                self._deleted_topic_names[topic_id] = self._topics[topic_id].name
+            while len(self._deleted_topic_names) > MAX_DELETED_TOPICS:
+                self._deleted_topic_names.popitem(last=False)
             self._topics = image.topics_by_id
 
     async def read(
@@ -60,4 +60,4 @@ class KafkaOffsetsReader:
 
     def _topic_name(self, topic_id: int) -> str | None:
         topic = self._topics.get(topic_id)
-        return self._deleted.get(topic_id) if topic is None else topic.name
+        return self._deleted_topic_names.get(topic_id) if topic is None else topic.name

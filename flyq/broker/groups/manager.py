@@ -27,7 +27,7 @@ class Groups:
     ) -> None:
         image = control_plane.machine.image
         self._control_plane = control_plane
-        self._opened = partitions.internal_logs
+        self._recovered_logs = partitions.internal_logs
         self.logs = OffsetsLogs(partitions.context, cluster_id)
         self.driver = GroupDriver(
             broker_id,
@@ -41,7 +41,7 @@ class Groups:
 
     async def start(self) -> None:
         """Open the offsets logs, and start writing them. Raises `StorageFailed`."""
-        await self.logs.start(self._control_plane.machine.image, self._opened)
+        await self.logs.start(self._control_plane.machine.image, self._recovered_logs)
 
     async def stop_requests(self) -> None:
         """Fail all pending group requests."""

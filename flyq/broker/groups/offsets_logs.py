@@ -51,7 +51,7 @@ class OffsetsLogs:
         self._cluster_id = cluster_id
         self._kafka_reader = KafkaOffsetsReader(context)
         self._groups: GroupsImage | None = None
-        self._opened: Mapping[PartitionId, Log] = {}
+        self._recovered_logs: Mapping[PartitionId, Log] = {}
         self._queue: deque[GroupsChanged] = deque()
         self._stale: set[int] = set()
         self._size_after_rebuild: dict[int, int] = {}
@@ -60,7 +60,7 @@ class OffsetsLogs:
 
     async def start(self, image: MetadataImage, opened: Mapping[PartitionId, Log]) -> None:
         """Start with the logs recovered at startup and the current metadata. Raises `StorageFailed`."""
-        self._opened = opened
+        self._recovered_logs = opened
         self._groups = image.groups
         self._kafka_reader.update(image)
         if image.groups is not None:
@@ -108,12 +108,12 @@ class OffsetsLogs:
     async def _open(self, groups: GroupsImage) -> None:
         """Adopt the existing logs, and create the missing ones."""
         partition_ids = [PartitionId(groups.topic_id, partition.number) for partition in groups.partitions]
-        missing = [partition_id for partition_id in partition_ids if partition_id not in self._opened]
+        missing = [partition_id for partition_id in partition_ids if partition_id not in self._recovered_logs]
         identities = [
             (PartitionIdentity(self._cluster_id, groups.topic_id, OFFSETS_TOPIC, p.partition), CONFIG) for p in missing
         ]
         created = await self._context.run(self._create_logs, missing, identities) if missing else []
-        logs = {**self._opened, **{log.identity.partition_id: log for log in created}}
+        logs = {**self._recovered_logs, **{log.identity.partition_id: log for log in created}}
         for partition_id in partition_ids:
             number, log = partition_id.partition, logs[partition_id]
             self.partitions[partition_id] = OffsetsPartition(
@@ -130,7 +130,7 @@ class OffsetsLogs:
             if log.log_end_offset < groups.partitions[number].next_offset or log.log_start_offset > 0:
                 self._stale.add(number)
                 self.partitions[partition_id].rebuilding = True
-        self._opened = {}
+        self._recovered_logs = {}
 
     def _schedule_rebuild(self, number: int) -> None:
         self._stale.add(number)
@@ -183,8 +183,9 @@ class OffsetsLogs:
         groups = self._groups
         if groups is None:
             return
-        if full := self._context.disk_full:  # a rebuild empties the log first, so it must have space to finish
-            raise StorageFull(full)
+        # A rebuild empties the log first, so it must have space to finish.
+        if disk_full_reason := self._context.disk_full:
+            raise StorageFull(disk_full_reason)
         if not self.partitions:
             await self._open(groups)
         while self._stale or self._queue:

@@ -89,9 +89,9 @@ class TopicPatterns:
 
     def _number_topics(self, topics: Collection[str]) -> None:
         if topics is not self._source:
-            self._source, present, known = topics, set(topics), self._numbers
-            self._numbers = {name: number for name, number in known.items() if name in present}
-            self._numbers.update((name, next(self._counter)) for name in topics if name not in known)
+            self._source, present, previous_numbers = topics, set(topics), self._numbers
+            self._numbers = {name: number for name, number in previous_numbers.items() if name in present}
+            self._numbers.update((name, next(self._counter)) for name in topics if name not in previous_numbers)
             self._names = list(self._numbers)
 
     def _entry(self, pattern: bytes) -> _Pattern:

@@ -76,15 +76,15 @@ class BrokerCollector:
         yield metric_snapshot("flyq_certificate_expiry_timestamp_seconds", expiries)
 
     def _connections(self) -> Iterator[Snapshot]:
-        registry, links = self._registry, self._control_plane.links()
+        registry, connection_counts = self._registry, self._control_plane.connection_counts()
         errors = self._context.metrics.errors()
         yield metric_snapshot(
-            "flyq_connections", [(("client",), len(registry.connections)), (("broker",), links.connected)]
+            "flyq_connections", [(("client",), len(registry.connections)), (("broker",), connection_counts.connected)]
         )
         refused = [((limit,), errors.get(error.code, 0)) for error, limit in LIMITS.items()]
         yield metric_snapshot("flyq_limit_refusals_total", refused)
         failures = [
-            (("peer",), links.refused),
+            (("peer",), connection_counts.refused),
             (("login",), self._context.metrics.logins.cell("refused").value),
             (("principal",), errors.get(NotAuthorized.code, 0)),
         ]
@@ -96,24 +96,24 @@ class BrokerCollector:
         yield single_snapshot("flyq_unsent_answer_bytes", registry.unsent)
 
     def _cluster(self) -> Iterator[Snapshot | None]:
-        image, me = self._context.image(), self._context.broker_id
+        image, broker_id = self._context.image(), self._context.broker_id
         self._context.metrics.keep_topics(image.topics_by_name)
         leaderless = under_replicated = under_min_isr = led = reassigning = stuck = lost = 0
         for topic in list(image.topics_by_id.values()):
             for partition in topic.partitions:
                 leaderless += partition.leader is None
-                led += partition.leader == me
+                led += partition.leader == broker_id
                 under_replicated += partition.under_replicated
                 under_min_isr += len(partition.isr) < image.min_insync(partition)
                 lost += partition.data_loss_possible
                 if partition.reassignment is not None:
                     reassigning += 1
-                    if partition.leader == me:
-                        copies = self._partitions.directory.new_replica_problems(partition.id)
-                        stuck += bool(reassignment_problems(image, partition, copies))
+                    if partition.leader == broker_id:
+                        replica_problems = self._partitions.directory.new_replica_problems(partition.id)
+                        stuck += bool(reassignment_problems(image, partition, replica_problems))
             yield None
         yield single_snapshot("flyq_cluster_brokers", len(image.brokers) - len(image.fenced))
-        yield single_snapshot("flyq_cluster_brokers_configured", self._control_plane.links().brokers)
+        yield single_snapshot("flyq_cluster_brokers_configured", self._control_plane.connection_counts().brokers)
         yield single_snapshot("flyq_cluster_brokers_impaired", len(image.impaired))
         yield single_snapshot("flyq_cluster_topics", len(image.topics_by_id))
         yield single_snapshot("flyq_cluster_partitions", image.partition_count)

@@ -76,15 +76,15 @@ class History:
 
     async def _take_samples(self) -> None:
         """Sample at wall-clock multiples of `SAMPLE_MS`, so that the samples of several brokers can be summed."""
-        before, started_ms, changes = read_totals(self._metrics), self._wall_ms(), self._events.leader_changes
+        before, started_ms, previous_changes = read_totals(self._metrics), self._wall_ms(), self._events.leader_changes
         while True:
             await asyncio.sleep((SAMPLE_MS - self._wall_ms() % SAMPLE_MS) / 1000)
-            totals, now_ms, changed = read_totals(self._metrics), self._wall_ms(), self._events.leader_changes
+            totals, now_ms, total_changes = read_totals(self._metrics), self._wall_ms(), self._events.leader_changes
             if now_ms - started_ms < SAMPLE_MS // 2:  # the timer fired early, or the clock was set back
                 started_ms = min(started_ms, now_ms)
                 continue
-            self._samples.append(sample(before, totals, now_ms, now_ms - started_ms, changed - changes))
-            before, started_ms, changes = totals, now_ms, changed
+            self._samples.append(sample(before, totals, now_ms, now_ms - started_ms, total_changes - previous_changes))
+            before, started_ms, previous_changes = totals, now_ms, total_changes
 
     async def _take_trends(self) -> None:
         while True:

@@ -122,11 +122,11 @@ class GroupLag:
 
     def _local_replicas(self, *, leaders_only: bool) -> dict[PartitionKey, ServedPartition]:
         """Return the local leader replicas if `leaders_only` is true, or else all local replicas in the ISR."""
-        image, me = self._context.image(), self._context.broker_id
+        image, broker_id = self._context.image(), self._context.broker_id
         found: dict[PartitionKey, ServedPartition] = {}
         for partition in self._context.partitions.partitions:
             state = image.partition(partition.id)
-            if state is not None and (state.leader == me if leaders_only else me in state.isr):
+            if state is not None and (state.leader == broker_id if leaders_only else broker_id in state.isr):
                 found[(partition.id.topic_id, partition.id.partition)] = partition
         return found
 

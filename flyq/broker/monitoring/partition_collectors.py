@@ -57,7 +57,7 @@ class PartitionCollector:
         self._by_topic = by_topic
         self._loop = asyncio.get_running_loop()
         self._fresh_until = 0.0
-        self._dirty: list[tuple[tuple[str, ...], float]] = []
+        self._dirty_ratios: list[tuple[tuple[str, ...], float]] = []
 
     # -- in a worker --------------------------------------------------------------------------------------
 
@@ -68,7 +68,7 @@ class PartitionCollector:
         served = list(self._partitions.partitions)
         compacted = [partition for partition in served if partition.config.compacts]
         backlogs = await self._partitions.compactor.backlogs(compacted) if compacted else []
-        self._dirty = [
+        self._dirty_ratios = [
             (_labels(partition), backlog.ratio)
             for partition, backlog in zip(compacted, backlogs, strict=True)
             if isinstance(backlog, CompactionBacklog)
@@ -84,7 +84,7 @@ class PartitionCollector:
         yield from self._followers(served)
         yield from self._secondary()
         dirty = Series("flyq_compaction_dirty_ratio", self._by_topic)
-        for labels, ratio in self._dirty:
+        for labels, ratio in self._dirty_ratios:
             dirty.add(labels, ratio)
         yield dirty.snapshot()
 
@@ -128,9 +128,10 @@ class PartitionCollector:
             if not follower_lags:
                 continue
             labels, offset_range = _labels(partition), partition.log_end_offset - partition.log_start_offset
-            copies = partition.new_replica_problems()
+            new_replicas = partition.new_replica_problems()
             for follower, (_, lag, lag_seconds) in follower_lags.items():
-                if follower in copies:  # a new replica of a reassignment is far behind, and must not trigger lag alerts
+                # A new replica of a reassignment is far behind, and must not trigger lag alerts.
+                if follower in new_replicas:
                     remaining += partition.log.size_bytes * (lag if lag >= 0 else offset_range) // max(offset_range, 1)
                     continue
                 key = (*labels, str(follower))

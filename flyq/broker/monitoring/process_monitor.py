@@ -27,9 +27,9 @@ class ProcessMonitor:
     """Call `start` and `stop` on the event loop. To collect metrics, call `prepare` and then `snapshots`."""
 
     def __init__(
-        self, counts: BrokerMetrics, workers: Executor, registry: ConnectionRegistry, disk_reserve: DiskReserve
+        self, metrics: BrokerMetrics, workers: Executor, registry: ConnectionRegistry, disk_reserve: DiskReserve
     ) -> None:
-        self._counts = counts
+        self._metrics = metrics
         self._workers = workers
         self._disk_reserve = disk_reserve
         self._loop = asyncio.get_running_loop()
@@ -57,7 +57,7 @@ class ProcessMonitor:
 
     def _on_tick(self, due: float) -> None:
         now = self._loop.time()
-        self._counts.loop_lag.observe(max(0.0, now - due))
+        self._metrics.loop_lag.observe(max(0.0, now - due))
         self._slow_clients.evict_stalled(now)
         # Start no new check while one is running, so that a hung disk blocks at most one worker.
         if now >= self._disk_due and (self._disk_check is None or self._disk_check.done()):
@@ -70,7 +70,7 @@ class ProcessMonitor:
         if phase == "start":
             self._gc_started_at = stopwatch()
         else:
-            self._counts.gc_pauses[info["generation"]].observe(stopwatch() - self._gc_started_at)
+            self._metrics.gc_pauses[info["generation"]].observe(stopwatch() - self._gc_started_at)
 
     def _read_disk_usage(self) -> None:
         """Read the free space. This runs in a worker, because it can hang on a broken disk."""

@@ -39,8 +39,8 @@ class BatchRewriter:
     def __init__(self, context: LogContext) -> None:
         self._context = context
         self._jobs = asyncio.Semaphore(_MAX_CONCURRENT_REWRITES)
-        self._held_bytes = 0
-        self._released = asyncio.Event()
+        self._rewritten_bytes = 0
+        self._memory_freed = asyncio.Event()
 
     @asynccontextmanager
     async def rewritten(
@@ -52,16 +52,16 @@ class BatchRewriter:
         and no request holds memory while it waits for another. Raises `RecordTooLarge` and `BrokerBusy`.
         """
         async with self._jobs:
-            while self._held_bytes >= MAX_REWRITTEN_BYTES:
-                self._released.clear()
-                await self._released.wait()
+            while self._rewritten_bytes >= MAX_REWRITTEN_BYTES:
+                self._memory_freed.clear()
+                await self._memory_freed.wait()
             data, batches = await self._rewrite(config, data, batches)
-        self._held_bytes += len(data)
+        self._rewritten_bytes += len(data)
         try:
             yield data, batches
         finally:
-            self._held_bytes -= len(data)
-            self._released.set()
+            self._rewritten_bytes -= len(data)
+            self._memory_freed.set()
 
     async def _rewrite(self, config: TopicConfig, data: memoryview, batches: Batches) -> tuple[memoryview, Batches]:
         now_ms, result = self._context.wall_ms(), bytearray()

@@ -160,7 +160,7 @@ class Converter:
             selected = _leading_parts((part for part in parts if part.base_offset < before), max_bytes)
             return [part.data for part in reversed(selected)]
 
-        return await self._run_holding(buffers, work)
+        return await self._run_keeping_input(buffers, work)
 
     async def lookup(
         self, partition: PartitionId, result: SearchResult, query: Query, formats: tuple[int, ...]
@@ -182,7 +182,7 @@ class Converter:
             next_start = rest[0] + int(query.newest_first) if rest else result.next
             return replace(result, offsets=offsets, batches=[part.data for part in selected], next=next_start)
 
-        return await self._run_holding(result.batches, work)
+        return await self._run_keeping_input(result.batches, work)
 
     def _fits_inline(self, data: Buffer) -> bool:
         cost = self._inline_cost + len(data) * _BYTE_COST
@@ -227,11 +227,11 @@ class Converter:
                 return read
             return await _run_large(partial(work, read.data, min(max_bytes, self._response_size_limit())))
 
-    async def _run_holding(self, held: Sequence[Buffer], work: Callable[[], _T]) -> _T:
+    async def _run_keeping_input(self, input_buffers: Sequence[Buffer], work: Callable[[], _T]) -> _T:
         """Run `work` in a thread. Its input buffers count towards `_MAX_WAITING_BYTES` until it ends."""
         if self._waiting_bytes >= _MAX_WAITING_BYTES:
             raise BrokerBusy("too many responses are waiting for format conversion; retry with backoff")
-        size = sum(map(len, held))
+        size = sum(map(len, input_buffers))
         self._waiting_bytes += size
         try:
             async with self._jobs:

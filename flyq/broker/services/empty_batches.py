@@ -18,7 +18,7 @@ from flyq.records.header import HEADER_SIZE, NO_PRODUCER, BatchHeader, iter_head
 from flyq.records.rewrite import emptied_batch
 
 _SCAN_BYTES = 64 * KIB
-_MAX_VERBATIM = 4
+_MAX_UNMERGED_BATCHES = 4
 """Empty batches beyond this count are merged, because librdkafka accepts only 512 bytes over `fetch.max.bytes`."""
 _MAX_SPAN = 2**31
 """The most offsets that one merged batch can cover, because its last offset delta is a signed 32-bit integer."""
@@ -56,7 +56,7 @@ async def read_to_records(first: Read, read: Callable[[int, int], Read | asyncio
 
 
 def _append(empty: list[BatchHeader], header: BatchHeader) -> None:
-    if len(empty) >= _MAX_VERBATIM and header.next_offset - empty[-1].base_offset <= _MAX_SPAN:
+    if len(empty) >= _MAX_UNMERGED_BATCHES and header.next_offset - empty[-1].base_offset <= _MAX_SPAN:
         base = empty.pop().base_offset
         header = header._replace(
             base_offset=base,

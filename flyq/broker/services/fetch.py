@@ -46,7 +46,7 @@ _BYTES_PER_ITERATION = MIB
 _WAKEUP_COST_BYTES = 8 * KIB
 """The bytes charged for each woken fetch, so that one event loop iteration serves about 1 MiB or 128 fetches."""
 
-_MAX_DISCARDED = 4 * MIB
+_MAX_DISCARDED_BYTES = 4 * MIB
 """A fetch responds once it has read this many bytes of batches that exceed their partition's limit."""
 
 MAX_WAIT_MS = 60_000
@@ -316,7 +316,9 @@ class WaitingFetch:
         """Read slots in order until the response is full. `_on_read_done` continues after an asynchronous read."""
         self._reading = True
         for index in range(start, len(self._slots)):
-            if self._total_bytes and (self._total_bytes >= self._max_bytes or self._discarded_bytes >= _MAX_DISCARDED):
+            if self._total_bytes and (
+                self._total_bytes >= self._max_bytes or self._discarded_bytes >= _MAX_DISCARDED_BYTES
+            ):
                 break
             slot = self._slots[index]
             if slot.idle:
@@ -423,7 +425,7 @@ class WaitingFetch:
         )
 
     def _discard(self, slot: _Slot, size: int) -> None:
-        self._discarded_bytes += size if self._total_bytes + size <= self._max_bytes else _MAX_DISCARDED
+        self._discarded_bytes += size if self._total_bytes + size <= self._max_bytes else _MAX_DISCARDED_BYTES
         if not slot.size and size > min(partition_limit(slot.fetch_partition, size), self._limit):
             self._handler.oversized.add(slot.fetch_partition, size)
 

@@ -234,8 +234,8 @@ async def fetch_offsets(
     for key, result in zip(keys, results, strict=True):
         if result.offset > 0 and (state := image.partition(PartitionId(*key))) is not None:
             # The consumer sends `position_epoch` in its first fetch, so that the leader can detect truncation.
-            known = 0 <= result.leader_epoch <= state.leader_epoch
-            result.position_epoch = result.leader_epoch if known else state.leader_epoch
+            epoch_is_valid = 0 <= result.leader_epoch <= state.leader_epoch
+            result.position_epoch = result.leader_epoch if epoch_is_valid else state.leader_epoch
     return Reply(OffsetFetchResponse(results))
 
 

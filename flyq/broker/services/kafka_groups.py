@@ -28,7 +28,7 @@ from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
 
 NEW_PATTERN_SECONDS = 5.0
-KNOWN_PATTERN_SECONDS = 0.3
+UNCHANGED_PATTERN_SECONDS = 0.3
 """How long a heartbeat waits for an unchanged pattern. It is short, so that slow patterns cannot expire a session."""
 
 
@@ -122,7 +122,7 @@ class KafkaGroupHandlers:
         self._authorizer.require("consumer_heartbeat", request, needs)
         topics = set(subscription.topics)
         if subscription.pattern:
-            timeout = NEW_PATTERN_SECONDS if changed else KNOWN_PATTERN_SECONDS
+            timeout = NEW_PATTERN_SECONDS if changed else UNCHANGED_PATTERN_SECONDS
             previous = () if changed else self._stored_topics(request.message)
             try:
                 names = await self._directory.driver.patterns.match(

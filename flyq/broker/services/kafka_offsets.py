@@ -82,7 +82,9 @@ class KafkaOffsetHandlers:
         if requested is None:
             requested = [NamedOffset(topic=image.topics_by_id[t].name, partition=p) for t, p in sorted(offsets)]
             requested = [
-                w for w in requested if self._authorizer.can_describe(request.peer, ResourceKind.TOPIC, w.topic)
+                named
+                for named in requested
+                if self._authorizer.can_describe(request.peer, ResourceKind.TOPIC, named.topic)
             ]
         results = []
         for item in requested:

@@ -166,8 +166,8 @@ class ProduceHandler:
     def _count_rejection(self, partition: ServedPartition, error: RejectedByValidator) -> None:
         """Count a rejection by validator name. Third-party code can report any name, so unknown ones are "other"."""
         validator = error.details.get("validator")
-        known = validator in partition.config.validators.split(",")
-        self._metrics.refused_by(partition.topic, str(validator) if known else "other")
+        is_configured = validator in partition.config.validators.split(",")
+        self._metrics.refused_by(partition.topic, str(validator) if is_configured else "other")
 
     def _record_metrics(self, partition: ServedPartition, size: int, batches: Batches) -> None:
         topic_metrics = self._metrics.topic(partition.topic)

@@ -28,18 +28,18 @@ class Placer:
 
     def __init__(self, image: Callable[[], MetadataImage]) -> None:
         self._image = image
-        self._in_flight = 0
+        self._partitions_being_created = 0
 
     @contextmanager
     def placed(self, command: C) -> Iterator[C]:
         """Yield the command to propose. If an assignment (`replicas`) was added, the command needs feature level 5."""
         assignment = self._assignment(command) if command.replicas is UNSET else []
         placed = replace(command, replicas=assignment) if assignment else command
-        self._in_flight += len(assignment)
+        self._partitions_being_created += len(assignment)
         try:
             yield placed if not assignment or _fits(placed) else command
         finally:
-            self._in_flight -= len(assignment)
+            self._partitions_being_created -= len(assignment)
 
     def _assignment(self, command: CreateTopic | AddPartitions) -> list[list[int]]:
         image = self._image()
@@ -58,7 +58,9 @@ class Placer:
                 return []
         if count > MAX_PARTITIONS_PER_TOPIC:
             return []
-        return place_on_usable(image, image.partition_count + self._in_flight, count, factor, last_leader)
+        return place_on_usable(
+            image, image.partition_count + self._partitions_being_created, count, factor, last_leader
+        )
 
 
 def _fits(command: CreateTopic | AddPartitions) -> bool:

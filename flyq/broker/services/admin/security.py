@@ -241,22 +241,22 @@ class SecurityController:
             return
         scram, sha512 = _scram(Scram, change.scram), _scram(ScramSha512, change.scram_sha512)
         # A Kafka client changes the credential of one SCRAM mechanism, which `only` names. None means all mechanisms.
-        only = change.only if isinstance(change, KafkaUserChange) else None
-        if (only or sha512) and self._context.image().feature_level < SCRAM_SHA_512_LEVEL:
+        only_mechanism = change.only if isinstance(change, KafkaUserChange) else None
+        if (only_mechanism or sha512) and self._context.image().feature_level < SCRAM_SHA_512_LEVEL:
             await self._proposer.refresh(deadline)  # the local feature level and broker versions may be outdated
         image, level = self._context.image(), SECURITY_LEVEL
-        if only is ScramHash.SHA_512 or (sha512 and not scram):
+        if only_mechanism is ScramHash.SHA_512 or (sha512 and not scram):
             level = SCRAM_SHA_512_LEVEL
         elif sha512:
             level = password_level(image)
         if max(level, image.feature_level) < SCRAM_SHA_512_LEVEL:
-            sha512 = only = None
+            sha512 = only_mechanism = None
         if change.change is s.Change.CREATE:
             await self._propose(
                 CreateUser(change.name, self._context.wall_ms(), scram, sha512), deadline, dry_run, level
             )
         else:
-            await self._propose(AlterUser(change.name, scram, sha512, only), deadline, dry_run, level)
+            await self._propose(AlterUser(change.name, scram, sha512, only_mechanism), deadline, dry_run, level)
 
     async def change_token(self, change: s.TokenChange, deadline: float, *, dry_run: bool = False) -> None:
         """Create, alter or delete a token.
