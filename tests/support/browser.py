@@ -1,6 +1,6 @@
 """Drives Debian's Chromium over the DevTools protocol: load a page, evaluate scripts, press keys, take screenshots.
 
-`complaints` collects the page's errors and warnings, including failed resources and content security policy violations.
+`complaints` collects the page's errors and warnings, such as failed resources and content security policy violations.
 """
 
 from __future__ import annotations

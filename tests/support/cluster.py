@@ -252,7 +252,7 @@ class ProcessCluster:
     ) -> None:
         self.directory = directory
         self.shim = shim
-        """Enables `jump_clock`, `order_disk` and `stall`, at the cost of a file read per clock read, write or fsync."""
+        """Enables `jump_clock`, `order_disk` and `stall`. Each clock read, write and fsync then reads a file."""
         self.settings = {"FLYQ_TELEMETRY__LOG_LEVEL": "info", **(settings or {})}
         """FLYQ_SECTION__KEY environment variables for every broker."""
         hosts = hosts or ["127.0.0.1"] * size

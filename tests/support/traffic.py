@@ -190,7 +190,7 @@ class Traffic:
             self.read[name] = self.read.get(name, 0) + self.history.polled(name, await consumer.getmany(timeout_ms=100))
 
     async def verify(self, *, identical: bool = True, timeout: float = 60.0) -> Report:
-        """Run `judge`, assert that its report is clean, and return it. With `identical`, also compare the replicas."""
+        """Assert that `judge` is clean and return it. With `identical`, also compare the replicas."""
         report = await self.judge(timeout)
         assert report.is_clean, str(report)
         assert report.acknowledged == sum(self.acked.values()) > 0
