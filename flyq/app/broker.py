@@ -182,14 +182,15 @@ class Broker:
             ),
             scrubbing=ScrubSettings(config.storage.scrub_interval_ms, config.storage.scrub_bytes_per_second),
             replication=Limits(
-                # Larger than the request memory budget, so that clients are paused before a partition's queue fills.
-                # A full queue rejects writes, which can lose or reorder them.
+                # A partition's append queue is larger than the request memory budget, so that clients are paused before
+                # the queue fills. A full queue rejects writes, which can lose or reorder them.
                 queued_bytes=max(Limits().queued_bytes, 2 * config.limits.connection_byte_budget),
                 catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second,
             ),
             certificates=partial(_certificates, self._peer_check, self._tls),
             encrypted=setup is not None and setup.tls is not None,
             reachable=not is_loopback(config.listen.host),
+            # "Exposed" means that other machines can connect without TLS.
             exposed=self._tls is None and not is_loopback(config.listen.host),
             peers_exposed=setup is not None and setup.tls is None and not is_loopback(config.peer.host),
             key_file=signing_key_file(config),
@@ -234,6 +235,7 @@ class Broker:
         from flyq.kafka.session import ENDPOINT, KafkaBroker, KafkaSettings
 
         kafka, listen = self._config.kafka, self._config.listen
+        # With no address to advertise, Kafka clients are given the address that they connected to.
         local = listen.host in _ANY_ADDRESS and not (kafka.advertise or listen.advertise)
         settings = KafkaSettings(kafka.auto_create_topics, kafka.num_partitions, local, self._config.broker.data_dir)
         tls = None if self._tls is None else self._tls.now

@@ -394,7 +394,8 @@ def parse_toml(data: bytes, path: str) -> list[tuple[str, object]]:
     try:
         content = decode_text(data, f"configuration file {path}")
         document = tomllib.loads(content)
-        repr(document)  # a hexadecimal integer of any size parses, but cannot be converted to text
+        # Raise `ValueError` here for a huge hexadecimal integer, which parses but would later fail to convert to text.
+        repr(document)
     except UsageError as error:
         raise ConfigError(error.message) from None
     except (tomllib.TOMLDecodeError, RecursionError) as error:

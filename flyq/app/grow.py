@@ -60,7 +60,11 @@ class GrowthResult(NamedTuple):
 
 
 class _Broker(NamedTuple):
-    """An existing broker. `previous` is its voter set before the growth, or empty if it is already converted."""
+    """An existing broker, with its configuration `before` and `after` the conversion.
+
+    `previous` is its voter set before the conversion, or an empty tuple if it is already converted. `resumed` is true
+    if an earlier run has already written the new voter set to its data directory.
+    """
 
     broker_id: int
     cluster_id: str
@@ -76,7 +80,10 @@ class _Broker(NamedTuple):
 
 
 class Growth:
-    """One run of `flyq admin cluster grow`. New brokers are created in `directory`; if it is empty, none are."""
+    """One run of `flyq admin cluster grow`.
+
+    New brokers are created under the path `directory`. If that argument is an empty string, no brokers are created.
+    """
 
     def __init__(
         self,
@@ -196,7 +203,8 @@ class Growth:
             if not config.listen.advertise and not is_loopback(host):
                 if is_loopback(config.listen.host):
                     raise UsageError(f"{file.path}: clients could not reach this broker at {host}; set listen.host")
-                if config.listen.host in ("0.0.0.0", "::", ""):  # other brokers now tell clients where this one is
+                # Other brokers will give this broker's address to clients, so it cannot be a wildcard address.
+                if config.listen.host in ("0.0.0.0", "::", ""):
                     values["listen.advertise"] = addresses.client
         return ConfigFile(file.path, values)
 
@@ -221,7 +229,9 @@ class Growth:
                 claim_ports(used_ports, existing.after)
         if sole is not None and not self._directory:
             raise UsageError("--dir is required: the new brokers get a copy of this broker's metadata")
-        # Once the single voter is converted, do not copy its Raft log again: the copies would forget their votes.
+        # When growing from one voter to three, new brokers start from a copy of the original voter's Raft state. Once
+        # that voter is converted, create no more: a broker that is created again would not remember the Raft votes that
+        # it has cast since, and could vote twice in one term.
         if not self._directory or (sole is None and len(self._voters) == SIZES[1]):
             return {}
         template, new = (sole or self._brokers[0]).after, {}
@@ -248,7 +258,7 @@ class Growth:
 
     @cached_property
     def _creates_authority(self) -> bool:
-        """Whether this run must create the CA, which a standalone broker lacks.
+        """Whether this run must create a certificate authority (CA), because a standalone broker has none.
 
         The CA key is written last, so a resumed run may replace a CA certificate that has no key.
         """

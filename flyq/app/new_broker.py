@@ -43,7 +43,7 @@ class ConfigFile(NamedTuple):
 
     @classmethod
     def read(cls, path: str) -> ConfigFile:
-        """Raises `ConfigError`."""
+        """Read a configuration file. Raises `ConfigError`."""
         return cls(os.path.abspath(path), dict(read_toml(path)))
 
     def config(self) -> BrokerConfig:
@@ -55,7 +55,7 @@ class ConfigFile(NamedTuple):
             raise ConfigError(f"{self.path}: {reason}") from None
 
     def resolve(self, path: str) -> str:
-        """The absolute form of a path in this file."""
+        """Return the absolute form of `path`, which is relative to the directory of this configuration file."""
         return os.path.abspath(os.path.join(os.path.dirname(self.path), path))
 
     def encode(self) -> bytes:
@@ -81,7 +81,7 @@ def find_configs(fs: FileSystem, directory: str) -> list[str]:
 
 
 def read_authority(fs: FileSystem, directory: str) -> KeyPair:
-    """Raises `ConfigError` if a file of the CA is missing."""
+    """Read the certificate and key of the certificate authority (CA). Raises `ConfigError` if one is missing."""
     try:
         return KeyPair(*read_tls_files(fs, [f"{directory}/authority.pem", f"{directory}/authority.key"]))
     except ConfigError as error:
@@ -100,7 +100,10 @@ def plan_join(
     names: Sequence[str] = (),
     replace: bool = False,
 ) -> BrokerFiles:
-    """Plan DIR/ID for a new observer, or for a replacement of a stopped broker. Writes nothing."""
+    """Plan the files in DIR/ID for a new observer (a non-voter), or for a stopped broker's replacement.
+
+    `like` is the path of an existing broker's configuration, to use as a template. Nothing is written.
+    """
     broker_id, directory = broker.member.broker_id, os.path.abspath(directory)
     like = like or next(iter(find_configs(fs, directory)), "")
     if not like:
@@ -128,7 +131,7 @@ def plan_join(
 
 
 def _current_voters(template: ConfigFile, cluster: DescribeClusterResponse) -> dict[int, Member]:
-    """The template's voters, at their registered addresses."""
+    """Return the template's voters, with the addresses that they have registered in the cluster."""
     config = template.config()
     voters = config.cluster.members()
     if config.broker.cluster_id != cluster.cluster_id:
@@ -175,7 +178,7 @@ def derive_config(
 ) -> ConfigFile:
     """Return the template's settings with the identity and addresses of `broker`.
 
-    If `broker` needs a Kafka port and has none, it gets the first unused one, counting up from the template's.
+    If `broker` needs a Kafka port and has none, it gets the first unused port at or above the template's Kafka port.
     """
     config, member, voters = template.config(), broker.member, sorted(voters)
     if not is_loopback(member.host) and any(is_loopback(voter.host) for voter in voters):

@@ -219,7 +219,8 @@ def configuration(plan: Plan, broker: NewBroker) -> bytes:
         listen |= {"certificate": "node.pem", "key": "node.key"}
     elif reachable:
         listen["insecure"] = True
-    if plan.names and not plan.security:  # otherwise the certificate lists them
+    # With TLS, the certificate lists these host names, so the configuration need not.
+    if plan.names and not plan.security:
         listen["names"] = plan.names
     return encode_toml(
         {

@@ -22,7 +22,7 @@ _FS = OsFileSystem()
 
 
 def signing_key_file(config: BrokerConfig) -> str:
-    """Return the path of the key that signs requests; empty for a broker without TLS."""
+    """Return the path of the TLS key that signs password reset requests, or an empty string without TLS."""
     return config.peer.key if config.peer.tls and config.cluster.members() else config.listen.key
 
 

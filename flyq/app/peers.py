@@ -83,7 +83,7 @@ class PeerCertificateCheck:
         self._in_use, self._certificates = tls, _certificates(self._config, self._fs)
 
     def describe(self) -> list[CertificateInfo]:
-        """Reload, then return the certificates in use and any problem with the files."""
+        """Reload changed files, then return the certificates in use and any problem with the files."""
         problem = self.problem()
         return [
             msgspec.structs.replace(info, problem=problem) if info.use == "peer" else info
@@ -119,7 +119,7 @@ class PeerCertificateCheck:
         return tls
 
     def check_if_shared(self, certificate: bytes) -> None:
-        """Call `check` if `certificate` is also the content of the peer certificate file."""
+        """Raise `ConfigError` if `certificate` is also the peer certificate and the peer TLS files fail `check`."""
         if self.paths and read_tls_files(self._fs, [self._config.peer.certificate]) == (certificate,):
             self.check()
 
@@ -147,6 +147,7 @@ def join(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
     """Create the transports for the peer port and the Raft port."""
     broker_id, insecure = setup.identity.node_id, config.peer.insecure
     own_member = config.cluster.entry(broker_id)
+    # After `flyq admin cluster grow`, Raft rejects peers that have a different voter set (RF21).
     voters = setup.voters if config.cluster.grown else ()
     return ClusterParts(
         voters=setup.voters,

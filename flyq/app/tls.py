@@ -1,7 +1,8 @@
 """Load, reload and check the broker's TLS files.
 
-Certificates are reloaded when their files change; open connections keep the old one. Mismatched files,
-as seen during a replacement, are logged once and retried while the old certificate stays in use.
+Certificates are reloaded when their files change; open connections keep the old certificate. While the files are being
+replaced, the certificate and key may not match. That error is logged once, and the old certificate stays in use until a
+later reload succeeds.
 """
 
 from __future__ import annotations
@@ -53,6 +54,7 @@ class ClientListenerTls:
                 content = read_tls_files(self._fs, self._files)
                 changed = content != self._content
                 if changed:
+                    # If one certificate serves both clients and other brokers, it must also be valid for the brokers.
                     self._peer.check_if_shared(content[0])
                     self.current, self._certificate = self._load(content[0])
                     _log.info("loaded the new listener certificate from %s", self._files.certificate)
@@ -65,7 +67,7 @@ class ClientListenerTls:
             return changed
 
     def describe(self) -> CertificateInfo:
-        """Reload, then return the certificate in use and any problem with the files on disk. Blocks."""
+        """Reload changed files, then return the certificate in use and any problem with the files. Blocks."""
         self.reload()
         return msgspec.structs.replace(self._certificate, problem=self._problem)
 

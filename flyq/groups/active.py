@@ -60,7 +60,7 @@ class ActiveGroup:
     def recompute_target(self, image: MetadataImage) -> bool:
         """Recompute the target, and return whether any member's target changed.
 
-        Fenced and leaving members get no partitions, except static members that have left temporarily (`away`).
+        Fenced and leaving members get no partitions, except static members that have left temporarily.
         """
         self.rebalance_at = None
         before = {member.member_id: self.target_of(member) for member in self.state.members.values()}
@@ -93,7 +93,11 @@ class ActiveGroup:
         )
 
     def progress(self, member: MemberState) -> int:
-        """Return `ASSIGNED`, `ASSIGNING`, or `AWAITING_RELEASE` if other members hold all partitions that it lacks."""
+        """Return how far the member is from its target assignment.
+
+        The result is `ASSIGNED` if it has all its target partitions, `AWAITING_RELEASE` if other members still own all
+        the missing ones, and otherwise `ASSIGNING`.
+        """
         missing = self.target_of(member) - member.assigned.keys()
         if self.rebalance_at is not None or any(key not in self.state.owners for key in missing):
             return ASSIGNING

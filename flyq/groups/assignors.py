@@ -52,7 +52,7 @@ def assign_range(candidates: Sequence[Candidate], topics: Mapping[int, int]) -> 
 
 
 def assign_uniform(candidates: Sequence[Candidate], topics: Mapping[int, int]) -> Assignment:
-    """Give each partition in turn to the subscriber with the fewest, ignoring the current assignment."""
+    """Give each partition to the subscriber with the fewest partitions, ignoring the current assignment."""
     balancer = _Balancer(candidates)
     for topic_id in sorted(topics):
         balancer.assign(topic_id, range(topics[topic_id]))
@@ -130,7 +130,7 @@ class _Balancer:
         return heap
 
     def _move_one(self, donor: bytes, heaps: dict[int, list[tuple[int, int, bytes]]]) -> bool:
-        """Move one of `donor`'s partitions to the least loaded subscriber, if that one has at least two fewer."""
+        """Move one of `donor`'s partitions to the least loaded subscriber that has at least two partitions fewer."""
         load = len(self.assignment[donor])
         best: tuple[int, int, bytes, int] | None = None
         for topic_id in sorted({topic_id for topic_id, _ in self.assignment[donor]}):
@@ -151,7 +151,10 @@ class _Balancer:
         return True
 
     def _least_loaded(self, heap: list[tuple[int, int, bytes]]) -> tuple[int, int, bytes]:
-        """Drop stale heap entries and return the smallest valid one. The member giving up a partition is always one."""
+        """Drop stale heap entries and return the smallest valid one.
+
+        The heap never runs empty, because the member that is giving up a partition always has a valid entry.
+        """
         while heap[0][0] != len(self.assignment[heap[0][2]]):
             heappop(heap)
         return heap[0]

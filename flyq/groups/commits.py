@@ -1,7 +1,8 @@
 """Batch a broker's offset commits into metadata commands, without I/O (O1).
 
-Commits wait briefly to share a command: longer while another command is in flight, and not at all once the batch is
-full. A malformed commit is rejected before batching; individual partitions are validated when the command is applied.
+Commits wait briefly, so that several can be sent in one command. They wait longer while another command is in flight,
+and not at all once the batch is full. A malformed commit is rejected before batching; individual partitions are
+validated when the command is applied.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from flyq.model.limits import MAX_COMMAND_BYTES, MAX_PARTITIONS_PER_TOPIC
 LINGER_SECONDS = 0.002
 """How long a commit waits for others to batch with, when no command is in flight."""
 BUSY_LINGER_SECONDS = 0.018
-"""The maximum wait while a command is in flight (O1). The waiting commits share the next command."""
+"""The maximum wait while a command is in flight (O1). The waiting commits are sent in the next command."""
 MAX_ENTRIES_PER_COMMAND = 500
 """Maximum offsets per command, unless a single commit has more."""
 MAX_COMMIT_BYTES_PER_COMMAND = MAX_COMMAND_BYTES // 4

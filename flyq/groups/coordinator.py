@@ -1,8 +1,10 @@
 """The group coordinator for the offsets partitions that one broker leads, without I/O, clock or randomness (O4).
 
 Members, epochs and assignments are stored in the metadata, and every command carries the coordinator's leader epoch.
-In memory, the coordinator keeps only deadlines, target assignments and each member's last report. It keeps no member
-state for empty groups.
+In memory, the coordinator keeps only deadlines, target assignments and the partitions that each member last reported
+as owned. It keeps no member state for empty groups.
+
+Below, `live` is a member's in-memory state (`ActiveMember`), as opposed to its state in the metadata (`MemberState`).
 """
 
 from __future__ import annotations
@@ -171,7 +173,10 @@ class GroupCoordinator:
                         self._load_group(group_id, state, moment)
 
     def _load_group(self, group_id: bytes, state: GroupState, moment: Moment) -> None:
-        """Start coordinating a group. Sessions get extra time: the previous coordinator may just have renewed them."""
+        """Start coordinating a group.
+
+        Its members' sessions get extra time, because the previous coordinator may just have renewed them.
+        """
         group = self._groups[group_id] = ActiveGroup(group_id, state, self._pending_groups)
         for member in state.members.values():
             self._track_member(group, member, moment.now + member.session_ms / 1000 + NEW_COORDINATOR_SECONDS)
@@ -180,6 +185,7 @@ class GroupCoordinator:
     def _track_member(self, group: ActiveGroup, member: MemberState, expires_at: float) -> ActiveMember:
         live = ActiveMember(expires_at) if member.kafka is None else ActiveKafkaMember(expires_at, member)
         group.live[member.member_id] = live
+        # A member is `away` if it is a static member that has left temporarily and keeps its partitions.
         live.away = live.leaving = member.away
         self._schedule_check(group.group_id, member.member_id, live, expires_at)
         return live
@@ -246,7 +252,8 @@ class GroupCoordinator:
 
     def _member_joined(self, group: ActiveGroup, member: MemberState, moment: Moment) -> None:
         live = self._track_member(group, member, moment.now + member.session_ms / 1000)
-        if group.target is not None:  # a returning static member keeps its partitions until the next target
+        # A returning static member keeps its partitions until the target assignment is recomputed.
+        if group.target is not None:
             group.target[member.member_id] = set(member.assigned)
         group.schedule_rebalance(moment.now)
         joining = self._joining.pop((group.group_id, member.member_id), None)
@@ -284,9 +291,8 @@ class GroupCoordinator:
         group = self._groups.get(group_id)
         live = group.live.get(member_id) if group is not None else None
         if kind == "set" and live is not None:
-            live.proposed_at = (
-                moment.now - 0.9 * PROPOSAL_RETRY_SECONDS
-            )  # retry soon, based on the metadata at that time
+            # Backdate the proposal, so that a new one is built from current metadata after a tenth of the usual delay.
+            live.proposed_at = moment.now - 0.9 * PROPOSAL_RETRY_SECONDS
 
     # -- commands -------------------------------------------------------------------------------------------
 
@@ -297,7 +303,10 @@ class GroupCoordinator:
             self._out.append(Propose(("set", group.group_id, command.member), command))
 
     def _remove(self, group: ActiveGroup, member_id: bytes, live: ActiveMember, moment: Moment, *, away: bool) -> None:
-        """Propose the member's removal, repeatedly until it is applied. Its heartbeats must fail from now on."""
+        """Propose the member's removal, repeatedly until it is applied. Its heartbeats must fail from now on.
+
+        With `away`, a static member is only marked as temporarily absent, and keeps its partitions.
+        """
         state = group.state.members.get(member_id)
         if state is None or moment.now - live.removal_proposed_at < PROPOSAL_RETRY_SECONDS:
             return
@@ -447,7 +456,8 @@ class GroupCoordinator:
     def _release_instance(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
         """Free the instance id that a joining member requests, if the lease of its current holder has expired (O4).
 
-        The holder is marked as temporarily absent, so that the joining member can inherit its partitions.
+        The holder's lease expires `STATIC_LEASE_SECONDS` after the last response to it. The holder is then marked as
+        temporarily absent, so that the joining member can inherit its partitions.
         """
         group = self._groups.get(request.group)
         holder = None if group is None or request.instance is None else group.state.instances.get(request.instance)

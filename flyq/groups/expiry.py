@@ -12,7 +12,7 @@ from flyq.model.limits import MAX_COMMIT_ENTRIES
 TOMBSTONE_MS = 24 * 3_600_000
 """Tombstone retention: how far a reader of the log may lag and still see that an offset was deleted."""
 UNUSED_GROUP_MS = 600_000
-"""How long an unused group without a configuration is kept. Kafka removes such groups at this interval."""
+"""How long a group without members, offsets or configuration is kept. Kafka removes such groups at this interval."""
 MAX_GROUPS_PER_COMMAND = 2_000
 """This many group ids of the maximum length fit in one command."""
 
@@ -26,7 +26,8 @@ def expired(
 ) -> Iterator[ExpireOffsets]:
     """Yield the expiry commands for the coordinator of `partition` to propose.
 
-    A group's own retention overrides `retention_ms`. This scans every group, so call it only about once a minute.
+    A retention time in a group's configuration overrides `retention_ms`.
+    This scans every group, so call it only about once a minute.
     """
     by_retention: dict[int, list[tuple[bytes, int, int]]] = {}
     for group_id, group in partition.groups.items():
@@ -68,6 +69,7 @@ def _unused_groups(partition: OffsetsPartition, wall_ms: int, retention_ms: int)
 
 def _expired_offsets(group_id: bytes, group: GroupState, before_ms: int) -> Iterator[tuple[bytes, int, int]]:
     for topic_id in group.expired_topics(before_ms):
+        # This entry expires the group's record of a deleted topic, so the partition number is only a placeholder.
         yield group_id, topic_id, 0
     if len(group.members) or group.emptied_ms >= before_ms:
         return

@@ -49,7 +49,7 @@ class Propose(NamedTuple):
 
     @property
     def purpose(self) -> Hashable:
-        """A value shared by retries of one proposal. While one is in flight, the others are redundant."""
+        """A value that is equal for all retries of one proposal. While one is in flight, the others are redundant."""
         previous = self.command.previous if isinstance(self.command, SetMember | SetClassicGroup) else None
         return self.key, self.command.leader_epoch, previous
 
@@ -129,7 +129,10 @@ class ActiveMember:
         return self.fenced or self.leaving
 
     def record_heartbeat(self, state: MemberState, request: GroupHeartbeatRequest) -> bool:
-        """Record the owned partitions from a heartbeat. Return True for an epoch's first report or a release."""
+        """Record the owned partitions from a heartbeat.
+
+        Return True if this is the member's first report in its epoch, or if it has released a partition.
+        """
         if request.epoch != state.epoch or request.seq <= self.seq:
             return False
         self.seq = request.seq

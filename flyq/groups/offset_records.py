@@ -4,7 +4,8 @@
     value = CBOR [1, offset, leader_epoch, metadata, time_ms, member, seq, index], or none: a tombstone
 
 `leader_epoch` is that of the record just before the committed offset, or -1 if unknown. `member` and `seq` identify the
-commit (O1), and are empty and 0 after a reset. `index` is the Raft index of the command that committed the offset.
+commit (O1), and are empty and 0 after an offset reset. `index` is the Raft index of the command that committed the
+offset.
 """
 
 from __future__ import annotations

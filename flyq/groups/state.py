@@ -11,7 +11,11 @@ MAX_CACHED_GROUPS = 10_000
 
 
 def group_state(image: MetadataImage, group: GroupState) -> str:
-    """Return the group's state. It is stable when no member is away and each has exactly its target assignment."""
+    """Return the group's state.
+
+    The group is stable when every member has exactly its target assignment, and no static member is `away` (has left
+    temporarily).
+    """
     if not len(group.members):
         return "empty"
     if group.classic is not None:
@@ -43,7 +47,8 @@ class GroupStateCache:
             return group_state(image, group)
         members = list(group.members.values())
         topics = set().union(*{member.topics for member in members})
-        # A join or a new assignment raises the highest epoch, and a departure lowers the number of present members.
+        # `version` changes whenever the members do: a join or a new assignment raises the highest member epoch, and a
+        # departure changes the number of members, or of those that are away.
         version = (len(members), sum(member.away for member in members), max(member.epoch for member in members))
         inputs = (version, assignor_of(group.configs), partition_counts(image, topics))
         if cached is None or cached[0] != inputs:

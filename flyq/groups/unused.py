@@ -1,6 +1,7 @@
-"""Decide when to raise the feature level so that groups without members or offsets are kept.
+"""Decide when to raise the cluster's feature level to `UNUSED_GROUPS_LEVEL`.
 
-The level is raised only when needed, because brokers cannot be downgraded afterwards.
+Below that level, a group is deleted as soon as it has no members or offsets. From that level on, it is kept until it
+expires. The level is raised only when needed, because brokers cannot be downgraded afterwards.
 """
 
 from __future__ import annotations
@@ -19,10 +20,13 @@ def should_keep_unused_groups(image: MetadataImage, command: Command) -> bool:
         return False
     if any(broker.level < UNUSED_GROUPS_LEVEL for broker in image.brokers.values()):
         return False
-    if isinstance(command, RemoveMember):  # ignore other members, because their removal may be in flight too
+    if isinstance(command, RemoveMember):
+        # Do not check whether the group has other members: commands that remove them may be in flight too.
+        # `command.away` means that a static member leaves only temporarily, so it stays in the group.
         group = image.groups.group(command.group)
         return group is not None and not (command.away or len(group.offsets) or len(group.deleted_topics))
     if not isinstance(command, SetClassicGroup | DeleteOffsets | ResetOffsets | DeleteTopic):
         return False
+    # Do a dry run of the command. In the resulting records, a group state of None means that the group is deleted.
     records, _ = handle(image, image.index + 1, command)
     return any(group is None for record in records if isinstance(record, GroupsChanged) for _, group in record.groups)

@@ -23,7 +23,10 @@ _log = logging.getLogger("flyq.replica")
 
 
 class ReplicaContext:
-    """Worker threads, flusher, clock, disk reserve (`disk_reserve`) and fatal error handling."""
+    """Worker threads, flusher, clock, disk reserve and fatal error handling.
+
+    The disk reserve is space that is kept back so that metadata writes and deletions still work on a full disk.
+    """
 
     def __init__(
         self,

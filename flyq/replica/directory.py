@@ -22,7 +22,10 @@ from flyq.replica.partition import Partition
 
 
 class PartitionDirectory:
-    """Lookup table of local partitions. `PartitionManager` updates `image`, `online` and `offline`, then `notify`s."""
+    """Lookup table of local partitions.
+
+    `PartitionManager` updates `image`, `online` and `offline`, and then calls `notify`.
+    """
 
     def __init__(self, broker_id: int, image: MetadataImage) -> None:
         self.offline: dict[PartitionId, FlyqError] = {}

@@ -1,7 +1,8 @@
 """Connect the `ReplicationEngine` to the network, worker threads and the clock, on the event loop.
 
-Responses, steps and reader wakeups follow each input. Frames are sent at the end of the loop iteration, so that
-concurrent pushes and acknowledgements share one (L3).
+After each input, the driver at once completes requests, starts steps (disk operations) and wakes waiting fetches.
+Frames to other brokers are sent at the end of the loop iteration, so that concurrent pushes and acknowledgements go in
+one frame (L3).
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ LogSpecs = Sequence[tuple[PartitionIdentity, TopicConfig]]
 
 
 CREATE_BATCH_SIZE = 64
-"""Batch size for creating directories. A batch shares its durable writes and fails as a whole."""
+"""Batch size for creating directories. A batch needs fewer flushes than single creations, but fails as a whole."""
 
 
 def split_in_half(partitions: Sequence[PartitionId]) -> tuple[Sequence[PartitionId], Sequence[PartitionId]]:
@@ -148,7 +148,7 @@ class LogDirectories:
             self.quarantined = [str(list_error)]
 
     async def retry(self) -> None:
-        """Retry what has failed, and notice when an operator has emptied `quarantine/`. Raises `StorageFailed`."""
+        """Retry failed deletions, and notice when an operator has emptied `quarantine/`. Raises `StorageFailed`."""
         await self.remove(list(self._to_remove))
         if self._purge_error:
             await self.purge()
@@ -180,7 +180,7 @@ class LogDirectories:
         return log
 
     async def set_aside(self, partition: PartitionId) -> bool:
-        """Set aside a damaged replica that the partition no longer depends on (S4). Return False if that failed."""
+        """Move a damaged replica that is no longer needed to `set-aside/` (S4). Return False if that failed."""
         try:
             moved_to = await self._context.run(self._context.logs.set_aside, partition)
         except FlyqError as error:

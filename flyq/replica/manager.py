@@ -156,7 +156,7 @@ class PartitionManager:
         return bool(self.context.disk_full)
 
     def oldest_write_age(self) -> float:
-        """Seconds for which the oldest flush or step has been executing (B6)."""
+        """Seconds for which the oldest flush or other disk operation has been executing (B6)."""
         return 0.0 if self.driver is None else self.driver.runner.oldest_write_age()
 
     # -- start --------------------------------------------------------------------------------------------
@@ -236,7 +236,8 @@ class PartitionManager:
         await self._log_dirs.quarantine(plan.quarantine)
         if plan.delete:
             _log.info("removing %d partitions that were deleted or moved to other brokers", len(plan.delete))
-        # These have no directory now. Their manifest entries would block a new topic that reuses the id.
+        # The partitions in `stale` have no directory now, but are still listed in the manifest file. Remove those
+        # entries, or they would block a new topic that reuses the topic id.
         stale = [p for p in (*plan.quarantine, *self.report.missing) if p not in wanted]
         await self._log_dirs.remove([*plan.delete, *stale])
         self._log_dirs.cancel_removal(stale)  # a retry could delete the directory of that new topic
@@ -306,7 +307,8 @@ class PartitionManager:
                 self._serve(log)
             return
         failed = [i.partition_id for i, _ in wanted if self._is_assigned(i.partition_id)]
-        opened = any(p in self._logs.logs for p in failed)  # only the unflushed marker is missing
+        # If a log is open, it was created, and only adding it to the `unflushed` marker file failed.
+        opened = any(p in self._logs.logs for p in failed)
         if len(failed) > 1 and not opened and not isinstance(created, StorageFull | StorageFailed):
             for half in split_in_half(failed):
                 await self._create(half)
@@ -354,7 +356,8 @@ class PartitionManager:
         for placed in local_delta.deleted:
             self._close(placed.partition.id, f"topic {placed.topic.name} was deleted")
         if self.driver is not None:
-            # A7: before `start` the metadata may be stale, and the partition may have moved back since.
+            # Reassigned partitions are deleted only after `start` (A7). Before that, the metadata may be stale, and the
+            # partition may since have been assigned to this broker again.
             for moved in local_delta.changed:
                 if self._broker_id not in moved.after.replicas:
                     self._moved_away.add(moved.after.id)
@@ -369,9 +372,9 @@ class PartitionManager:
                 partition.on_leader_epoch_changed()
         if local_delta.created or local_delta.deleted or local_delta.changed:
             self._changes.put(local_delta)
-        # The stored index detects at startup that the metadata was rolled back. Changes to other brokers' partitions
-        # count too: a broker that registers on rolled-back metadata advances the metadata index, which could otherwise
-        # hide the rollback from this broker.
+        # The metadata index is stored so that the next startup can detect that the metadata was rolled back. It is
+        # stored after changes to other brokers' partitions too: each broker that registers on rolled-back metadata
+        # advances the index, which could overtake an older stored index and so hide the rollback from this broker.
         if delta.created or delta.changed or delta.reconfigured:
             self._unrecorded_index = image.index
         self.directory.notify()

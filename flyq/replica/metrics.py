@@ -25,7 +25,7 @@ class IsrChanges:
 
 
 class FlushWatch:
-    """Reports when an append has reached the local disk. Every flush scans all watchers, so keep them few."""
+    """Reports when an append has reached the local disk. Every flush scans all callbacks, so register only a few."""
 
     def __init__(self) -> None:
         self._waiting: dict[int, tuple[PartitionId, int, Callable[[], None]]] = {}

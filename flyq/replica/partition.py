@@ -61,7 +61,7 @@ class Partition:
 
     @property
     def log(self) -> Log:
-        """The current log. Setting a log aside replaces this object."""
+        """The current log. It is a new object after a damaged log has been moved to `set-aside/`."""
         return cast(Log, self.replica.store.log)
 
     @property
@@ -75,7 +75,7 @@ class Partition:
 
     @property
     def producer_limit_problem(self) -> str:
-        """Why the producer limit needs attention; empty if it does not, and on followers."""
+        """A warning about the limit on tracked idempotent producers. Empty if there is none, and on followers."""
         return self.log.producer_limit_problem(self._driver.shared.may_evict_producers) if self.leads else ""
 
     @property
@@ -216,7 +216,10 @@ class Partition:
             raise
 
     def _resign_for_full_disk(self) -> None:
-        """Resign on each rejected append until the metadata shows the full disk (L2, M12)."""
+        """Give up leadership because the disk is full (L2, M12).
+
+        This is repeated for each rejected append, until the metadata shows that this broker's disk is full.
+        """
         driver = self._driver
         if self.leads and len(self.replica.state.isr) > 1 and driver.shared.me not in driver.shared.image.impaired:
             self.replica.leader.resign(driver.now())
@@ -396,7 +399,7 @@ class Partition:
             raise LogClosed(self._closed)
 
     def check_restored(self) -> None:
-        """M11: raise `PartitionOffline` while the topic's restore is incomplete."""
+        """Raise `PartitionOffline` while the topic is being restored from a backup (M11)."""
         if self.config.restoring:
             raise PartitionOffline(
                 f"the restore of topic {self.topic} is incomplete; if `flyq admin backup restore` is no longer "

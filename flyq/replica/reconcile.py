@@ -56,7 +56,8 @@ def reconcile(
                 f"its log has leader epoch {log.leader_epochs.latest}, but the metadata has only reached "
                 f"{state.leader_epoch}"
             )
-            # Replication could truncate such a log. A sole replica has no other leader, so it stays in place, offline.
+            # Quarantine the log, because replication from another leader could truncate it. A sole replica can have no
+            # other leader, so it stays in place, offline.
             (result.offline if state.is_sole_replica(broker_id) else result.quarantine)[partition] = reason
     return result
 

@@ -1,6 +1,7 @@
-"""Schedule replication steps from the event loop onto workers, in order per partition. The flusher batches flushes.
+"""Run the disk operations (steps) of replication in worker threads, in order per partition.
 
-A flush requested before a log was set aside does not apply to its replacement.
+Flushes go to the flusher instead, which batches them. If a log is set aside (moved to `set-aside/` and replaced by an
+empty one), a flush that was requested earlier does not apply to the new log.
 """
 
 from __future__ import annotations

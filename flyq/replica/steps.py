@@ -1,4 +1,4 @@
-"""Execute one replication step on a log. Calls block and must run in a worker, in order per partition."""
+"""Execute one disk operation (step) on a log. Calls block and must run in a worker, in order per partition."""
 
 from __future__ import annotations
 
@@ -64,8 +64,8 @@ def _truncate(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
     """Truncate the log (F5).
 
     The follower never requests a truncation below the high watermark. If a batch seems to span the high watermark, its
-    header may be corrupt, so the log is verified. Corruption (S5) need not stop the broker, unlike a true violation of
-    I8.
+    header may be corrupt, so the log is verified. Corruption only marks the replica as damaged (S5), whereas a real
+    attempt to truncate committed records stops the broker (I8).
     """
     try:
         log.truncate_to(step.offset)
@@ -123,9 +123,10 @@ def _apply_config(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> in
 
 
 def _set_aside(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> Log:
-    """Set the log aside and create an empty one (F5, S5).
+    """Move the log to `set-aside/` and create an empty one (F5, S5).
 
-    A crash in between looks as if the partition had never been here. On a full disk the step is retried.
+    After a crash between the two, the broker starts as if it had never had this replica. On a full disk the step is
+    retried.
     """
     identity, config = log.identity, log.config
     markers.set_aside(identity.partition_id)

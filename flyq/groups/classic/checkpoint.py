@@ -49,7 +49,7 @@ def restore(state: GroupState, now: float) -> ClassicGroup:
 
 
 class Checkpoint:
-    """A fixed copy of a group's state that is being stored, and the responses that wait for it."""
+    """A snapshot of a group that is being written to the metadata, and the responses to send once it is written."""
 
     def __init__(self, group: ClassicGroup, baseline: Baseline, now: float) -> None:
         self.generation = group.generation

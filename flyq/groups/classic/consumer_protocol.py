@@ -1,6 +1,7 @@
-"""The subscriptions and assignments that Kafka consumers embed in the classic protocol, for administration only.
+"""Encode and decode the subscriptions and assignments that Kafka consumers embed in the classic protocol.
 
-Every version starts with an int16 version and the topics. The fields after them are ignored.
+Only admin requests need them. Every version starts with an int16 version and the topics.
+The fields after them are ignored.
 """
 
 from __future__ import annotations

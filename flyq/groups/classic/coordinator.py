@@ -1,6 +1,6 @@
 """The coordinator of the classic groups on one broker, without I/O, clock or randomness.
 
-A group changes in memory first. Its responses are held until the metadata has caught up (O6).
+A group changes in memory first. The responses are delayed until that change is stored in the metadata (O6).
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from flyq.model.messages.kafka_group import (
 MIN_SESSION_MS, MAX_SESSION_MS = 6_000, 1_800_000
 """Kafka's default bounds."""
 STORE_TIMEOUT_SECONDS = 5.0
-"""Held responses fail after this long, so that clients look for another coordinator."""
+"""A request fails if its change is not stored within this time, so that the client looks for another coordinator."""
 MAX_UNSTORED_BYTES = 32 * MIB
 """Limit on the member data, of all groups, that is only in memory. `MAX_OFFSETS_PARTITION_BYTES` limits stored data."""
 
@@ -56,7 +56,9 @@ class _Entry:
     checkpoint: Checkpoint | None = None
     baseline: Baseline = field(default_factory=Baseline)
     stored_index: int = 0
+    """The group's `classic_index` when it was last checked: the Raft index of the last command that stored it."""
     due: float = 0.0
+    """When the group's timeouts must next be checked. 0.0 means at the next tick."""
 
 
 class ClassicCoordinator:
@@ -161,7 +163,7 @@ class ClassicCoordinator:
         return self._entries[request.group]
 
     def _check_not_replaced(self, request: JoinGroupRequest | ClassicHeartbeatRequest) -> None:
-        """Fence a former member whose instance id now belongs to a member of another protocol."""
+        """Raise `FencedInstance` if the sender's instance id now belongs to a member that uses another protocol."""
         holder = self._state(request.group).instances.get(request.instance or b"")
         if request.member and holder not in (None, request.member):
             raise FencedInstance

@@ -34,13 +34,13 @@ from flyq.model.messages.kafka_group import (
 )
 
 INITIAL_DELAY_SECONDS = 0.3
-"""The first rebalance waits this long after each join, so that consumers that start together share it."""
+"""The first rebalance waits this long after each join, so that consumers that start together cause one rebalance."""
 ISSUED_ID_SECONDS = 6.0
 """How long a member id issued with `MemberIdRequired` stays valid. A rebalance waits for the client to join with it."""
 
 
 class HeldResponse(NamedTuple):
-    """A response that may be sent once the state from which it was made is stored (O6)."""
+    """A response that is delayed until the group state that it describes is stored in the metadata (O6)."""
 
     token: Token
     member: bytes
@@ -54,6 +54,7 @@ class Member:
     stored: StoredMember
     expires: float
     waiting: Token | None = None
+    """The member's JoinGroup or SyncGroup request that awaits a response, if any."""
     synced: bool = True
 
     def extend_session(self, now: float) -> None:
@@ -72,6 +73,7 @@ class ClassicGroup:
         self.issued_ids: dict[bytes, float] = {}
         self._instances = {m.stored.instance: m for m in self.members.values() if m.stored.instance is not None}
         self._preferences = Counter(_preference(m.stored) for m in self.members.values())
+        """For each list of protocol names, in order of preference, the number of members that sent it."""
         self._waiting = 0
         self._initial_delay_until = 0.0
         self._phase_deadline = self._rebalance_deadline(now + NEW_COORDINATOR_SECONDS)
@@ -240,8 +242,8 @@ class ClassicGroup:
         if before.phase != "stable" or self._select_protocol() != before.protocol:
             self._wait_for_generation(token, member, now)
             return
-        # A stable group ignores new assignments. A client that cannot skip computing them gets the old leader's id, so
-        # that it acts as a follower.
+        # A stable group ignores new assignments, so a restarted leader must not compute any. If the client does not
+        # support `skip_assignment`, the response names its old member id as the leader, so that it acts as a follower.
         response = self._join_response(new.member) if can_skip else JoinGroupResponse(new.member, before)
         response.skip_assignment = bool(response.members)
         self.responses.append(HeldResponse(token, new.member, response))

@@ -1,4 +1,7 @@
-"""The throttles and overall progress of a broker's pushes to new replicas (A8)."""
+"""Throttle and track replication to new replicas, which are those that a reassignment is adding (A8).
+
+A push is a message in which a leader sends batches to a follower.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,8 @@ THROTTLED_PUSH_BYTES = 128 * KIB
 class NewReplicaTracker:
     """The throttles and progress shared by all new replicas that this broker pushes to.
 
-    Progress is not tracked per partition, because one may wait long for its share of a throttle or connection.
+    Progress is not tracked per partition, because a healthy partition may wait a long time while the others use up a
+    throttle or connection.
     """
 
     def __init__(self) -> None:
@@ -42,7 +46,8 @@ class NewReplicaTracker:
     def throttles(self, partition: PartitionId, follower: int, rate: int) -> tuple[Throttle, ...]:
         """Return the throttles on pushes to a follower.
 
-        `rate` is the reassignment's own throttle. If it is 0, the Kafka-style replication throttles apply instead.
+        `rate` is the limit in bytes per second that was given with the reassignment. If it is 0, Kafka's
+        `leader.replication.throttled.*` and `follower.replication.throttled.*` settings apply instead.
         """
         if rate:
             return (self._shared_throttle("reassignment", rate),)
@@ -68,7 +73,7 @@ class NewReplica:
         self._lowest_lag = float("inf")
 
     def acknowledged(self, lag: int, now: float) -> None:
-        """Record the lag of a replica that is outside the quorum."""
+        """Record the lag of a replica that is neither in the ISR nor proposed for it."""
         if lag < self._lowest_lag:
             self._lowest_lag, self._tracker.last_progress_at = lag, now
 

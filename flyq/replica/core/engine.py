@@ -31,12 +31,15 @@ MAX_PARTITIONS_PER_COMMAND = 1_000
 SWEEP_SECONDS = 5.0
 """The interval at which every replica's deadlines are checked, even without input."""
 MAX_EARLY_PUSHES = 10_000
-"""The most pushes kept for logs that are not open yet."""
+"""The maximum number of pushes that are buffered for logs that are not open yet."""
 _IMMEDIATELY = float("-inf")
 
 
 class Outputs(msgspec.Struct, frozen=True):
-    """The work that the driver must carry out. `frames` are (peer, frame) pairs."""
+    """The work that the driver must carry out.
+
+    `frames` are (peer, frame) pairs. `advanced` lists the partitions whose high watermark has advanced.
+    """
 
     frames: list[tuple[int, PeerFrame]]
     steps: list[tuple[PartitionId, Step]]
@@ -60,7 +63,7 @@ class ReplicationEngine:
         """The sender and latest empty push for each partition whose log is not open yet. Dropping it would delay a new
         topic by the leader's 0.5 s retry. A stale push is harmless, because its leader epoch is still checked (F1)."""
         self._due_at: dict[PartitionId, float] = {}
-        """When `tick` must next check each replica. An input makes its replica due at once; idle ones are removed."""
+        """When `tick` must next check each replica. An input makes it due at once. Idle replicas have no entry."""
         self._heartbeats_at = self._reachability_checked_at = self._swept_at = now.seconds
         self._update_links(now)
 
@@ -209,7 +212,10 @@ class ReplicationEngine:
             self._resign_if_isolated(now)
 
     def _resign_if_isolated(self, now: Now) -> None:
-        """Resign partitions with too few reachable followers, if the lease shows the controller is reachable (L8)."""
+        """Give up leadership of the partitions that have too few reachable followers (L8).
+
+        This is done only while the broker's lease is valid, which shows that the controller is reachable.
+        """
         if not self.shared.lease.held(now.seconds):
             return
         reachable = {peer for peer, link in self._links.items() if link.is_reachable(now.seconds)}

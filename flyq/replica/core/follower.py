@@ -4,6 +4,9 @@ A push may need a step (a disk operation such as a truncation) before it can be 
 each step, because the log may have changed. Logs are compared offset by offset, because a hole (an empty batch that
 stands for offsets removed by compaction) may span many local batches.
 
+Unlike in Kafka, the leader sends batches without being asked, in messages called pushes. To set a log aside is to move
+it to `set-aside/` and continue with an empty one.
+
 Invariants: `matched` is at most the log end offset, and the log below `matched` equals the leader's. Only F2 and F4
 truncate, and never below the local high watermark (I8).
 """
@@ -47,7 +50,7 @@ from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.epochs import LeaderEpochCache
 
 _FROM_LEADER_START: Final = 0
-"""A GAP at 0 asks the leader to resume from its log start offset."""
+"""A `GAP` rejection with this offset asks the leader to resume from its log start offset."""
 
 Batches = list[tuple[int, BatchHeader]]
 
@@ -152,6 +155,7 @@ class Follower:
     def _log_start_is_stale(self, push: PartitionPush) -> bool:
         """Return whether the local log start exceeds the leader's and was set before an unclean recovery (F5)."""
         log = self._store.log
+        # `start_learned` is the leader epoch in which the log start offset last advanced.
         return log.log_start_offset > push.log_start and log.start_learned < self._recovery_epoch
 
     def _must_reset(self, push: PartitionPush, start: int) -> bool:
@@ -160,8 +164,9 @@ class Follower:
         That is the case if the log ends below the leader's log start offset. The exception is a log that is empty and
         begins at `start`, where the push begins: the leader's log start may lie inside the push's first batch.
 
-        It is also the case if the log ends below the leader's tombstone horizon, because it may have missed deletions
-        (S8). That reset happens only once per leader epoch and compaction generation.
+        It is also the case if the log ends below the leader's tombstone horizon, the offset below which compaction has
+        removed tombstones, because this replica may have missed deletions (S8). That reset happens only once per leader
+        epoch and compaction generation; `log.restarted_for` is the pair for which it last happened.
         """
         log = self._store.log
         if log.log_end_offset < push.log_start and not log.log_start_offset == log.log_end_offset == start:
@@ -276,7 +281,9 @@ class Follower:
         if missing and missing[0][1] <= log.log_end_offset:
             store.exclusive(BeginEpoch(*missing[0]))
             return False
-        if missing:  # each epoch is begun only when the log has reached its start offset
+        # A leader epoch can be recorded only once the log has reached its start offset, so append only the batches
+        # before the first missing epoch.
+        if missing:
             count = next(i for i, (_, header) in enumerate(batches) if header.base_offset == missing[0][1])
             batches, data = batches[:count], data[: batches[count][0]]
         if not log.ready_to_append(len(data), now.wall_ms):

@@ -1,7 +1,8 @@
 """The acknowledgement quorum and high watermark (L5, L6), and ISR change proposals, one at a time (L7).
 
 A proposal is identified by its partition epoch. Its members stay in the quorum until the metadata shows a higher epoch.
-A timeout does not resolve a proposal; it is sent again.
+A timeout does not resolve a proposal; it is sent again. A replica's position is the offset up to which it counts as
+having the records: its flushed offset with flush.policy `group`, otherwise its log end offset.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ PROPOSAL_RETRY_SECONDS = 1.0
 NEARLY_CAUGHT_UP_SECONDS = 0.25
 """A new replica at most this far behind may be proposed for the ISR before it reaches the high watermark (A10)."""
 HOLD_SECONDS = 1.0
-"""How long a held proposal waits for its members to catch up before it is sent or withdrawn (A10)."""
+"""During a reassignment, a proposal is held (not sent) for up to this long while its members catch up (A10)."""
 
 
 def quorum(isr: Iterable[int], proposed: Iterable[int] | None) -> frozenset[int]:

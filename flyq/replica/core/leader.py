@@ -2,6 +2,9 @@
 
 Invariants: the high watermark never exceeds what every quorum member has acknowledged in this epoch (L5), and only the
 leader advances it. `epoch_start` is the leader epoch start offset: the log end offset when the epoch began.
+
+The quorum is the ISR plus any replicas proposed for it. A step is a disk operation that runs in a worker thread; an
+exclusive step blocks appends. A push is a message that sends batches to a follower.
 """
 
 from __future__ import annotations
@@ -205,6 +208,7 @@ class Leader:
         This is normally the leader's `position`. While an ISR proposal may complete a reassignment and so change the
         leader, the whole quorum must have the records (A10).
         """
+        # `barrier` is set only while such a proposal is open.
         if self.isr_proposer.barrier == NONE:
             return position
         return min_position(position, self._shared.me, self._members, self.pusher.position)
@@ -233,9 +237,9 @@ class Leader:
         )
 
     def _review_held_proposal(self, expired: bool, now: Now) -> None:
-        """Release a held ISR proposal once its members have caught up, or decide on it when the hold expires (A10).
+        """Decide whether to send a held (delayed) ISR proposal, once its members catch up or the delay expires (A10).
 
-        It is released only if every added member may join the ISR (L7). If not, it is withdrawn on expiry.
+        It is sent only if every added member may join the ISR (L7). If not, it is withdrawn when the delay expires.
         """
         isr_proposer, watermark = self.isr_proposer, self._store.log.high_watermark
         if (
@@ -270,7 +274,8 @@ class Leader:
                 new_isr = without_impaired(new_isr or isr, self._shared.me, impaired, self.min_insync)
                 new_isr = None if new_isr == set(isr) else new_isr
             if new_isr is None and self.state.reassignment is not None and can_complete(self._shared.image, self.state):
-                new_isr = set(isr)  # A4
+                # Propose the unchanged ISR, because an accepted proposal is what completes the reassignment (A4).
+                new_isr = set(isr)
             if new_isr is not None:
                 incarnations = {broker: p.incarnation for broker, p in self.pusher.followers.items()}
                 incarnations[self._shared.me] = self._shared.incarnation

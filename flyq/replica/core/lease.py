@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 BROKER_HEARTBEAT_SECONDS = 0.3
 LEASE_SECONDS = 1.0
-"""Shorter than a session (1.5 s), so that a broker loses its lease before its session expires."""
+"""Shorter than a broker's session (1.5 s), so that the broker loses its lease before the controller fences it."""
 MAX_UNACKNOWLEDGED = 16
-"""The most unacknowledged heartbeats that are remembered."""
+"""The maximum number of unacknowledged heartbeats whose send times are remembered."""
 
 
 class BrokerHeartbeat(NamedTuple):

@@ -1,7 +1,8 @@
 """Per-peer link state: delivered frames, last contact and heartbeat deadlines (L3, L8).
 
 A heartbeat is an empty frame, sent per broker pair rather than per partition. Each frame echoes the latest sequence
-number that its sender processed, which distinguishes lost frames from queued ones.
+number that its sender processed, which distinguishes lost frames from queued ones. A frame carries pushes (batches from
+a leader to a follower) and acks.
 """
 
 from __future__ import annotations
@@ -17,10 +18,12 @@ HEARTBEAT_SECONDS = 0.1
 UNREACHABLE_SECONDS = 3.0
 """A peer is unreachable if it has confirmed no frame that was sent within this time (L8)."""
 FRAME_BYTES = MIB
-"""Limits the pushes that share a frame. A peer processes a frame without yielding, and 1 MiB can be 10,000 batches."""
+"""Limits the total size of the pushes in one frame. A peer processes a frame without yielding to its event loop, and
+1 MiB can be 10,000 batches."""
 CATCH_UP_BYTES = 8 * MIB
-"""Limits in-flight catch-up pushes, those to replicas outside the quorum, per peer and across partitions. Pushes to
-quorum members do not count, or busy partitions would starve the replicas that are catching up."""
+"""Limits the bytes of catch-up pushes in flight to one peer, across all partitions. A catch-up push goes to a replica
+that is neither in the ISR nor proposed for it. Other pushes do not count, or busy partitions would starve the
+replicas that are catching up."""
 BACKLOG_RETRY_SECONDS = 0.02
 """The minimum wait before a partition tries again to push to a backlogged peer."""
 RETRY_SPACING_SECONDS = 0.0005
@@ -79,18 +82,22 @@ class Link:
                     break
                 size += push.size
                 count += 1
-            # Counted as if catch-up pushes came first.
+            # Pushes are not marked as catch-up pushes, so the frame's exact catch-up bytes are not known here. Estimate
+            # them by counting every pushed byte as a catch-up byte until all queued catch-up bytes are accounted for.
             self._framed_bytes = min(self._framed_bytes + size, self._queued_bytes)
             frame_pushes, pushes = tuple(pushes[:count]), pushes[count:]
             frame_acks, acks = tuple(acks[:MAX_ENTRIES]), acks[MAX_ENTRIES:]
-            # Only the echo of the last frame confirms everything sent up to now.
+            # The peer has received everything sent up to `now` only once it echoes the last frame, so the earlier
+            # frames are recorded with the previous send time.
             result.append(self._frame(frame_pushes, frame_acks, previous_sent_at if pushes or acks else now))
         return result
 
     def _frame(self, pushes: tuple[PartitionPush, ...], acks: tuple[PartitionAck, ...], sent_at: float) -> PeerFrame:
         self._seq += 1
         if len(self._sent) == _MAX_TRACKED_FRAMES:
-            self._sent.pop()  # keep the oldest entries, or the echoes of a lagging peer would never match one
+            # Replace the newest entry, not the oldest: a lagging peer echoes old frames, which must still be found
+            # here.
+            self._sent.pop()
         self._sent.append(_SentFrame(self._seq, sent_at, self._framed_bytes))
         return PeerFrame(self._me, self._incarnation, self._seq, self._received_seq, pushes, acks)
 

@@ -23,7 +23,7 @@ from flyq.records.header import BatchHeader, check_batch
 
 VERSION = 2
 MAX_ENTRIES = 2_000
-"""The most pushes in one frame, and the most acks. Bounds the work of decoding it."""
+"""The maximum number of pushes, and of acks, in one frame. Bounds the work of decoding it."""
 MAX_BATCHES_PER_PUSH = 100_000
 """Bounds the number of batch headers that a follower parses for one push."""
 NONE: Final = -1
@@ -42,6 +42,9 @@ class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
     `generation` are the leader's tombstone horizon and compaction generation (S8). `round` counts the leader's rewinds,
     and the ack echoes it. In a push from the leader's log start, `producers` is the producer snapshot at that offset,
     for a follower that resets its log (F6). It is empty if there are no producers.
+
+    The tombstone horizon is the offset below which compaction has removed tombstones. A rewind is the leader going back
+    to an earlier offset after a rejection or a lost push.
     """
 
     topic_id: int

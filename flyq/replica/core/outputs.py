@@ -36,14 +36,15 @@ class Step(msgspec.Struct, frozen=True, gc=False):
 class Sync(Step, frozen=True):
     """Flush the log. Result: the durable end offset.
 
-    `generation` identifies a flush requested before a truncation, whose result must be ignored.
+    `generation` is the number of times that the log had been truncated or replaced when the flush was requested. If
+    that number has changed since, the result must be ignored.
     """
 
     generation: int
 
 
 class ReadAhead(Step, frozen=True):
-    """Read batches for a push that is not in the page cache or that begins at the log start.
+    """Read batches to push to a follower, if they are not in the page cache or begin at the log start.
 
     Result: `(ReadResult, rows)`. If the first batch begins at or below a non-zero log start offset, `rows` is the
     producer state before that batch (F6). Otherwise it is None.
@@ -64,7 +65,7 @@ class FlushAll(Step, frozen=True):
 
 
 class Prepare(Step, frozen=True):
-    """Open or roll the active segment for `size` bytes."""
+    """Open or roll the active segment, so that `size` bytes can be appended without blocking."""
 
     size: int
 
@@ -110,7 +111,10 @@ class SetAside(Step, frozen=True):
 
 
 class MoveStart(Step, frozen=True):
-    """Durably advance the log start offset (L10). Result: the number of segments deleted below it."""
+    """Durably advance the log start offset (L10). Result: the number of segments deleted below it.
+
+    `learned_in` is the current leader epoch.
+    """
 
     offset: int
     learned_in: int
@@ -119,7 +123,7 @@ class MoveStart(Step, frozen=True):
 class Swap(Step, frozen=True):
     """Replace segments with their compacted version (S8). Reads in progress finish on the old segments.
 
-    Result: whether they were replaced. They are not if they have changed since compaction or the disk is full.
+    Result: True if they were replaced, or False if they have changed since compaction or the disk is full.
     """
 
     prepared: PreparedSwap
@@ -170,13 +174,14 @@ class Outbox:
         self.pushes: dict[int, list[PartitionPush]] = {}
         self.acks: dict[int, list[PartitionAck]] = {}
         self.partitions_to_push: dict[PartitionId, None] = {}
-        """Led partitions that may have something to push. Pushes are built when the outputs are taken, so that several
-        appends and offset updates share one push."""
+        """Partitions that this broker leads and that may have something to push. Pushes are built when the outputs are
+        taken, so that several appends and offset updates are sent in one push."""
         self.steps: list[tuple[PartitionId, Step]] = []
         self.outcomes: list[WriteOutcome] = []
         self.isr_proposals: list[IsrProposal] = []
         self.resigns: list[PartitionAtEpoch] = []
         self.drops: list[PartitionAtEpoch] = []
+        """Damaged replicas that the controller must remove from the ISR and ELR (S5)."""
         self.advanced: list[PartitionId] = []
         """Partitions whose high watermark advanced. Fetches may be waiting for them."""
         self.fatal: FlyqError | None = None

@@ -1,7 +1,8 @@
 """Admit, append and acknowledge produce requests on the leader (L2, L6, P3).
 
-Requests are appended whole and in order. They wait in a bounded queue while a step modifies the log or too much data is
-unflushed. Each completes exactly once; with acks=0, as soon as its buffer is no longer needed.
+Requests are appended whole and in order. They wait in a bounded queue while a step (a disk operation in a worker)
+modifies the log, or while too much data is unflushed. Each request completes exactly once; with acks=0, as soon as its
+buffer is no longer needed.
 
 Invariant: every request awaiting acknowledgement was admitted in the current leader epoch.
 """

@@ -1,7 +1,8 @@
 """The leader's view of one follower's progress and in-flight pushes (L3, L4).
 
 Invariants: `matched` and `flushed` were acknowledged in this leader epoch by the follower's current incarnation, and
-never decrease; `flushed <= matched`; in-flight data ends at or below `next`.
+never decrease; `flushed <= matched`; in-flight data ends at or below `next`. `matched` is the offset below which the
+follower's log equals the leader's, and `next` the offset at which the next push (message with batches) starts.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ RESEND_SECONDS = 0.5
 NOT_READY_SECONDS = 0.1
 """The backoff after a follower reports that its metadata is behind."""
 WATERMARK_SECONDS = 0.02
-"""The minimum interval between pushes that carry only a high watermark. Under steady writes it travels with the
-records; separate pushes and their acks would double the number of frames."""
+"""The minimum interval between pushes that carry only a high watermark. Under steady writes, the high watermark is
+sent with the records; separate pushes and their acks would double the number of frames."""
 WINDOW_PUSHES = 16
 WINDOW_BYTES = 4 * 1024 * 1024
 """Limits in-flight pushes per follower and partition. The window hides latency and bounds the follower's memory."""
@@ -66,6 +67,7 @@ class Progress:
         self.throttles: tuple[Throttle, ...] = ()
         """Throttles used instead of the broker's catch-up throttle while the follower is outside the quorum (A8)."""
         self.round = 0
+        """Counts the calls to `rewind`. Acks echo it, so that rejections of earlier pushes can be ignored."""
         self.probing = True
         self.probe_in_flight = False
         """Whether a probe awaits its response."""

@@ -1,4 +1,8 @@
-"""Push batches to followers and process their acknowledgements (L3, L4, F3). An idle partition sends nothing."""
+"""Push batches to followers and process their acknowledgements (L3, L4, F3). An idle partition sends nothing.
+
+The quorum is the ISR plus any replicas proposed for it. A probe is a push that tests where a follower's log matches the
+leader's. Each rewind to an earlier offset starts a new round of pushes.
+"""
 
 from __future__ import annotations
 
@@ -48,8 +52,8 @@ class Pusher:
     def update(self, state: PartitionState, members: frozenset[int], now: Now) -> None:
         """Apply a change of metadata or quorum within the leader epoch.
 
-        A follower with a new incarnation loses its progress (B2). Produce responses wait for `members`, the quorum, so
-        they are never throttled.
+        A follower with a new incarnation loses its progress (B2). `members` is the quorum. Pushes to its members are
+        never throttled, because produce responses wait for them.
         """
         self._state = state
         for broker in state.replicas:
@@ -171,7 +175,8 @@ class Pusher:
         if not self._needs_worker_read(offset):
             batches = self.tail.read(offset, size) or log.read(offset, size, log.log_end_offset, cached_only=True)
         if batches is None or self._needs_worker_read(batches.start_offset):
-            if throttled:  # charge before reading, or all partitions would read at once
+            # Count the bytes against the throttle before the read, or all partitions would start reading at once.
+            if throttled:
                 self._charge(progress, size)
             progress.reading = True
             self._store.out.steps.append((self._store.id, ReadAhead(peer, progress.round, offset, size)))
@@ -242,10 +247,8 @@ class Pusher:
     ) -> None:
         """Send a push that covers `offset_count` offsets from `start`. `producer_state` is as of `start` (F6)."""
         state, log = self._state, self._store.log
-        watermark, log_start = current_offsets = (
-            log.high_watermark,
-            log.log_start_offset,
-        )  # read once: a worker may move the start
+        # Read the offsets only once, because a worker thread may advance the log start offset at any time.
+        watermark, log_start = current_offsets = (log.high_watermark, log.log_start_offset)
         if 0 < start == log_start == log.log_end_offset:
             producer_state = log.producer_rows(start)
         producers = encode_snapshot(start, producer_state) if producer_state else b""
@@ -292,7 +295,8 @@ class Pusher:
         progress.note_caught_up(end, now.seconds)
         if progress.new_replica is not None and sender not in self._members:
             progress.new_replica.acknowledged(end - progress.matched, now.seconds)
-        # The probe may have been resent in a new round, so an older round's ack that reaches its offset also ends it.
+        # Probing ends with an ack from the current round. An ack from an earlier round also ends it if it reaches the
+        # probe's offset, because the same probe may have been resent in a new round.
         if ack.round == progress.round or progress.matched >= progress.probe_offset:
             if progress.probing:
                 progress.not_before = now.seconds  # ends the backoff after an earlier NOT_READY
@@ -338,7 +342,8 @@ class Pusher:
     def tick(self, now: Now) -> None:
         """Send an empty push, or repeat the probe, to followers whose ack is overdue.
 
-        A lost push then shows as a gap, and a follower with a slow disk is not sent its window of records again.
+        If an earlier push was lost, the follower rejects the empty one with `GAP` and the records are resent. They are
+        not resent right away, because the follower may only have a slow disk.
         """
         end = self._store.log.log_end_offset
         for peer, progress in self.followers.items():
@@ -350,7 +355,9 @@ class Pusher:
                     start = self._store.log.log_start_offset
                     offset = max(progress.next, start)
                     if offset == start < end:
-                        progress.rewind(offset)  # F6: a reset needs records and producer state
+                        # An empty push is not enough at the log start: a follower that must reset its log needs records
+                        # and producer state (F6).
+                        progress.rewind(offset)
                     else:
                         self._push(peer, progress, offset, _NO_DATA, 0, now)
             self.push_to_follower(peer, progress, now)

@@ -1,7 +1,8 @@
 """One replica of a partition: its role, pending steps and damage state (L1, F1, S5).
 
-A new role starts once the log is idle. A step from the previous leader epoch may still be in flight until then, but
-nothing more is appended for that epoch (I10).
+A step is a disk operation that runs in a worker thread. A new role (leader or follower) starts once the log is idle. A
+step from the previous leader epoch may still be in flight until then, but nothing more is appended for that epoch
+(I10). A damaged log is set aside: moved to `set-aside/` and replaced by an empty one.
 """
 
 from __future__ import annotations
@@ -55,8 +56,8 @@ class Replica:
         self._drop_requested_at = float("-inf")
         self._must_mark_damage = False
         self._early_push: tuple[int, PartitionPush] | None = None
-        """The sender and latest empty push received between roles. Dropping a new leader's probe would cost its 0.5 s
-        retry. A stale push is harmless, because its leader epoch is still checked (F1)."""
+        """The sender and latest empty push received between roles. Dropping a new leader's first push would delay
+        replication by its 0.5 s retry. A stale push is harmless, because its leader epoch is still checked (F1)."""
         self._retry_at = FOREVER
         """When to retry the exclusive step, which found the disk full."""
         self._update_flush()
@@ -166,6 +167,7 @@ class Replica:
         """
         if self.store.busy is not None or self.damage is not None:
             return False
+        # A positive `horizon` means that the compaction removed tombstones.
         if isinstance(self.role, Leader) and prepared.horizon > 0:
             self.role.pusher.generation += 1
         self.store.exclusive(Swap(prepared))
@@ -282,7 +284,8 @@ class Replica:
         if isinstance(error, CorruptLog):
             self.damaged(error, now)
         elif not full:
-            self.store.fail(error)  # S3, I8
+            # Any other error stops the broker (S3, I8).
+            self.store.fail(error)
         else:
             if self.role is not None:
                 self._call_role(lambda role: role.step_failed(step, error, now), now)

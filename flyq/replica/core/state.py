@@ -20,7 +20,7 @@ class Limits(msgspec.Struct, frozen=True):
     """Size and rate limits of replication.
 
     `push_bytes` limits one push, `queued_bytes` a partition's queued appends, and `held_*` the pushes that a follower
-    has yet to apply. `catch_up_bytes_per_second` is shared by all followers outside the quorum; 0 means no limit.
+    has yet to apply. `catch_up_bytes_per_second` limits the total sent to out-of-sync followers; 0 means no limit.
     """
 
     push_bytes: int = 1024 * 1024

@@ -1,7 +1,9 @@
 """A replica's non-blocking log interface and its in-flight disk work: at most one exclusive step and one flush.
 
-Invariants: nothing is appended while `busy`. A flush requested before a truncation finished is ignored, whenever it
-completes. `position` is the offset that this replica contributes to the quorum (L5).
+A step is a disk operation that runs in a worker thread. An exclusive step blocks appends until it completes.
+
+Invariants: nothing is appended while `busy` is set. The result of a flush is ignored if the flush was requested before
+the latest truncation finished. `position` is the offset that this replica contributes to the quorum (L5).
 """
 
 from __future__ import annotations
@@ -81,6 +83,7 @@ class Store:
         self.id = partition
         self.out = out
         self.generation = 0
+        """How often the log was truncated, reset or replaced. Identifies flushes that were requested before that."""
         self.busy: Step | None = None
         self.syncing: Sync | None = None
         self.replace(log)
@@ -116,7 +119,7 @@ class Store:
         self.flush_if_due(now)
 
     def flush_if_due(self, now: Now) -> None:
-        """Request a due flush unless a step is in flight. Appends during a flush share the next one (S2)."""
+        """Request a flush if one is due and no step is in flight. The next flush covers appends made meanwhile (S2)."""
         if self.syncing is None and self.busy is None and self.flush.due(now.seconds):
             self.syncing = Sync(self.generation)
             self.out.steps.append((self.id, self.syncing))

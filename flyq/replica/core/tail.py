@@ -36,7 +36,7 @@ class Tails:
         self._number = 0
 
     def new(self) -> Tail:
-        """Create the cache for one leader role."""
+        """Create the cache for one partition and leader epoch."""
         self._number += 1
         return Tail(self, self._number)
 

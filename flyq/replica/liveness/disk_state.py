@@ -9,15 +9,15 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.feature_levels import DISK_STATE_LEVEL
 
 SUSPECT_SECONDS = 0.5
-"""A write that takes this long starts the probes. It does not prove a stall, because the write may be large."""
+"""A write that takes this long starts probes (small test writes). It proves no stall, because it may be large."""
 SLOW_PROBE_SECONDS = 0.7
-"""Creating a partition takes about ten flushes in a row, which must finish within 10 s (I20)."""
+"""A probe that takes this long is slow: creating a partition takes about ten flushes, and must fit in 10 s (I20)."""
 SLOW_PROBES = 2
 HUNG_PROBE_SECONDS = 2.0
 HUNG_WRITE_SECONDS = 5.0
-"""One file can hang while the probes succeed."""
+"""A write that takes this long is a stall by itself, because one file can hang while the probes succeed."""
 RECOVERY_SECONDS = 5.0
-"""How long the disk must be fast again, so that roles do not move back and forth."""
+"""How long the disk must be fast before the stall ends, so that leadership does not move back and forth."""
 REPORT_SECONDS = 0.5
 HANDOVER_SECONDS = 3.0
 
@@ -86,7 +86,10 @@ class DiskReporter:
         return SetDiskState(self._me, incarnation, full, stalled)
 
     def successor(self, image: MetadataImage, voters: Iterable[int], now: float) -> int | None:
-        """Return the voter that should replace this impaired controller. `voters` are in order of preference."""
+        """Return the voter that should replace this controller, whose disk is full or stalled.
+
+        `voters` are in order of preference.
+        """
         if now - self._handed_over_at < HANDOVER_SECONDS:
             return None
         for voter in voters:

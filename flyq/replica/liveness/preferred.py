@@ -10,7 +10,7 @@ SETTLED_SECONDS = 300.0
 """How long a preferred replica must have been eligible, so that a flapping broker does not attract leadership."""
 CHECK_INTERVAL_SECONDS = 10.0
 MAX_ELECTIONS_PER_COMMAND = 100
-"""The most elections in one command, so that leadership moves gradually."""
+"""The maximum number of elections in one command, so that leadership moves gradually."""
 
 
 class PreferredLeaderElection:
@@ -44,6 +44,7 @@ class PreferredLeaderElection:
 def may_move(image: MetadataImage, state: PartitionState) -> bool:
     """Return whether the preferred replica is eligible to replace a different current leader."""
     preferred = state.replicas[0]
+    # `impaired` brokers are those with a full or stalled disk.
     if preferred in image.fenced or preferred in image.impaired:
         return False
     return state.leader is not None and state.leader != preferred and preferred in state.isr

@@ -1,6 +1,7 @@
 """The state machine that registers a broker, which must happen before it takes part in the cluster (B1).
 
-When it requests a new incarnation, the caller must make that durable before proposing again.
+An incarnation is a number that identifies one run of a broker. When the state machine requests a higher one, the
+caller must store it durably before proposing again.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ class Registration:
         self._broker_id = broker_id
         self._endpoints = dict(endpoints)
         self._lossy = sorted(lossy)
+        """Partitions whose local replica may have lost records."""
         self._damaged = sorted(damaged)
         self._rack = rack
         self._level = level

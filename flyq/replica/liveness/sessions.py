@@ -1,7 +1,7 @@
 """Track broker heartbeats on the Raft leader, and propose fencing and unfencing (B5, M2).
 
-A wrong decision affects availability, never safety. If the leader itself was paused, it extends all sessions by the
-pause. The caller must deliver received heartbeats before checking for expiry.
+A wrong decision affects availability, never safety. If the leader's process was paused, it extends all sessions by the
+length of the pause. The caller must deliver received heartbeats before checking for expiry.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from flyq.replica.core.lease import BrokerHeartbeat
 
 SESSION_SECONDS = 1.5
 REFUSED_SECONDS = 0.3
-"""A broker whose reconnections have been refused for this long is considered dead."""
+"""A broker that has refused connections for this long is considered dead."""
 STALE_SECONDS = 4.0
 """Heartbeats are ignored once a broker's metadata has been behind, without advancing, for this long."""
 TICK_SECONDS = 0.1
@@ -48,7 +48,7 @@ class _Session:
 class Sessions:
     """The brokers' sessions during one period of Raft leadership. Times are in seconds.
 
-    A new leader waits one session before fencing a broker, unless that broker refuses connections.
+    A new leader waits one session timeout before fencing a broker, unless that broker refuses connections.
     """
 
     def __init__(self, me: int, now: float) -> None:

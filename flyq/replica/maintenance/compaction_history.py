@@ -57,7 +57,11 @@ class CompactionHistory:
         history.last, history.failed = completed, ""
 
     def failed(self, partition_id: PartitionId, reason: str, now_ms: int, *, attempt: bool = True) -> None:
-        """Record a failure. One outside an `attempt` does not count in `attempts`, on which requested passes wait."""
+        """Record a failure.
+
+        Pass `attempt=False` for a failure outside a compaction pass. It must not increase `attempts`, because callers
+        that requested a pass watch that count to learn when the pass has ended.
+        """
         history = self._count_attempt(partition_id) if attempt else self._logs.setdefault(partition_id, LogHistory())
         history.failures += 1
         self.total.failures += 1

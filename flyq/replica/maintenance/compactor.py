@@ -147,7 +147,10 @@ class Compactor:
         return self.history.of(partition.id).attempts + 1 + (self._current_partition == partition.id)
 
     def maybe_start_round(self, partitions: Collection[Partition]) -> None:
-        """Start a round for the logs that may need compacting or trimming, unless one is running."""
+        """Start a round for the logs that may need compacting or trimming, unless one is running.
+
+        Trimming removes the records below the log start offset from the oldest segment.
+        """
         self.history.keep({partition.id for partition in partitions})
         if self._stopping.is_set() or (self._task is not None and not self._task.done()):
             return
@@ -193,7 +196,8 @@ class Compactor:
             for _, partition, segments, attempts in sorted(candidates, key=lambda w: -w.ratio):
                 await self._run_requested()
                 self._planned.discard(partition.id)
-                if attempts == self.history.of(partition.id).attempts:  # otherwise a requested pass came first
+                # Skip the log if a requested pass has run on it since it was selected.
+                if attempts == self.history.of(partition.id).attempts:
                     await self._attempt(partition, self._compact(partition, segments))
             await self._run_requested()
         finally:
@@ -259,7 +263,8 @@ class Compactor:
         """
         context, log = self._context, partition.log
         job = partial(log.prepare_trim, self._pace(log))
-        # Releasing the disk reserve stops all appends, so it is used only if a full disk has already stopped them.
+        # `run_freeing` may release the disk reserve (space kept back for a full disk). That stops all appends, so it is
+        # used only if a full disk has already stopped them.
         prepared = await (context.run_freeing(job, self._run) if context.disk_full else self._run(job))
         if prepared is not None and not await partition.swap(prepared):
             self._not_before[partition.id] = self._loop.time() + RETRY_SECONDS

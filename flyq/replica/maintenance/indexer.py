@@ -30,7 +30,7 @@ IDLE_SECONDS = 0.25
 SCAN_SECONDS = 1.0
 """Interval for finding the partitions with indexed fields. A broker may have thousands, mostly without any."""
 MAX_CLEANUPS_PER_SCAN = 50
-"""Partitions without indexed fields that one scan checks for leftover index files."""
+"""The maximum number of partitions without indexed fields that one scan checks for leftover index files."""
 TIME_SLICE_SECONDS = 0.2
 """Time spent on one log before moving to the next."""
 SLEEP_RATIO = 2.0

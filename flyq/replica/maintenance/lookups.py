@@ -25,9 +25,9 @@ LOOKUP_SECONDS = 2.0
 """Time limit for one lookup. Its response says where to resume."""
 LOOKUP_THREADS = 2
 MAX_QUEUED_LOOKUPS = 64
-"""Lookups that may wait for a thread. Further ones fail with `BrokerBusy`."""
+"""The maximum number of lookups that wait for a thread. Further ones fail with `BrokerBusy`."""
 MAPPED_FILES = 256
-"""Index files that stay mapped."""
+"""The maximum number of index files that stay memory-mapped."""
 SLICE_SECONDS = 0.002
 """Work time between sleeps. Shorter than the GIL switch interval, so that the event loop waits less."""
 MAX_WORKED_SECONDS = 0.05

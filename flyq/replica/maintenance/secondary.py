@@ -16,7 +16,11 @@ from flyq.storage.files.log_types import IndexGap
 
 
 class SecondaryIndexes:
-    """Methods for one partition raise the errors of `PartitionDirectory.local`; `look_up` raises those of `get`."""
+    """Describes, searches, verifies and rebuilds the secondary indexes of local partitions.
+
+    Methods that take a partition id raise the errors of `PartitionDirectory.local` if this broker does not serve the
+    partition. `look_up` also requires it to be the leader, and raises the errors of `PartitionDirectory.get`.
+    """
 
     def __init__(self, partitions: PartitionDirectory, lookups: Lookups) -> None:
         self._partitions = partitions

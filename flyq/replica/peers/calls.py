@@ -30,7 +30,7 @@ class Method(IntEnum):
     FORWARD = 4
     """Forward a client's request to the leader of its partitions."""
     WAIT_SERVING = 5
-    """Wait until those of the given partitions that the receiver leads accept writes."""
+    """Wait until the given partitions accept writes. Only the partitions that the receiver leads are checked."""
     COMPARE_METADATA = 6
     """Request from a voter the checksum of its metadata at an index (M13)."""
     DESCRIBE_QUORUM = 7

@@ -3,7 +3,8 @@
 Invariants: messages on a connection arrive in order. Nothing is parsed before the peer's certificate is validated (R4)
 or, without TLS (loopback or `insecure`), before its hello names a broker of this cluster. Send queues and calls in both
 directions are bounded per peer. A response is sent only on the connection of its request. The broker with the higher id
-connects. While disconnected, the other one probes the peer's port, so that both detect refused connections (B5).
+connects. While disconnected, the broker with the lower id also makes test connections to the peer's port, so that both
+detect refused connections (B5).
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ from flyq.security.tls.peer_tls import PeerTls
 _log = logging.getLogger("flyq.replica.peers")
 
 PEER_PROTOCOL = 1001
-"""Version 1 of these messages. Raft uses other numbers, so the hello rejects a connection to the wrong port."""
+"""The protocol number in the hello, a connection's first message. It stands for version 1 of the peer messages.
+
+Raft uses other numbers, so a connection to the wrong port is rejected.
+"""
 PEER = LinkSettings(
     name="peer",
     protocol=PEER_PROTOCOL,
