@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from flyq.app.config import BrokerConfig
 from flyq.app.config_values import is_loopback
 from flyq.app.password_reset import signing_key_file
-from flyq.app.peers import PeerCertificateCheck, PeerSetup, join, peer_setup
+from flyq.app.peers import PeerCertificateCheck, PeerSetup, create_cluster_parts, peer_setup
 from flyq.app.tls import ClientListenerTls, reload_certificates
 from flyq.broker.lifecycle import BrokerCore
 from flyq.broker.settings import BrokerSettings
@@ -101,7 +101,7 @@ class Broker:
             self._reload_task = asyncio.create_task(
                 reload_certificates(self._peer_check, self._tls), name="flyq-certificate"
             )
-        cluster = None if setup is None else join(config, setup)
+        cluster = None if setup is None else create_cluster_parts(config, setup)
         core = self._core = BrokerCore(self._fs, self._clock, self._settings(setup), cluster)
         try:
             core.registry.budget.limit = config.limits.connection_byte_budget
@@ -225,7 +225,7 @@ class Broker:
             request_timeout=limits.hello_timeout_ms / 1000,
             clock=self._clock,
             logins=core.logins,
-            tls=None if self._tls is None else self._tls.now,
+            tls=None if self._tls is None else self._tls.get_current,
             expiry_ms=lambda topic: _expiry_ms(core.image, topic_defaults, topic),
         )
 
@@ -236,9 +236,11 @@ class Broker:
 
         kafka, listen = self._config.kafka, self._config.listen
         # With no address to advertise, Kafka clients are given the address that they connected to.
-        local = listen.host in _ANY_ADDRESS and not (kafka.advertise or listen.advertise)
-        settings = KafkaSettings(kafka.auto_create_topics, kafka.num_partitions, local, self._config.broker.data_dir)
-        tls = None if self._tls is None else self._tls.now
+        advertise_local = listen.host in _ANY_ADDRESS and not (kafka.advertise or listen.advertise)
+        settings = KafkaSettings(
+            kafka.auto_create_topics, kafka.num_partitions, advertise_local, self._config.broker.data_dir
+        )
+        tls = None if self._tls is None else self._tls.get_current
         self._kafka = listener = KafkaListener(KafkaBroker(core, self._config.broker.id, settings), counts, tls)
         await listener.listen(listen.host, kafka.port)
         host, port = parse_advertised(kafka.advertise, listener.port, "kafka.advertise") or (host, listener.port)

@@ -15,7 +15,7 @@ from flyq.security.tls.identity import Identity, parse_identity
 
 PEER_PORT = 7172
 RAFT_PORT = 7173
-SIZES = (1, 3, 5)
+VOTER_COUNTS = (1, 3, 5)
 """Allowed voter counts. An even number tolerates no more failures than the odd number below it."""
 MAX_MEMBERS = 16
 """Longer broker lists are rejected without being parsed."""
@@ -132,7 +132,7 @@ def check_membership(
     broker_id: int, cluster_id: str, brokers: dict[int, Member], observer: Member | None = None
 ) -> None:
     """Raise `ConfigError` unless these brokers form a valid cluster that includes `broker_id`."""
-    if len(brokers) not in SIZES:
+    if len(brokers) not in VOTER_COUNTS:
         raise ConfigError(
             f"a cluster must have {_allowed_sizes()} brokers, but cluster.brokers names {len(brokers)}; add further "
             "brokers with `flyq admin brokers add`"
@@ -163,4 +163,4 @@ def check_membership(
 
 
 def _allowed_sizes() -> str:
-    return ", ".join(map(str, SIZES[:-1])) + f" or {SIZES[-1]}"
+    return ", ".join(map(str, VOTER_COUNTS[:-1])) + f" or {VOTER_COUNTS[-1]}"

@@ -13,12 +13,12 @@ from collections.abc import Sequence
 from functools import cached_property, partial
 from typing import NamedTuple
 
-from flyq.app.config_cluster import SIZES, Member
+from flyq.app.config_cluster import VOTER_COUNTS, Member
 from flyq.app.config_values import is_loopback
 from flyq.app.new_broker import (
     BrokerFiles,
     ConfigFile,
-    check_free,
+    check_path_unused,
     claim_ports,
     derive_config,
     find_configs,
@@ -143,7 +143,7 @@ class Growth:
             raise UsageError(f"{data_dir} is partly converted to the voters {list(stored.voters)}; finish that first")
         else:
             previous = configured
-            if len(target) != len(previous) + 2 or len(target) not in SIZES:
+            if len(target) != len(previous) + 2 or len(target) not in VOTER_COUNTS:
                 raise UsageError(
                     f"the voters can grow from 1 to 3 or from 3 to 5, not from {len(previous)} to {len(target)}; "
                     "`flyq admin brokers add` adds brokers that do not vote"
@@ -164,7 +164,7 @@ class Growth:
         path = f"{self._directory}/{meta.broker_id}/flyq.toml"
         if self._fs.exists(path) and read_voters(self._fs, data_dir) is not None:
             return ConfigFile.read(path)
-        check_free(self._fs, path)
+        check_path_unused(self._fs, path)
         values: dict[str, object] = {"broker.id": meta.broker_id, "broker.data_dir": data_dir}
         if addresses := self._requested.get(meta.broker_id):
             values |= {"listen.host": addresses.member.host, "listen.port": addresses.client_port}
@@ -175,10 +175,10 @@ class Growth:
         voters, broker_id = config.cluster.members(), config.broker.id
         if not voters and broker_id not in self._requested:
             raise UsageError(f"--brokers must also give the addresses of the standalone broker, {broker_id}")
-        known = voters | ({broker_id: config.cluster.entry(broker_id)} if voters else {})
+        configured_members = voters | ({broker_id: config.cluster.entry(broker_id)} if voters else {})
         for key, broker in self._requested.items():
-            if known.get(key, broker.member) != broker.member:
-                raise UsageError(f"--brokers gives {broker.member}, but {file.path} has {known[key]}")
+            if configured_members.get(key, broker.member) != broker.member:
+                raise UsageError(f"--brokers gives {broker.member}, but {file.path} has {configured_members[key]}")
             voters[key] = broker.member
         if self._voters and self._voters.keys() != voters.keys():
             raise UsageError(f"{file.path} lists other voters than the other brokers do")
@@ -222,28 +222,28 @@ class Growth:
         return next((existing for existing in self._brokers if len(existing.previous) == 1), None)
 
     def _plan_new_brokers(self, registered: set[int]) -> dict[int, BrokerFiles]:
-        fs, sole = self._fs, self._sole_voter
+        fs, sole_voter = self._fs, self._sole_voter
         used_ports: dict[tuple[str, int], int] = {}
         for existing in self._brokers:
             if existing.broker_id in registered or existing.broker_id in self._voters:
                 claim_ports(used_ports, existing.after)
-        if sole is not None and not self._directory:
+        if sole_voter is not None and not self._directory:
             raise UsageError("--dir is required: the new brokers get a copy of this broker's metadata")
         # When growing from one voter to three, new brokers start from a copy of the original voter's Raft state. Once
         # that voter is converted, create no more: a broker that is created again would not remember the Raft votes that
         # it has cast since, and could vote twice in one term.
-        if not self._directory or (sole is None and len(self._voters) == SIZES[1]):
+        if not self._directory or (sole_voter is None and len(self._voters) == VOTER_COUNTS[1]):
             return {}
-        template, new = (sole or self._brokers[0]).after, {}
-        for broker_id in sorted(self._requested.keys() - registered - set((sole or self._brokers[0]).previous)):
+        template, new = (sole_voter or self._brokers[0]).after, {}
+        for broker_id in sorted(self._requested.keys() - registered - set((sole_voter or self._brokers[0]).previous)):
             path = f"{self._directory}/{broker_id}"
-            written = read_voters(fs, f"{path}/data") == VoterSet(tuple(sorted(self._voters)))
-            present = written or any(existing.broker_id == broker_id for existing in self._brokers)
-            if present and (sole is None or sole.resumed):
+            already_created = read_voters(fs, f"{path}/data") == VoterSet(tuple(sorted(self._voters)))
+            present = already_created or any(existing.broker_id == broker_id for existing in self._brokers)
+            if present and (sole_voter is None or sole_voter.resumed):
                 if broker_id not in used_ports.values():
                     claim_ports(used_ports, ConfigFile.read(f"{path}/flyq.toml"))
                 continue
-            check_free(fs, path)
+            check_path_unused(fs, path)
             file = derive_config(
                 template,
                 self._directory,
@@ -262,11 +262,15 @@ class Growth:
 
         The CA key is written last, so a resumed run may replace a CA certificate that has no key.
         """
-        sole = self._sole_voter
-        if sole is None or sole.before.config().cluster.brokers or self._fs.exists(f"{self._directory}/authority.key"):
+        sole_voter = self._sole_voter
+        if (
+            sole_voter is None
+            or sole_voter.before.config().cluster.brokers
+            or self._fs.exists(f"{self._directory}/authority.key")
+        ):
             return False
-        if not sole.resumed:
-            check_free(self._fs, f"{self._directory}/authority.pem")
+        if not sole_voter.resumed:
+            check_path_unused(self._fs, f"{self._directory}/authority.pem")
         return True
 
     @cached_property
@@ -277,18 +281,18 @@ class Growth:
 
     def _plan_peer_files(self) -> dict[str, bytes]:
         """Return the TLS files that a standalone broker needs to become a cluster member."""
-        sole = self._sole_voter
-        if sole is None or sole.before.config().cluster.brokers or not sole.before.config().peer.tls:
+        sole_voter = self._sole_voter
+        if sole_voter is None or sole_voter.before.config().cluster.brokers or not sole_voter.before.config().peer.tls:
             return {}
-        for name in () if sole.resumed else _PEER_FILES.values():
-            check_free(self._fs, sole.before.resolve(name))
-        pair = issue_node(self._authority, Identity(sole.cluster_id, sole.broker_id), self._now)
+        for name in () if sole_voter.resumed else _PEER_FILES.values():
+            check_path_unused(self._fs, sole_voter.before.resolve(name))
+        pair = issue_node(self._authority, Identity(sole_voter.cluster_id, sole_voter.broker_id), self._now)
         return dict(zip(_PEER_FILES.values(), (self._authority.certificate, *pair), strict=True))
 
     # -- changes ----------------------------------------------------------------------------------------------
 
     def _convert(self, new: dict[int, BrokerFiles], peer_files: dict[str, bytes]) -> None:
-        fs, voters, sole = self._fs, tuple(sorted(self._voters)), self._sole_voter
+        fs, voters, sole_voter = self._fs, tuple(sorted(self._voters)), self._sole_voter
         pending = [existing for existing in self._brokers if existing.previous]
         for existing in pending:
             if existing.broker_id in existing.previous:
@@ -303,11 +307,15 @@ class Growth:
                 )
             elif existing.broker_id in voters:
                 offline.require_rejoin(fs, existing.raft_dir)
-        if sole is not None:
-            self._convert_sole_voter(sole, peer_files)
+        if sole_voter is not None:
+            self._convert_sole_voter(sole_voter, peer_files)
         for broker_id, files in new.items():
-            copy_raft_log = sole and partial(
-                offline.copy_member, fs, sole.raft_dir, Marker(sole.cluster_id, sole.broker_id), node_id=broker_id
+            copy_raft_log = sole_voter and partial(
+                offline.copy_member,
+                fs,
+                sole_voter.raft_dir,
+                Marker(sole_voter.cluster_id, sole_voter.broker_id),
+                node_id=broker_id,
             )
             write_broker(fs, files, copy_raft_log)
         for existing in self._brokers:
@@ -315,13 +323,13 @@ class Growth:
         for existing in pending:
             write_voters(fs, existing.data_dir, VoterSet(voters))
 
-    def _convert_sole_voter(self, sole: _Broker, peer_files: dict[str, bytes]) -> None:
-        offline.make_member(self._fs, sole.data_dir, sole.cluster_id, sole.broker_id)
+    def _convert_sole_voter(self, sole_voter: _Broker, peer_files: dict[str, bytes]) -> None:
+        offline.make_member(self._fs, sole_voter.data_dir, sole_voter.cluster_id, sole_voter.broker_id)
         if self._creates_authority:
             certificate, key = self._authority
             write_files(self._fs, self._directory, {"authority.pem": certificate, "authority.key": key})
-        self._fs.make_dirs(sole.after.resolve("."))
-        write_files(self._fs, sole.after.resolve("."), peer_files)
+        self._fs.make_dirs(sole_voter.after.resolve("."))
+        write_files(self._fs, sole_voter.after.resolve("."), peer_files)
 
     def _write_config(self, broker: _Broker) -> None:
         path = os.path.realpath(broker.after.path)

@@ -115,7 +115,7 @@ def plan_join(
         raise UnknownBroker(f"there is no broker {broker_id}; use `flyq admin brokers add`")
     if replace and old is not None and not old.fenced:
         raise UsageError(f"broker {broker_id} is running; stop it before replacing it")
-    check_free(fs, f"{directory}/{broker_id}")
+    check_path_unused(fs, f"{directory}/{broker_id}")
     if broker_id in voters:
         voters[broker_id] = broker.member
     rack = rack or (old.rack if old else "")
@@ -145,7 +145,7 @@ def _current_voters(template: ConfigFile, cluster: DescribeClusterResponse) -> d
     return voters
 
 
-def check_free(fs: FileSystem, path: str) -> None:
+def check_path_unused(fs: FileSystem, path: str) -> None:
     """Raise `UsageError` if the path exists."""
     if fs.exists(path):
         raise UsageError(f"{path} already exists and may hold records or keys; move it away first")

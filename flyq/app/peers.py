@@ -73,7 +73,7 @@ class PeerCertificateCheck:
         self._config = config
         self._fs = fs
         self._clock = clock
-        self._verified: tuple[bytes, ...] = ()
+        self._verified_content: tuple[bytes, ...] = ()
         self._lock = threading.Lock()
         self._in_use: PeerTls | None = None
         self._certificates: tuple[CertificateInfo, ...] = ()
@@ -94,15 +94,15 @@ class PeerCertificateCheck:
         """Reload changed files. Raises `ConfigError` if the broker could not start, or peers would reject it."""
         with self._lock:
             content = read_tls_files(self._fs, self.paths)
-            if content == self._verified:
+            if content == self._verified_content:
                 return
             tls = self._load()
             if self._in_use is not None:
                 self._certificates = _certificates(self._config, self._fs)
                 self._in_use.server, self._in_use.client = tls.server, tls.client
-                if self._verified:
+                if self._verified_content:
                     _log.info("loaded the new peer certificate from %s", self._config.peer.certificate)
-            self._verified = content
+            self._verified_content = content
 
     def _load(self) -> PeerTls:
         config = self._config
@@ -118,7 +118,7 @@ class PeerCertificateCheck:
             ) from None
         return tls
 
-    def check_if_shared(self, certificate: bytes) -> None:
+    def validate_if_also_peer_certificate(self, certificate: bytes) -> None:
         """Raise `ConfigError` if `certificate` is also the peer certificate and the peer TLS files fail `check`."""
         if self.paths and read_tls_files(self._fs, [self._config.peer.certificate]) == (certificate,):
             self.check()
@@ -143,7 +143,7 @@ def read_tls_files(fs: FileSystem, paths: Iterable[str]) -> tuple[bytes, ...]:
     return tuple(found)
 
 
-def join(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
+def create_cluster_parts(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
     """Create the transports for the peer port and the Raft port."""
     broker_id, insecure = setup.identity.node_id, config.peer.insecure
     own_member = config.cluster.entry(broker_id)

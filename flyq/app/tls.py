@@ -37,13 +37,13 @@ class ClientListenerTls:
         self._files = PortFiles(listen.certificate, listen.key, listen.client_authority)
         self._fs = fs
         self._clock = clock
-        self._peer = peer
+        self._peer_check = peer
         self._lock = threading.Lock()
         self._content = read_tls_files(fs, self._files)
         self._problem = ""
         self.current, self._certificate = self._load(self._content[0])
 
-    def now(self) -> PortTls:
+    def get_current(self) -> PortTls:
         """Return the TLS state for new connections."""
         return self.current
 
@@ -55,7 +55,7 @@ class ClientListenerTls:
                 changed = content != self._content
                 if changed:
                     # If one certificate serves both clients and other brokers, it must also be valid for the brokers.
-                    self._peer.check_if_shared(content[0])
+                    self._peer_check.validate_if_also_peer_certificate(content[0])
                     self.current, self._certificate = self._load(content[0])
                     _log.info("loaded the new listener certificate from %s", self._files.certificate)
             except ConfigError as error:

@@ -129,12 +129,12 @@ class ActiveGroup:
 
     def _next_command(self, member: MemberState, live: ActiveMember, leader_epoch: int) -> SetMember | None:
         released = live.released(member)
-        free = {key for key in self.target_of(member) if key not in self.state.owners}
+        unowned = {key for key in self.target_of(member) if key not in self.state.owners}
         topics = live.topics if live.topics is not None and live.topics != member.topics else None
         subscription = live.subscription if member.kafka and live.subscription != member.kafka.subscription else None
-        if not released and not free and topics is None and subscription is None:
+        if not released and not unowned and topics is None and subscription is None:
             return None
-        assigned = sorted((member.assigned.keys() - released) | free)[:MAX_ASSIGNED_PARTITIONS]
+        assigned = sorted((member.assigned.keys() - released) | unowned)[:MAX_ASSIGNED_PARTITIONS]
         return SetMember(
             leader_epoch,
             self.group_id,

@@ -161,10 +161,10 @@ def _check(commit: AnyCommit) -> None:
 
 def _size(commit: AnyCommit) -> int:
     """Return an upper bound for the commit's encoded size."""
-    names = len(commit.group) + len(commit.member) + ENTRY_BYTES
+    overhead = len(commit.group) + len(commit.member) + ENTRY_BYTES
     if isinstance(commit, KafkaCommit):
-        names += len(commit.instance or b"")
-    return names + sum(ENTRY_BYTES + len(offset.metadata) for offset in commit.offsets)
+        overhead += len(commit.instance or b"")
+    return overhead + sum(ENTRY_BYTES + len(offset.metadata) for offset in commit.offsets)
 
 
 def _error(code: int) -> FlyqError | None:

@@ -241,7 +241,7 @@ class GroupCoordinator:
             if live is None:
                 self._member_joined(group, member, moment)
             elif earlier is not None and earlier.epoch != member.epoch:
-                live.next_epoch()
+                live.reset_epoch_state()
                 if live.topics == member.topics:
                     live.topics = None
             if live is not None and member.away and not live.away:

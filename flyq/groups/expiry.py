@@ -44,13 +44,13 @@ def expired(
                 partition.leader_epoch, partition.number, wall_ms, max(0, wall_ms - group_retention_ms), chunk
             )
     yield from _unused_groups(partition, wall_ms, retention_ms)
-    below = 0
+    tombstones_end = 0
     for tombstone in partition.tombstones:
         if tombstone.time_ms >= wall_ms - tombstone_ms:
             break
-        below = tombstone.log_offset + 1
-    if below:
-        yield ExpireOffsets(partition.leader_epoch, partition.number, wall_ms, tombstones_below=below)
+        tombstones_end = tombstone.log_offset + 1
+    if tombstones_end:
+        yield ExpireOffsets(partition.leader_epoch, partition.number, wall_ms, tombstones_below=tombstones_end)
 
 
 def _unused_groups(partition: OffsetsPartition, wall_ms: int, retention_ms: int) -> Iterator[ExpireOffsets]:

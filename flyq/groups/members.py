@@ -160,7 +160,7 @@ class ActiveMember:
             due = min(due, self.removal_proposed_at + PROPOSAL_RETRY_SECONDS)
         return due
 
-    def next_epoch(self) -> None:
+    def reset_epoch_state(self) -> None:
         """Reset the per-epoch state after the member's epoch has changed."""
         self.owned = None
         self.seq = -1

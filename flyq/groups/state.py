@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flyq.groups.assignors import Assignment
-from flyq.groups.target import assignor_of, partition_counts, stored_target
+from flyq.groups.target import assignor_of, partition_counts, target_from_metadata
 from flyq.metadata.image.group_image import GroupState
 from flyq.metadata.image.image import MetadataImage
 
@@ -29,7 +29,7 @@ def group_state(image: MetadataImage, group: GroupState) -> str:
 def reported_target(image: MetadataImage, group: GroupState) -> Assignment | None:
     """Return the target assignment, or None if the group's assignor fails."""
     try:
-        return stored_target(image, group)
+        return target_from_metadata(image, group)
     except Exception:  # a faulty plugin must not break the listing of other groups; the coordinator logs its error
         return None
 

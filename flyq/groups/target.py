@@ -24,10 +24,10 @@ def compute_target(
     ]
     counts = {topic_id: count for topic_counts in topics.values() for topic_id, count in topic_counts.items()}
     target = ASSIGNORS.get(assignor_of(configs))(candidates, counts)
-    return {member: _bounded(keys) for member, keys in target.items()}
+    return {member: _limit_assignment(keys) for member, keys in target.items()}
 
 
-def stored_target(image: MetadataImage, group: GroupState) -> Assignment:
+def target_from_metadata(image: MetadataImage, group: GroupState) -> Assignment:
     """Compute the target from the metadata alone, which any broker can do."""
     return compute_target(image, group.configs, [(member, member.topics) for member in group.members.values()])
 
@@ -48,6 +48,6 @@ def assignor_of(configs: Mapping[str, str]) -> str:
     return name
 
 
-def _bounded(keys: set[PartitionKey]) -> set[PartitionKey]:
+def _limit_assignment(keys: set[PartitionKey]) -> set[PartitionKey]:
     """Limit an assignment to the number of partitions that fit in a heartbeat. The rest stay without an owner."""
     return keys if len(keys) <= MAX_ASSIGNED_PARTITIONS else set(sorted(keys)[:MAX_ASSIGNED_PARTITIONS])

@@ -135,8 +135,8 @@ class ReplicationDriver:
         now = self.now()
         self.isr_changes.moved(delta.changed)
         self.engine.apply(image, delta, now)
-        for placed in delta.deleted:
-            self.engine.remove(placed.partition.id)
+        for entry in delta.deleted:
+            self.engine.remove(entry.partition.id)
         self.execute_outputs()
 
     def add(self, log: Log, state: PartitionState, min_insync: int, config: TopicConfig) -> Replica:

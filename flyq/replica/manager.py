@@ -40,7 +40,7 @@ from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSe
 from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, maintain_logs, run_housekeeping
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
 from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSettings
-from flyq.replica.opening import damage_of, log_open_report, why_offline
+from flyq.replica.opening import damage_of, log_open_report, offline_errors
 from flyq.replica.partition import Partition
 from flyq.replica.reconcile import reconcile
 from flyq.storage.datadir.disk_reserve import DiskReserve
@@ -168,17 +168,17 @@ class PartitionManager:
         """
         self.directory.image = image
         found = self._found_on_disk = await self.context.run(self._logs.identities)
-        wanted = {
+        assigned = {
             identity.partition_id: (identity.topic, TopicConfig()) for identity in found
         } | self._assigned_partitions(image)
         try:
-            self.report = await self.context.run_freeing(partial(self._logs.open_logs, wanted), self.context.run)
+            self.report = await self.context.run_freeing(partial(self._logs.open_logs, assigned), self.context.run)
         except StorageFailed:
             if self._logs.flush_failed:
                 await self.context.run(mark_all_untrusted, self._logs.owned, image, self._logs)
             raise
         log_open_report(self.report)
-        self.offline.update(why_offline(self.report, wanted, self._logs.incarnation_tracker.damaged.partitions))
+        self.offline.update(offline_errors(self.report, assigned, self._logs.incarnation_tracker.damaged.partitions))
         return self.report
 
     async def start(
@@ -200,16 +200,16 @@ class PartitionManager:
         self.driver = ReplicationDriver(
             self.context, shared, self._peers, self._propose, self._on_watermark_advanced, self.directory.notify
         )
-        wanted = self._assigned_partitions(image)
-        await self._reconcile(image, wanted, deleted)
-        opened = {p: log for p, log in self.report.logs.items() if p in wanted and p not in self.offline}
+        assigned = self._assigned_partitions(image)
+        await self._reconcile(image, assigned, deleted)
+        opened = {p: log for p, log in self.report.logs.items() if p in assigned and p not in self.offline}
         await self._log_dirs.mark_unflushed(opened)
         await self._log_dirs.unmark_flushed(opened)
         for log in opened.values():
             self._serve(log)
         for partition_id in [p for p in self.offline if p not in self.directory.online]:
             await self._replace_damaged(partition_id)
-        await self._create([p for p in wanted if p not in self.directory.online and p not in self.offline])
+        await self._create([p for p in assigned if p not in self.directory.online and p not in self.offline])
         self.indexer.start(lambda: self.partitions)
         housekeeping_loop = run_housekeeping(self.context, self._housekeeping_seconds, self.housekeeping)
         self._tasks = [
@@ -219,15 +219,15 @@ class PartitionManager:
         ]
 
     async def _reconcile(
-        self, image: MetadataImage, wanted: AssignedPartitions, deleted: Mapping[int, TopicState]
+        self, image: MetadataImage, assigned: AssignedPartitions, deleted: Mapping[int, TopicState]
     ) -> None:
         plan = reconcile(self._found_on_disk, self.report.logs, image, deleted, self._broker_id)
-        self.directory.offline = {p: error for p, error in self.offline.items() if p in wanted}
+        self.directory.offline = {p: error for p, error in self.offline.items() if p in assigned}
         for identity in self._found_on_disk:
             if reason := plan.quarantine.get(identity.partition_id):
                 _log.error("quarantining %s (topic id %d): %s", identity.topic_partition, identity.topic_id, reason)
                 self.report.logs.pop(identity.partition_id, None)
-                if identity.partition_id in wanted:
+                if identity.partition_id in assigned:
                     self.offline[identity.partition_id] = PartitionOffline(f"its directory is quarantined: {reason}")
         self._ahead_of_metadata = set(plan.offline)
         for partition, reason in plan.offline.items():
@@ -238,7 +238,7 @@ class PartitionManager:
             _log.info("removing %d partitions that were deleted or moved to other brokers", len(plan.delete))
         # The partitions in `stale` have no directory now, but are still listed in the manifest file. Remove those
         # entries, or they would block a new topic that reuses the topic id.
-        stale = [p for p in (*plan.quarantine, *self.report.missing) if p not in wanted]
+        stale = [p for p in (*plan.quarantine, *self.report.missing) if p not in assigned]
         await self._log_dirs.remove([*plan.delete, *stale])
         self._log_dirs.cancel_removal(stale)  # a retry could delete the directory of that new topic
         await self._log_dirs.record_creation_times({t.topic_id: t.created_ms for t in image.topics_by_id.values()})
@@ -246,13 +246,13 @@ class PartitionManager:
         self.internal_logs = {p: log for p, log in self.report.logs.items() if p.topic_id == offsets_topic}
 
     def _assigned_partitions(self, image: MetadataImage) -> dict[PartitionId, tuple[str, TopicConfig]]:
-        wanted = {}
+        assigned = {}
         for topic in image.topics_by_id.values():
             config = self._config(topic)
             for state in topic.partitions:
                 if self._broker_id in state.replicas:
-                    wanted[state.id] = (topic.name, config)
-        return wanted
+                    assigned[state.id] = (topic.name, config)
+        return assigned
 
     def _config(self, topic: TopicState) -> TopicConfig:
         """Merge the configuration. The topic overrides the cluster, which overrides this broker's file."""
@@ -290,7 +290,7 @@ class PartitionManager:
         blocked = {p for p in assigned if self._log_dirs.removal_pending(p)}
         self._creation_failed.update(blocked)
         self.offline.update(dict.fromkeys(blocked, PartitionOffline("its previous directory is not deleted yet")))
-        wanted = [
+        specs = [
             (
                 PartitionIdentity(self._cluster_id, p.topic_id, topic.name, p.partition, topic.created_ms),
                 self._config(topic),
@@ -298,15 +298,16 @@ class PartitionManager:
             for p in assigned
             if p not in blocked and (topic := self.directory.image.topic_by_id(p.topic_id)) is not None
         ]
-        if not wanted:
+        if not specs:
             return
-        full = self.context.disk_full  # S7: new directories must not use the space that is kept for metadata
-        created = StorageFull(full) if full else await self._log_dirs.create(wanted)
+        # S7: new directories must not use the space that is kept for metadata.
+        disk_full_message = self.context.disk_full
+        created = StorageFull(disk_full_message) if disk_full_message else await self._log_dirs.create(specs)
         if not isinstance(created, FlyqError):
             for log in created.values():
                 self._serve(log)
             return
-        failed = [i.partition_id for i, _ in wanted if self._is_assigned(i.partition_id)]
+        failed = [i.partition_id for i, _ in specs if self._is_assigned(i.partition_id)]
         # If a log is open, it was created, and only adding it to the `unflushed` marker file failed.
         opened = any(p in self._logs.logs for p in failed)
         if len(failed) > 1 and not opened and not isinstance(created, StorageFull | StorageFailed):
@@ -353,22 +354,22 @@ class PartitionManager:
         """Apply a metadata change to the replicas immediately, and queue the directory changes."""
         self.directory.image = image
         local_delta = delta.on_broker(self._broker_id)
-        for placed in local_delta.deleted:
-            self._close(placed.partition.id, f"topic {placed.topic.name} was deleted")
+        for entry in local_delta.deleted:
+            self._close(entry.partition.id, f"topic {entry.topic.name} was deleted")
         if self.driver is not None:
             # Reassigned partitions are deleted only after `start` (A7). Before that, the metadata may be stale, and the
             # partition may since have been assigned to this broker again.
-            for moved in local_delta.changed:
-                if self._broker_id not in moved.after.replicas:
-                    self._moved_away.add(moved.after.id)
-                    self._close(moved.after.id, f"{moved.topic.name}-{moved.after.partition} moved to other brokers")
+            for change in local_delta.changed:
+                if self._broker_id not in change.after.replicas:
+                    self._moved_away.add(change.after.id)
+                    self._close(change.after.id, f"{change.topic.name}-{change.after.partition} moved to other brokers")
             self.driver.apply(image, local_delta)
             for topic in local_delta.reconfigured:
                 for state in topic.partitions:
                     self.driver.configure(state.id, self._config(topic))
-        for moved in local_delta.changed:
-            partition = self.directory.online.get(moved.after.id)
-            if partition is not None and moved.after.leader_epoch != moved.before.leader_epoch:
+        for change in local_delta.changed:
+            partition = self.directory.online.get(change.after.id)
+            if partition is not None and change.after.leader_epoch != change.before.leader_epoch:
                 partition.on_leader_epoch_changed()
         if local_delta.created or local_delta.deleted or local_delta.changed:
             self._changes.put(local_delta)
@@ -415,7 +416,7 @@ class PartitionManager:
             raise RequestTimedOut("the change was accepted, but is not fully applied yet") from None
 
     async def _apply_delta(self, delta: Delta) -> None:
-        deleted = [placed.partition.id for placed in delta.deleted]
+        deleted = [entry.partition.id for entry in delta.deleted]
         moved_away = sorted(self._moved_away)
         deleted += [p for p in moved_away if not self._log_dirs.removal_pending(p)]
         for partition_id in deleted:
@@ -425,12 +426,12 @@ class PartitionManager:
         if deleted:
             await self._log_dirs.remove(deleted)
         self._moved_away.difference_update(moved_away)
-        added = [placed.partition.id for placed in delta.created]
-        added += [moved.after.id for moved in delta.changed if self._broker_id not in moved.before.replicas]
+        added = [entry.partition.id for entry in delta.created]
+        added += [change.after.id for change in delta.changed if self._broker_id not in change.before.replicas]
         await self._create(p for p in dict.fromkeys(added) if p not in self.directory.online and p not in self.offline)
-        for moved in delta.changed:
-            if moved.after.id in self.offline:
-                await self._replace_damaged(moved.after.id)
+        for change in delta.changed:
+            if change.after.id in self.offline:
+                await self._replace_damaged(change.after.id)
 
     async def housekeeping(self) -> None:
         """Run one round of log maintenance, and retry failed directory changes."""

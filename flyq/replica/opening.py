@@ -13,7 +13,7 @@ from flyq.storage.manager import AssignedPartitions, OpenReport
 _log = logging.getLogger("flyq.replica")
 
 
-def why_offline(
+def offline_errors(
     report: OpenReport, wanted: AssignedPartitions, marked_damaged: Iterable[PartitionId]
 ) -> dict[PartitionId, FlyqError]:
     """Return the partitions whose local replica is unusable, each with its error.

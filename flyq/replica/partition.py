@@ -55,7 +55,7 @@ class Partition:
         self._context = context
         self._loop = asyncio.get_running_loop()
         self._readers = ReadWaiters()
-        self._closed: str | None = None
+        self._close_reason: str | None = None
 
     # -- state and inspection -----------------------------------------------------------------------------
 
@@ -278,7 +278,7 @@ class Partition:
 
         Return a function that cancels the wait.
         """
-        if self._closed is not None or not self.leads or self.high_watermark > offset:
+        if self._close_reason is not None or not self.leads or self.high_watermark > offset:
             self._loop.call_soon(wake)
             return _no_op
         return self._readers.add(offset, wake)
@@ -329,7 +329,7 @@ class Partition:
             return False
         start = log.log_start_offset
         more = await self._apply_retention(now.wall_ms)  # first, because a roll needs disk space
-        if self.replica.store.busy is None and self._closed is None:
+        if self.replica.store.busy is None and self._close_reason is None:
             log.expire_producers()
             if log.roll_due(now.wall_ms, disk_low=context.disk_low):
                 self.replica.roll()
@@ -348,18 +348,23 @@ class Partition:
     async def _apply_retention(self, wall_ms: int) -> bool:
         """Run one retention step. Segments are selected first, so that appends pause only if there is work."""
         log = self.log
-        if self._closed is not None or not self.leads or self.replica.store.busy is not None or len(log.segments) < 2:
+        if (
+            self._close_reason is not None
+            or not self.leads
+            or self.replica.store.busy is not None
+            or len(log.segments) < 2
+        ):
             return False
-        chosen = segments_to_delete(log, wall_ms)
-        start = chosen.next_offset if chosen.segments else await self._start_within_segment(wall_ms)
-        if start <= log.log_start_offset and not chosen.segments:
+        retention = segments_to_delete(log, wall_ms)
+        start = retention.next_offset if retention.segments else await self._start_within_segment(wall_ms)
+        if start <= log.log_start_offset and not retention.segments:
             return False
         leader = self._driver.engine.leader(self.id)
         if leader.serving:
             leader.move_start(start, self._driver.now())
             self._driver.execute_outputs()
             await self._driver.runner.idle(self.id)
-        return chosen.more
+        return retention.more
 
     async def _start_within_segment(self, wall_ms: int) -> int:
         """The offset inside the oldest segment at which retention lets the log start, or 0."""
@@ -368,7 +373,7 @@ class Partition:
         if limits is None:
             return 0
         start = await self._context.run(log.locate_retained, limits)
-        return start if self._closed is None and self.replica.role is role else 0
+        return start if self._close_reason is None and self.replica.role is role else 0
 
     async def swap(self, prepared: PreparedSwap) -> bool:
         """Swap in a compacted segment as soon as the log is idle (S8).
@@ -377,7 +382,7 @@ class Partition:
         damaged.
         """
         runner = self._driver.runner
-        while self._closed is None and self.replica.damage is None:
+        while self._close_reason is None and self.replica.damage is None:
             await runner.idle(self.id)
             if self.replica.swap(prepared):
                 self._driver.execute_outputs()
@@ -390,13 +395,13 @@ class Partition:
 
     def close(self, reason: str) -> None:
         """Fail waiting and later requests with `LogClosed`. The manager closes or removes the log itself."""
-        if self._closed is None:
-            self._closed = reason
+        if self._close_reason is None:
+            self._close_reason = reason
             self._readers.wake_all()
 
     def _check_open(self) -> None:
-        if self._closed is not None:
-            raise LogClosed(self._closed)
+        if self._close_reason is not None:
+            raise LogClosed(self._close_reason)
 
     def check_restored(self) -> None:
         """Raise `PartitionOffline` while the topic is being restored from a backup (M11)."""
@@ -408,8 +413,8 @@ class Partition:
 
     def _check_epoch(self, leader_epoch: int, restore: bool = False) -> None:
         """Check that the partition is available and that the client's leader epoch is the current one (C1)."""
-        if self._closed is not None:
-            raise LogClosed(self._closed)
+        if self._close_reason is not None:
+            raise LogClosed(self._close_reason)
         if self.replica.store.log.config.restoring and not restore:
             self.check_restored()
         current_epoch = self.replica.state.leader_epoch
@@ -431,7 +436,7 @@ class Partition:
         A sole replica keeps serving its readable records, because no other broker has them.
         """
         self._damage = error.message
-        if self._closed is None and not self.replica.state.is_sole_replica(self._driver.shared.me):
+        if self._close_reason is None and not self.replica.state.is_sole_replica(self._driver.shared.me):
             self.replica.damaged(error, self._driver.now())
             self._driver.execute_outputs()
             self._readers.wake_all()

@@ -49,7 +49,7 @@ def reconcile(
         topic = image.topic_by_id(identity.topic_id) or deleted_topic
         if _is_replica_of(identity, deleted_topic, broker_id) or _was_removed(identity, log, topic, broker_id):
             result.delete.append(partition)
-        elif reason := _mismatch(identity, log, image, broker_id):
+        elif reason := _mismatch_reason(identity, log, image, broker_id):
             result.quarantine[partition] = reason
         elif log is not None and state is not None and log.leader_epochs.latest > state.leader_epoch:
             reason = (
@@ -89,7 +89,7 @@ def _was_removed(identity: PartitionIdentity, log: Log | None, topic: TopicState
     return epoch is not None and (log is None or max(log.leader_epochs.latest, log.high_watermark_epoch) < epoch)
 
 
-def _mismatch(identity: PartitionIdentity, log: Log | None, image: MetadataImage, broker_id: int) -> str:
+def _mismatch_reason(identity: PartitionIdentity, log: Log | None, image: MetadataImage, broker_id: int) -> str:
     """Return why the directory does not match the metadata, or an empty string if it does."""
     groups = image.groups
     if groups is not None and (identity.topic, identity.topic_id) == (OFFSETS_TOPIC, groups.topic_id):

@@ -27,7 +27,7 @@ class Baseline(NamedTuple):
     in_metadata: PersistentMap[bytes, MemberState] = NO_MEMBERS
 
 
-def _stored(member: MemberState | None) -> StoredMember | None:
+def _to_stored_member(member: MemberState | None) -> StoredMember | None:
     if member is None or member.classic is None:
         return None
     return StoredMember(
@@ -44,7 +44,7 @@ def _stored(member: MemberState | None) -> StoredMember | None:
 
 def restore(state: GroupState, now: float) -> ClassicGroup:
     """Rebuild a group in memory from its state in the metadata."""
-    members = (_stored(state.members[member_id]) for member_id in sorted(state.members))
+    members = (_to_stored_member(state.members[member_id]) for member_id in sorted(state.members))
     return ClassicGroup(state.classic or Generation(), filter(None, members), now)
 
 
@@ -65,18 +65,22 @@ class Checkpoint:
         """Return the next command that brings the stored `state` closer to this checkpoint, or None if they match."""
         in_memory, in_metadata = self._baseline
         changed = sorted(self.members.changed_keys(in_memory) | state.members.changed_keys(in_metadata))
-        different = [key for key in changed if self.members.get(key) != _stored(state.members.get(key))]
-        if not different and (not self.members or state.classic == self.generation):
+        differing_member_ids = [
+            key for key in changed if self.members.get(key) != _to_stored_member(state.members.get(key))
+        ]
+        if not differing_member_ids and (not self.members or state.classic == self.generation):
             return None
         generation, size = self.generation, 0
-        part: list[StoredMember] = []
-        for member in filter(None, map(self.members.get, different)):
+        members_to_store: list[StoredMember] = []
+        for member in filter(None, map(self.members.get, differing_member_ids)):
             size += KIB + len(member.assignment) + sum(16 + len(name) + len(data) for name, data in member.protocols)
-            if part and size > PART_BYTES:
+            if members_to_store and size > PART_BYTES:
                 # More commands will follow. Store the phase "joining", so that a new coordinator rebalances if it finds
                 # only part of the checkpoint.
                 generation = replace(generation, number=(state.classic or Generation()).number, phase="joining")
                 break
-            part.append(member)
-        removed = [member_id for member_id in different if member_id not in self.members]
-        return SetClassicGroup(leader_epoch, group_id, state.classic_index, generation, removed, part, time_ms)
+            members_to_store.append(member)
+        removed = [member_id for member_id in differing_member_ids if member_id not in self.members]
+        return SetClassicGroup(
+            leader_epoch, group_id, state.classic_index, generation, removed, members_to_store, time_ms
+        )

@@ -73,7 +73,7 @@ class ClassicCoordinator:
         self._image = image
         self._unique_id = unique_id
         self._entries: dict[bytes, _Entry] = {}
-        self._unstored: Counter[bytes] = Counter()
+        self._unstored_bytes: Counter[bytes] = Counter()
         self._join_limiter = JoinRateLimiter()
         self._out: list[Output] = []
         self.rebalances: Counter[bytes] = Counter()
@@ -102,7 +102,7 @@ class ClassicCoordinator:
             raise InconsistentGroupProtocol("the group has members that do not use the classic protocol")
         if not request.member and not self._join_limiter.may_join(request.group, moment.now):
             raise BrokerBusy("too many members are joining; retry with backoff")
-        self._reserve(request.group, size)
+        self._reserve_unstored_bytes(request.group, size)
         client_id = printable(client_id)
         member = StoredMember(
             request.member or self._new_member_id(request.instance or client_id.encode()),
@@ -120,8 +120,8 @@ class ClassicCoordinator:
 
     def sync(self, token: Token, request: SyncGroupRequest, moment: Moment) -> None:
         """Handle SyncGroup."""
-        entry = self._active(request, moment)
-        self._reserve(request.group, sum(len(assignment) for _, assignment in request.assignments))
+        entry = self._entry_for_request(request, moment)
+        self._reserve_unstored_bytes(request.group, sum(len(assignment) for _, assignment in request.assignments))
         entry.due = 0.0
         entry.group.sync(token, request, moment.now)
         if entry.group.responses:
@@ -129,7 +129,7 @@ class ClassicCoordinator:
 
     def heartbeat(self, request: ClassicHeartbeatRequest, moment: Moment) -> None:
         """Handle Heartbeat. No response is queued: the heartbeat has succeeded unless this raises."""
-        self._active(request, moment).group.heartbeat(request, moment.now)
+        self._entry_for_request(request, moment).group.heartbeat(request, moment.now)
 
     def leave(self, token: Token, request: LeaveGroupRequest, moment: Moment) -> None:
         """Handle LeaveGroup."""
@@ -155,7 +155,7 @@ class ClassicCoordinator:
         if not moment.lease:
             raise LeaseExpired("the coordinator's lease has expired; retry")
 
-    def _active(self, request: ClassicHeartbeatRequest, moment: Moment) -> _Entry:
+    def _entry_for_request(self, request: ClassicHeartbeatRequest, moment: Moment) -> _Entry:
         self.check(request.group, moment)
         if request.group not in self._entries:
             self._check_not_replaced(request)
@@ -168,10 +168,10 @@ class ClassicCoordinator:
         if request.member and holder not in (None, request.member):
             raise FencedInstance
 
-    def _reserve(self, group_id: bytes, size: int) -> None:
-        if len(self._unstored) >= MAX_PENDING_JOINS or self._unstored.total() > MAX_UNSTORED_BYTES:
+    def _reserve_unstored_bytes(self, group_id: bytes, size: int) -> None:
+        if len(self._unstored_bytes) >= MAX_PENDING_JOINS or self._unstored_bytes.total() > MAX_UNSTORED_BYTES:
             raise BrokerBusy("too many group changes are waiting to be stored; retry with backoff")
-        self._unstored[group_id] += size
+        self._unstored_bytes[group_id] += size
 
     def _new_member_id(self, prefix: bytes) -> bytes:
         suffix = b"-" + self._unique_id()
@@ -239,7 +239,7 @@ class ClassicCoordinator:
         return self._entries[group_id]
 
     def _forget(self, entry: _Entry) -> None:
-        del self._entries[entry.group_id], self._unstored[entry.group_id], self.rebalances[entry.group_id]
+        del self._entries[entry.group_id], self._unstored_bytes[entry.group_id], self.rebalances[entry.group_id]
 
     def _store(self, entry: _Entry, moment: Moment) -> None:
         """Finish the checkpoint in progress, then start one for whatever has changed since."""
@@ -250,9 +250,10 @@ class ClassicCoordinator:
             return
         entry.checkpoint = None
         if entry.group.members:
-            del self._unstored[entry.group_id]
+            del self._unstored_bytes[entry.group_id]
         elif entry.group.issued_ids:
-            self._unstored[entry.group_id] = 0  # keep the key: `_reserve` also limits the number of unstored groups
+            # Keep the key: `_reserve_unstored_bytes` also limits the number of unstored groups.
+            self._unstored_bytes[entry.group_id] = 0
         else:
             self._forget(entry)
 
@@ -280,6 +281,6 @@ class ClassicCoordinator:
     def _fail(self, entry: _Entry, error_for: Callable[[bytes], FlyqError], moment: Moment) -> None:
         entry.group.abort(RebalanceInProgress(), moment.now)
         entry.due = 0.0
-        for held in (entry.checkpoint.responses if entry.checkpoint else [], entry.group.responses):
-            self._out += [MemberResponse(token, error_for(member_id)) for token, member_id, _ in held]
-            held.clear()
+        for responses_to_fail in (entry.checkpoint.responses if entry.checkpoint else [], entry.group.responses):
+            self._out += [MemberResponse(token, error_for(member_id)) for token, member_id, _ in responses_to_fail]
+            responses_to_fail.clear()

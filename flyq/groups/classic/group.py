@@ -74,7 +74,7 @@ class ClassicGroup:
         self._instances = {m.stored.instance: m for m in self.members.values() if m.stored.instance is not None}
         self._preferences = Counter(_preference(m.stored) for m in self.members.values())
         """For each list of protocol names, in order of preference, the number of members that sent it."""
-        self._waiting = 0
+        self._waiting_count = 0
         self._initial_delay_until = 0.0
         self._phase_deadline = self._rebalance_deadline(now + NEW_COORDINATOR_SECONDS)
         for member in self.members.values():
@@ -205,21 +205,23 @@ class ClassicGroup:
     def _wait(self, token: Token, member: Member, now: float) -> None:
         self._respond(member, RebalanceInProgress("superseded by a newer request"), now)
         member.waiting = token
-        self._waiting += 1
+        self._waiting_count += 1
 
     def _respond(self, member: Member, response: Message | FlyqError, now: float) -> None:
         if member.waiting is not None:
             self.responses.append(HeldResponse(member.waiting, member.stored.member, response))
             member.waiting = None
-            self._waiting -= 1
+            self._waiting_count -= 1
             member.extend_session(now)
 
     def _deadline(self, member: Member) -> float:
         """Return when the member is removed. A static member that misses a join phase stays for its whole session."""
         if member.waiting is not None:
             return NEVER
-        awaited = member.stored.instance is None if self.generation.phase == "joining" else not member.synced
-        return min(member.expires, self._phase_deadline) if awaited else member.expires
+        phase_deadline_applies = (
+            member.stored.instance is None if self.generation.phase == "joining" else not member.synced
+        )
+        return min(member.expires, self._phase_deadline) if phase_deadline_applies else member.expires
 
     def _rejoin(self, token: Token, member: Member, new: StoredMember, now: float) -> None:
         old, phase = member.stored, self.generation.phase
@@ -267,7 +269,7 @@ class ClassicGroup:
     def _all_joined(self, now: float) -> bool:
         if now >= self._phase_deadline:
             return all(m.stored.instance is not None for m in self.members.values() if m.waiting is None)
-        return now >= self._initial_delay_until and not self.issued_ids and self._waiting == len(self.members)
+        return now >= self._initial_delay_until and not self.issued_ids and self._waiting_count == len(self.members)
 
     def _complete_join(self, now: float) -> None:
         old = self.generation
@@ -276,7 +278,7 @@ class ClassicGroup:
         number = old.number % MAX_SHORT_EPOCH + 1
         if not self.members:
             self.generation = Generation(number, "empty", old.protocol_type)
-        elif self._waiting and self._all_joined(now):
+        elif self._waiting_count and self._all_joined(now):
             joined = [member_id for member_id, m in self.members.items() if m.waiting is not None]
             leader = old.leader if old.leader in joined else joined[0]
             self.generation = Generation(number, "syncing", old.protocol_type, self._select_protocol(), leader)

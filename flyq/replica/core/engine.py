@@ -79,14 +79,14 @@ class ReplicationEngine:
                 if broker in self._links:
                     self._links[broker].restart_timeout(now.seconds)
         updated = set()
-        for moved in delta.changed:
-            replica = self.replicas.get(moved.after.id)
-            if self.shared.me not in moved.after.replicas:
-                self.remove(moved.after.id)
+        for change in delta.changed:
+            replica = self.replicas.get(change.after.id)
+            if self.shared.me not in change.after.replicas:
+                self.remove(change.after.id)
             elif replica is not None:
-                updated.add(moved.after.id)
-                self._due_at[moved.after.id] = _IMMEDIATELY
-                replica.apply(moved.after, image.min_insync(moved.after), now)
+                updated.add(change.after.id)
+                self._due_at[change.after.id] = _IMMEDIATELY
+                replica.apply(change.after, image.min_insync(change.after), now)
         for topic in delta.reconfigured:
             for state in topic.partitions:
                 replica, min_insync = self.replicas.get(state.id), image.min_insync(state)
@@ -170,9 +170,9 @@ class ReplicationEngine:
             if replica is not None:
                 replica.pushed(frame.sender, push, now)
             elif (len(self._early_pushes) < MAX_EARLY_PUSHES or push.id in self._early_pushes) and (
-                early := copy_if_empty(push)
+                early_push := copy_if_empty(push)
             ) is not None:
-                self._early_pushes[push.id] = frame.sender, early
+                self._early_pushes[push.id] = frame.sender, early_push
         for ack in frame.acks:
             replica = self._mark_due(ack.id)
             if replica is not None:

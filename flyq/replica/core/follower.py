@@ -232,11 +232,11 @@ class Follower:
         for index, (_, header) in enumerate(batches):
             if header.next_offset <= log_start:
                 continue
-            present = max(header.base_offset, log_start)
-            if present >= log_end:
+            first_retained_offset = max(header.base_offset, log_start)
+            if first_retained_offset >= log_end:
                 first_new = index
                 break
-            mismatch = first_epoch_mismatch(log.leader_epochs, header, present, log_end)
+            mismatch = first_epoch_mismatch(log.leader_epochs, header, first_retained_offset, log_end)
             if mismatch != NONE:
                 return self._truncate(mismatch)
             if header.next_offset > log_end:
@@ -277,20 +277,20 @@ class Follower:
         if newest > first.leader_epoch and store.epoch_of(log.log_end_offset) > first.leader_epoch:
             store.exclusive(ForgetEpochs())  # this broker led the newer epoch but wrote nothing in it
             return False
-        missing = log.epochs_to_begin(batches)
-        if missing and missing[0][1] <= log.log_end_offset:
-            store.exclusive(BeginEpoch(*missing[0]))
+        missing_epochs = log.epochs_to_begin(batches)
+        if missing_epochs and missing_epochs[0][1] <= log.log_end_offset:
+            store.exclusive(BeginEpoch(*missing_epochs[0]))
             return False
         # A leader epoch can be recorded only once the log has reached its start offset, so append only the batches
         # before the first missing epoch.
-        if missing:
-            count = next(i for i, (_, header) in enumerate(batches) if header.base_offset == missing[0][1])
+        if missing_epochs:
+            count = next(i for i, (_, header) in enumerate(batches) if header.base_offset == missing_epochs[0][1])
             batches, data = batches[:count], data[: batches[count][0]]
         if not log.ready_to_append(len(data), now.wall_ms):
             store.exclusive(Prepare(len(data)))
             return False
         store.appended(log.append_stamped(data, batches, now.wall_ms), now)
-        return not missing
+        return not missing_epochs
 
     def _truncate(self, offset: int) -> bool:
         """Request a truncation (F5), unless it is below the high watermark (I8)."""

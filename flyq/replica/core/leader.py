@@ -138,11 +138,11 @@ class Leader:
         """Reject a write if too few ISR members have disk space: it would only push them out of the ISR (L2)."""
         image = self._shared.image
         live = image.impaired.intersection(self.state.replicas) - image.fenced
-        full = sorted(broker for broker in live if image.brokers[broker].disk_full)
-        if full and len(set(self.state.isr).difference(full)) < self.min_insync:
+        full_disk_brokers = sorted(broker for broker in live if image.brokers[broker].disk_full)
+        if full_disk_brokers and len(set(self.state.isr).difference(full_disk_brokers)) < self.min_insync:
             raise StorageFull(
                 f"partition {self._store.id} needs {self.min_insync} in-sync replicas with free space, but the disks "
-                f"of brokers {full} are full; delete topics or records, lower retention, or free space"
+                f"of brokers {full_disk_brokers} are full; delete topics or records, lower retention, or free space"
             )
 
     def _appended(self, now: Now) -> None:

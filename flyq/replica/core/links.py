@@ -57,7 +57,7 @@ class Link:
         self._sent: deque[_SentFrame] = deque()
         self._sent_at = self._confirmed_at = self._last_retry_at = float("-inf")
         self._received_seq = 0
-        self._queued_bytes = self._framed_bytes = self._confirmed_bytes = 0
+        self._catch_up_queued = self._catch_up_framed = self._catch_up_confirmed = 0
         """Running totals of catch-up bytes: queued, packed into frames, and confirmed by the peer."""
 
     @property
@@ -73,7 +73,7 @@ class Link:
         """Pack pushes and acks into as few frames as the limits allow, but at least one."""
         result: list[PeerFrame] = []
         previous_sent_at, self._sent_at = self._sent_at, now
-        if len(pushes) <= 1 and len(acks) <= MAX_ENTRIES and self._framed_bytes == self._queued_bytes:
+        if len(pushes) <= 1 and len(acks) <= MAX_ENTRIES and self._catch_up_framed == self._catch_up_queued:
             return [self._frame(tuple(pushes), tuple(acks), now)]
         while pushes or acks or not result:
             count, size = 0, 0
@@ -84,7 +84,7 @@ class Link:
                 count += 1
             # Pushes are not marked as catch-up pushes, so the frame's exact catch-up bytes are not known here. Estimate
             # them by counting every pushed byte as a catch-up byte until all queued catch-up bytes are accounted for.
-            self._framed_bytes = min(self._framed_bytes + size, self._queued_bytes)
+            self._catch_up_framed = min(self._catch_up_framed + size, self._catch_up_queued)
             frame_pushes, pushes = tuple(pushes[:count]), pushes[count:]
             frame_acks, acks = tuple(acks[:MAX_ENTRIES]), acks[MAX_ENTRIES:]
             # The peer has received everything sent up to `now` only once it echoes the last frame, so the earlier
@@ -98,7 +98,7 @@ class Link:
             # Replace the newest entry, not the oldest: a lagging peer echoes old frames, which must still be found
             # here.
             self._sent.pop()
-        self._sent.append(_SentFrame(self._seq, sent_at, self._framed_bytes))
+        self._sent.append(_SentFrame(self._seq, sent_at, self._catch_up_framed))
         return PeerFrame(self._me, self._incarnation, self._seq, self._received_seq, pushes, acks)
 
     def record_frame(self, frame: PeerFrame) -> bool:
@@ -114,17 +114,17 @@ class Link:
             self._confirmed_at = sent.sent_at
             if sent.sent_at > self.reached_at:
                 self.reached_at = sent.sent_at
-            if sent.catch_up_bytes > self._confirmed_bytes:
-                self._confirmed_bytes = sent.catch_up_bytes
+            if sent.catch_up_bytes > self._catch_up_confirmed:
+                self._catch_up_confirmed = sent.catch_up_bytes
         return True
 
     def add_catch_up_bytes(self, size: int) -> None:
         """Account for a catch-up push of `size` bytes that is queued for the next frames."""
-        self._queued_bytes += size
+        self._catch_up_queued += size
 
     def has_room(self) -> bool:
         """Return whether another catch-up push may be sent."""
-        return self._queued_bytes - self._confirmed_bytes < CATCH_UP_BYTES
+        return self._catch_up_queued - self._catch_up_confirmed < CATCH_UP_BYTES
 
     def next_retry_at(self, now: float) -> float:
         """Return a retry time for a partition that is waiting for the peer, staggered after the previous one."""
@@ -138,7 +138,7 @@ class Link:
     def lost(self) -> None:
         """Forget the frames in flight and the retry schedule, because the connection broke."""
         self._sent.clear()
-        self._confirmed_bytes = self._queued_bytes
+        self._catch_up_confirmed = self._catch_up_queued
         self._last_retry_at = float("-inf")
 
     def restart_timeout(self, now: float) -> None:

@@ -87,7 +87,7 @@ class Pusher:
         """Return the follower's own throttles or, if it has none, the broker's catch-up throttle (A8)."""
         return progress.throttles or (self._shared.throttle,)
 
-    def _charge(self, progress: Progress, size: int) -> None:
+    def _charge_throttles(self, progress: Progress, size: int) -> None:
         for throttle in self._throttles(progress):
             throttle.take(size)
 
@@ -177,12 +177,12 @@ class Pusher:
         if batches is None or self._needs_worker_read(batches.start_offset):
             # Count the bytes against the throttle before the read, or all partitions would start reading at once.
             if throttled:
-                self._charge(progress, size)
+                self._charge_throttles(progress, size)
             progress.reading = True
             self._store.out.steps.append((self._store.id, ReadAhead(peer, progress.round, offset, size)))
             return False
         if throttled:
-            self._charge(progress, len(batches.data))
+            self._charge_throttles(progress, len(batches.data))
         self._push_batches(peer, progress, batches, (), now)
         return True
 
@@ -218,7 +218,7 @@ class Pusher:
             return
         progress.reading = False
         if step.peer not in self._members:
-            self._charge(progress, (len(batches.data) if batches is not None else 0) - step.max_bytes)
+            self._charge_throttles(progress, (len(batches.data) if batches is not None else 0) - step.max_bytes)
         if (
             batches is not None
             and len(batches.data)

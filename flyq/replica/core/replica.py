@@ -127,14 +127,14 @@ class Replica:
     def _start_role(self, now: Now) -> None:
         if self.role is not None or self.store.busy is not None:
             return
-        early, self._early_push = self._early_push, None
+        early_push, self._early_push = self._early_push, None
         if self.state.leader == self._shared.me:
             self.role = Leader(self._shared, self.store, self.state, self.min_insync, now)
             self._call_role(lambda role: role.begin(now), now)
         else:
             self.role = Follower(self._shared, self.store, self.state)
-            if early is not None:
-                self.pushed(*early, now)
+            if early_push is not None:
+                self.pushed(*early_push, now)
 
     # -- requests ---------------------------------------------------------------------------------------------
 
@@ -224,8 +224,8 @@ class Replica:
                 self.role.pushed(sender, push, now)
             except CorruptLog as error:
                 self.damaged(error, now)
-        elif self.role is None and self.damage is None and (early := copy_if_empty(push)) is not None:
-            self._early_push = sender, early
+        elif self.role is None and self.damage is None and (early_push := copy_if_empty(push)) is not None:
+            self._early_push = sender, early_push
 
     def acknowledged(self, sender: int, incarnation: int, ack: PartitionAck, now: Now) -> None:
         """Handle a follower's ack."""
@@ -276,14 +276,14 @@ class Replica:
             self._call_role(lambda role: role.read_done(step, batches, rows, now), now)
 
     def _step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
-        full = isinstance(error, StorageFull) and not isinstance(step, Sync)
-        if full and isinstance(step, MarkUnflushed | MarkDamaged | ApplyConfig | SetAside):
+        disk_full = isinstance(error, StorageFull) and not isinstance(step, Sync)
+        if disk_full and isinstance(step, MarkUnflushed | MarkDamaged | ApplyConfig | SetAside):
             self._retry_at = now.seconds + RETRY_SECONDS  # the log stays busy until this step succeeds
             return
         self.store.failed(step)
         if isinstance(error, CorruptLog):
             self.damaged(error, now)
-        elif not full:
+        elif not disk_full:
             # Any other error stops the broker (S3, I8).
             self.store.fail(error)
         else:

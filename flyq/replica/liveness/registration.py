@@ -50,7 +50,7 @@ class Registration:
         self._level = level
         self._incarnation = 0
         self._nonce = b""
-        self._tried: Sequence[tuple[int, bytes]] = ()
+        self._earlier_attempts: Sequence[tuple[int, bytes]] = ()
         self._proposed_at = float("-inf")
         self.registered_incarnation = 0
 
@@ -60,7 +60,7 @@ class Registration:
         `tried` lists the (incarnation, nonce) pairs that this broker may have registered. The caller must have stored
         all three arguments durably.
         """
-        self._incarnation, self._nonce, self._tried = incarnation, nonce, tried
+        self._incarnation, self._nonce, self._earlier_attempts = incarnation, nonce, tried
         self._proposed_at = float("-inf")
 
     def stage(self, image: MetadataImage, now: float) -> Stage:
@@ -84,7 +84,7 @@ class Registration:
             self._nonce,
             self._endpoints,
             rack=self._rack,
-            tried=list(self._tried),
+            tried=list(self._earlier_attempts),
             lossy=[(topic_id, number) for topic_id, number in self._lossy],
             damaged=[(topic_id, number) for topic_id, number in self._damaged],
             level=self._level,

@@ -71,7 +71,7 @@ class CompactionHistory:
         """Record a requested pass that found nothing to compact."""
         self._count_attempt(partition_id)
 
-    def keep(self, partition_ids: Collection[PartitionId]) -> None:
+    def keep_only(self, partition_ids: Collection[PartitionId]) -> None:
         """Drop the histories of all other partitions."""
         self._logs = {p: history for p, history in self._logs.items() if p in partition_ids}
 

@@ -151,7 +151,7 @@ class Compactor:
 
         Trimming removes the records below the log start offset from the oldest segment.
         """
-        self.history.keep({partition.id for partition in partitions})
+        self.history.keep_only({partition.id for partition in partitions})
         if self._stopping.is_set() or (self._task is not None and not self._task.done()):
             return
         now = self._loop.time()
@@ -164,9 +164,9 @@ class Compactor:
             and partition.id not in self._not_before
             and not partition.is_replicating_to_new_replica
         ]
-        trims = [p for p in partitions if p.log.may_trim and p.id not in self._not_before]
-        if compactable or trims:
-            self._task = self._loop.create_task(self._round(compactable, trims), name="flyq-compaction")
+        to_trim = [p for p in partitions if p.log.may_trim and p.id not in self._not_before]
+        if compactable or to_trim:
+            self._task = self._loop.create_task(self._round(compactable, to_trim), name="flyq-compaction")
 
     async def idle(self) -> None:
         """Wait for the current round to end."""
@@ -181,8 +181,8 @@ class Compactor:
         await self.idle()
         await asyncio.to_thread(self._pool.shutdown)
 
-    async def _round(self, partitions: Iterable[Partition], trims: Iterable[Partition] = ()) -> None:
-        for partition in trims:
+    async def _round(self, partitions: Iterable[Partition], to_trim: Iterable[Partition] = ()) -> None:
+        for partition in to_trim:
             await self._catch_errors(partition, self._trim(partition))
         await self._run_requested()
         candidates: list[_Candidate] = []
