@@ -22,31 +22,35 @@ DOCUMENT = ROOT / "docs" / "internals" / "fault-testing.md"
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="Deliberate breakages of the broker, found by simulation")
-    parser.add_argument("--minutes", type=float, default=10, help="at most, for each")
+    parser = argparse.ArgumentParser(description="Check that the simulations find each planted bug")
+    parser.add_argument("--minutes", type=float, default=10, help="time limit per bug")
     parser.add_argument("--first", type=int, default=int(time.time()) * 1000, help="the first seed")
-    which = parser.add_mutually_exclusive_group()
-    which.add_argument("--only", default="", help="names that hold this")
-    which.add_argument("--write", action="store_true", help="only update the table in docs/internals/fault-testing.md")
+    selection = parser.add_mutually_exclusive_group()
+    selection.add_argument("--only", default="", help="only bugs whose name contains this text")
+    selection.add_argument(
+        "--write", action="store_true", help="only update the table in docs/internals/fault-testing.md"
+    )
     options = parser.parse_args()
     if options.write:
         DOCUMENT.write_text(replaced(DOCUMENT.read_text(), "planted bugs", table(breakages())))
         return 0
     chosen = [breakage for breakage in breakages() if options.only in breakage.name]
-    print(f"{len(chosen)} breakages, seeds from {options.first} on", flush=True)
+    print(f"{len(chosen)} planted bugs, starting at seed {options.first}", flush=True)
     found: dict[str, Found] = {}
     with tempfile.TemporaryDirectory(prefix="flyq-planted-") as directory:
         for breakage in chosen:
             try:
-                one = hunt(breakage, Path(directory, breakage.name), options.first, options.minutes * 60)
+                detection = hunt(breakage, Path(directory, breakage.name), options.first, options.minutes * 60)
             except (NotFound, PatchOutdated) as error:
                 print(f"{breakage.name}: NOT FOUND: {error}", flush=True)
                 continue
-            found[breakage.name] = one
-            told = f"{breakage.simulation}, seed {one.seed}, {one.seconds:.0f} s: {one.violation[:150]}"
-            print(f"{breakage.name}: {told}", flush=True)
+            found[breakage.name] = detection
+            summary = (
+                f"{breakage.simulation}, seed {detection.seed}, {detection.seconds:.0f} s: {detection.violation[:150]}"
+            )
+            print(f"{breakage.name}: {summary}", flush=True)
     missed = [breakage.name for breakage in chosen if breakage.name not in found]
-    slowest = max((one.seconds for one in found.values()), default=0.0)
+    slowest = max((detection.seconds for detection in found.values()), default=0.0)
     print(
         f"planted: {len(found)} of {len(chosen)} found, the slowest in {slowest:.0f} s; "
         f"missed: {', '.join(missed) or 'none'}"
@@ -56,7 +60,7 @@ def main() -> int:
 
 def table(bugs: Iterable[Breakage]) -> str:
     """Return a Markdown table of the bugs and the simulations that find them."""
-    rows = [f"| `{bug.name}`: {bug.what} | {bug.simulation} |" for bug in bugs]
+    rows = [f"| `{bug.name}`: {bug.description} | {bug.simulation} |" for bug in bugs]
     return "\n".join(["| Bug | Found by |", "|---|---|", *rows])
 
 

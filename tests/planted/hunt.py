@@ -12,17 +12,17 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.planted.patches import ROOT, Breakage, broken
+from tests.planted.patches import ROOT, Breakage, patched_files
 
-ENDLESS = 10**9
-"""Seeds: the time ends the search."""
+UNLIMITED_SEEDS = 10**9
+"""A seed count so large that only the time limit ends the search."""
 _FAILED = re.compile(r"seed (\d+) failed[^:]*: (\w+): (.*)")
-_MISTAKES = ("NameError", "AttributeError", "ImportError", "TypeError", "UnboundLocalError")
-"""Of the patch: code that cannot run shows nothing about the simulation."""
+_PATCH_ERRORS = ("NameError", "AttributeError", "ImportError", "TypeError", "UnboundLocalError")
+"""Errors that mean that the patch itself is broken, so they do not count as a detection."""
 
 
 class Found(NamedTuple):
-    """The seed that showed a violation, the how many-th it was, and what it says."""
+    """The failing seed, the number of seeds tried, the time taken and the violation."""
 
     seed: int
     seeds: int
@@ -31,53 +31,53 @@ class Found(NamedTuple):
 
 
 class NotFound(Exception):
-    """No violation in time, or one that the breakage has not made."""
+    """The simulation found no violation in time, or one that the planted bug did not cause."""
 
 
-def hunt(breakage: Breakage, copy: Path, first: int, seconds: float, seeds: int = ENDLESS) -> Found:
-    """Run seeds from `first` on. `copy` is a folder to be made. Raises `NotFound`, `PatchOutdated`."""
-    copied(broken(breakage), copy)
+def hunt(breakage: Breakage, copy: Path, first: int, seconds: float, seeds: int = UNLIMITED_SEEDS) -> Found:
+    """Search from seed `first`, in a source copy created at `copy`. Raises `NotFound` or `PatchOutdated`."""
+    copy_source(patched_files(breakage), copy)
     began = time.monotonic()
-    ended = simulate(copy, breakage.found_by, first, seeds, seconds)
+    result = simulate(copy, breakage.found_by, first, seeds, seconds)
     took = time.monotonic() - began
-    if ended is None:
+    if result is None:
         raise NotFound(f"no violation in {took:.0f} s")
-    failure = _FAILED.search(ended.said)
+    failure = _FAILED.search(result.output)
     if failure is None:
-        raise NotFound(f"the simulation ended:\n{ended.said}")
+        raise NotFound(f"the simulation ended:\n{result.output}")
     seed, kind, violation = int(failure[1]), failure[2], failure[3]
-    if kind in _MISTAKES:
-        raise NotFound(f"the patch is no running code: {kind}: {violation}")
-    without = simulate(ROOT, breakage.found_by, seed, 1, seconds)
-    if without is None or not without.passed:
-        said = "it does not end" if without is None else without.said.partition("\n")[0]
-        raise NotFound(f"seed {seed} fails without the breakage too: {said}")
+    if kind in _PATCH_ERRORS:
+        raise NotFound(f"the patched code cannot run: {kind}: {violation}")
+    unpatched = simulate(ROOT, breakage.found_by, seed, 1, seconds)
+    if unpatched is None or not unpatched.passed:
+        output = "timed out" if unpatched is None else unpatched.output.partition("\n")[0]
+        raise NotFound(f"seed {seed} fails without the patch too: {output}")
     return Found(seed, seed - first + 1, took, violation)
 
 
-def copied(changed: Mapping[str, str], copy: Path) -> None:
-    """Make `copy` a copy of the source in which these files are changed."""
+def copy_source(changed: Mapping[str, str], copy: Path) -> None:
+    """Copy the source to `copy`, and overwrite the files in `changed`."""
     for part in ("flyq", "tests/sim"):
         shutil.copytree(ROOT / part, copy / part)
     for file, text in changed.items():
         (copy / file).write_text(text)
 
 
-class Ended(NamedTuple):
-    """A simulation that has, and all that it printed."""
+class SimulationResult(NamedTuple):
+    """The result and output of a finished simulation."""
 
     passed: bool
-    said: str
+    output: str
 
 
-def simulate(source: Path, module: tuple[str, ...], first: int, seeds: int, seconds: float) -> Ended | None:
-    """Run `module` of that source until its seeds are done or one fails; None when the time is over before."""
+def simulate(source: Path, module: tuple[str, ...], first: int, seeds: int, seconds: float) -> SimulationResult | None:
+    """Run `module` in `source` until all seeds pass or one fails. Returns None on a timeout."""
     command = (sys.executable, "-m", *module, "--first", str(first), "--seeds", str(seeds))
     environment = {**os.environ, "PYTHONPATH": str(source)}
     try:
-        ended = subprocess.run(
+        result = subprocess.run(
             command, cwd=source, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=seconds
         )
     except subprocess.TimeoutExpired:
         return None
-    return Ended(ended.returncode == 0, ended.stdout.decode(errors="replace"))
+    return SimulationResult(result.returncode == 0, result.stdout.decode(errors="replace"))

@@ -19,11 +19,11 @@ DIRECTORY = Path(__file__).parent / "breakages"
 
 
 class PatchOutdated(Exception):
-    """What the patch changes is not there any more, or stands at several places."""
+    """The text that a patch replaces is missing, or occurs more than once."""
 
 
 class Change(NamedTuple):
-    """Of one place: what stands there, and what is to."""
+    """One hunk: the original text and its replacement."""
 
     file: str
     old: str
@@ -31,28 +31,28 @@ class Change(NamedTuple):
 
 
 class Breakage(NamedTuple):
-    """One file. `found_by`: for `python -m`."""
+    """One patch file. `found_by` holds the arguments for `python -m`."""
 
     name: str
-    what: str
+    description: str
     found_by: tuple[str, ...]
     changes: tuple[Change, ...]
 
     @property
     def simulation(self) -> str:
-        """Of what: `raft`, `replication`, ..."""
+        """The name of the simulation, such as `raft` or `replication`."""
         return self.found_by[-1] if "--what" in self.found_by else self.found_by[0].split(".")[-2]
 
 
 def breakages() -> list[Breakage]:
-    """All that there are, by name."""
+    """Return all planted bugs, sorted by name."""
     return [parse(path.stem, path.read_text()) for path in sorted(DIRECTORY.glob("*.patch"))]
 
 
 def parse(name: str, text: str) -> Breakage:
-    """The breakage that a file holds."""
+    """Parse the text of a patch file."""
     head, _, diff = text.partition("\n\n")
-    what, found_by = head.split("\n")
+    description, found_by = head.split("\n")
     command = found_by.removeprefix("find: ").split()
     changes: list[Change] = []
     file = ""
@@ -65,18 +65,18 @@ def parse(name: str, text: str) -> Breakage:
             kind, rest = line[0], line[1:]
             _, old, new = changes[-1]
             changes[-1] = Change(file, old + rest * (kind != "+"), new + rest * (kind != "-"))
-    return Breakage(name, what, tuple(command), tuple(changes))
+    return Breakage(name, description, tuple(command), tuple(changes))
 
 
-def broken(breakage: Breakage, root: Path = ROOT) -> dict[str, str]:
-    """The text of each file that the breakage changes, changed. Raises `PatchOutdated`."""
+def patched_files(breakage: Breakage, root: Path = ROOT) -> dict[str, str]:
+    """Return the patched text of each affected file. Raises `PatchOutdated`."""
     texts: dict[str, str] = {}
     for file, old, new in breakage.changes:
         text = texts.get(file) or (root / file).read_text()
         if text.count(old) != 1:
             raise PatchOutdated(
-                f"{breakage.name}.patch changes a place of {file} that is there {text.count(old)} times, not once; "
-                f"make the patch anew:\n{old}"
+                f"{breakage.name}.patch matches {file} {text.count(old)} times instead of once; "
+                f"regenerate the patch:\n{old}"
             )
         texts[file] = text.replace(old, new)
     return texts

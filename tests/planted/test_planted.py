@@ -11,7 +11,7 @@ import pytest
 
 from tests.planted import hunt
 from tests.planted.__main__ import DOCUMENT, table
-from tests.planted.patches import PatchOutdated, breakages, broken, parse
+from tests.planted.patches import PatchOutdated, breakages, parse, patched_files
 from tests.support.seed import FIRST, SEED
 
 ALL = {breakage.name: breakage for breakage in breakages()}
@@ -36,10 +36,10 @@ QUICK = [
 def test_every_planted_defect_applies_and_can_run(tmp_path: Path) -> None:
     assert len(ALL) >= 12
     for breakage in ALL.values():
-        for file, text in broken(breakage).items():
-            there = tmp_path / breakage.name / file
-            there.parent.mkdir(parents=True, exist_ok=True)
-            there.write_text(text)
+        for file, text in patched_files(breakage).items():
+            patched = tmp_path / breakage.name / file
+            patched.parent.mkdir(parents=True, exist_ok=True)
+            patched.write_text(text)
     syntax_and_names = ("--isolated", "--no-cache", "--select", "E9,F821,F822,F823")
     checked = subprocess.run(
         [sys.executable, "-m", "ruff", "check", *syntax_and_names, tmp_path], capture_output=True, text=True
@@ -55,9 +55,9 @@ def test_a_defect_whose_source_has_changed_is_refused() -> None:
     diff = "--- a/flyq/version.py\n+++ b/flyq/version.py\n@@ -1,1 +1,1 @@\n-{}\n+x = 1\n"
     head = "What.\nfind: tests.sim.raft.run\n\n"
     with pytest.raises(PatchOutdated, match="0 times"):
-        broken(parse("old", head + diff.format("not there")))
+        patched_files(parse("old", head + diff.format("not there")))
     with pytest.raises(PatchOutdated, match="gone"):
-        broken(parse("gone", head + diff.format("")))  # an empty line is anywhere
+        patched_files(parse("gone", head + diff.format("")))  # an empty line matches many places
 
 
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
@@ -66,18 +66,21 @@ def test_a_planted_defect_is_found(name: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("ended", "why"),
+    ("result", "message"),
     [
         (None, "no violation"),
-        (hunt.Ended(True, "100 seeds, 0 violations"), "the simulation ended"),
-        (hunt.Ended(False, "seed 5 failed at step 3: NameError: name 'x'"), "no running code: NameError"),
-        (hunt.Ended(False, "seed 5 failed at step 3: Violation: I5: gone"), "without the breakage too: .*I5: gone"),
+        (hunt.SimulationResult(True, "100 seeds, 0 violations"), "the simulation ended"),
+        (hunt.SimulationResult(False, "seed 5 failed at step 3: NameError: name 'x'"), "cannot run: NameError"),
+        (
+            hunt.SimulationResult(False, "seed 5 failed at step 3: Violation: I5: gone"),
+            "without the patch too: .*I5: gone",
+        ),
     ],
 )
 def test_an_unrelated_failure_does_not_count_as_detection(
-    ended: hunt.Ended | None, why: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    result: hunt.SimulationResult | None, message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hunt, "copied", lambda *_: None)
-    monkeypatch.setattr(hunt, "simulate", lambda *_: ended)
-    with pytest.raises(hunt.NotFound, match=why):
+    monkeypatch.setattr(hunt, "copy_source", lambda *_: None)
+    monkeypatch.setattr(hunt, "simulate", lambda *_: result)
+    with pytest.raises(hunt.NotFound, match=message):
         hunt.hunt(ALL["skip-fsync"], tmp_path, first=5, seconds=1)

@@ -8,14 +8,14 @@ Scenarios use the production state machines, real logs on simulated disks, and a
     run SECONDS                       advance the clock
     kill B / power B / start B / stop B
     pause B / resume B                SIGSTOP and SIGCONT
-    cut A B / cut A > B / mend        cut a link in both directions or in one; restore all links
+    cut A B / cut A > B / heal        cut a link in both directions or in one; restore all links
     raft B                            make B the Raft leader (the seed picks the initial one)
     stall B / unstall B               suspend and resume the delivery of committed metadata to B
     hold B / release B                suspend and resume the completion of B's disk operations
-    fence B / resign / prefer / recover B / config KEY=VALUE / delete N / damage B / scrub B / retell N
+    fence B / resign / prefer / recover B / config KEY=VALUE / delete N / damage B / scrub B
     propose-isr B...                  a delayed ISR proposal from the leader, with the epochs saved by `remember`
     remember                          save the current epochs for `propose-isr`
-    expect acked VALUE... | failed VALUE | refused VALUE ERROR | open VALUE...
+    expect acked VALUE... | failed VALUE | refused VALUE ERROR | pending VALUE...
     expect leader B|none | isr B... | elr B... | epoch N
     expect log B VALUE... | end B N | hw B N | start B N | same | down B | damaged B
     expect reads B VALUE...           the values that a consumer reads from B
@@ -57,29 +57,29 @@ NEVER = 1e9
 
 
 class HeldNode(Node):
-    """A broker whose disk can be made to finish nothing."""
+    """A broker whose disk operations can be suspended."""
 
     held = False
 
-    def next_job(self, life: int, partition: PartitionId) -> None:
+    def next_job(self, process_number: int, partition: PartitionId) -> None:
         if self.held:
-            self.world.after(0.01, self.next_job, life, partition)
+            self.world.after(0.01, self.next_job, process_number, partition)
         else:
-            super().next_job(life, partition)
+            super().next_job(process_number, partition)
 
-    def run_sync(self, life: int, partition: PartitionId, step: Any) -> None:
+    def run_sync(self, process_number: int, partition: PartitionId, step: Any) -> None:
         if self.held:
-            self.world.after(0.01, self.run_sync, life, partition, step)
+            self.world.after(0.01, self.run_sync, process_number, partition, step)
         else:
-            super().run_sync(life, partition, step)
+            super().run_sync(process_number, partition, step)
 
 
-class Letters:
-    """The world's clients: they remember what became of each value."""
+class ScenarioClients:
+    """Replaces the simulation's clients, and records the outcome of each value."""
 
     def __init__(self, world: World) -> None:
         self.world = world
-        self.answers: dict[str, WriteOutcome] = {}
+        self.responses: dict[str, WriteOutcome] = {}
         self.refused: dict[str, FlyqError] = {}
         self.deleted: list[WriteOutcome] = []
 
@@ -92,32 +92,32 @@ class Letters:
         except FlyqError as error:
             self.refused[value] = error
         node.flush_outputs()
-        self.world.checked(node)
+        self.world.check_node(node)
 
     def committed(self, command: Command, reply: Reply) -> None:
-        """They ask Raft for nothing."""
+        """Do nothing: scenario clients propose no metadata commands."""
 
-    def answered(self, node: Node, answer: WriteOutcome) -> None:
-        if answer.request is None or isinstance(answer.request, str):
-            self.deleted.append(answer)
+    def on_response(self, node: Node, response: WriteOutcome) -> None:
+        if response.request is None or isinstance(response.request, str):
+            self.deleted.append(response)
             return
-        value, acks = answer.request
-        self.answers[value] = answer
-        if acks == -1 and answer.error is None:
+        value, acks = response.request
+        self.responses[value] = response
+        if acks == -1 and response.error is None:
             oracle, partition = self.world.oracle, self.world.partitions()[0]
-            oracle.acknowledged(node, partition, value, answer.base_offset, answer.next_offset, value.encode())
+            oracle.acknowledged(node, partition, value, response.base_offset, response.next_offset, value.encode())
 
 
-class Story:
-    """One script at work."""
+class Scenario:
+    """Runs one script."""
 
     def __init__(self) -> None:
         self.world: World
-        self.letters: Letters
-        self.kept: PartitionState
+        self.clients: ScenarioClients
+        self.remembered: PartitionState
 
     def play(self, path: Path) -> None:
-        """Every line; an `AssertionError` names the line."""
+        """Run every line. An `AssertionError` names the failing line."""
         for number, line in enumerate(path.read_text().splitlines(), 1):
             words = line.partition("#")[0].split()
             if not words:
@@ -125,22 +125,22 @@ class Story:
             try:
                 self.do(words[0].replace("-", "_"), words[1:])
             except AssertionError as error:
-                story = self.world.story(40) if hasattr(self, "world") else ""
-                raise AssertionError(f"{path.name}:{number}: {line.strip()}\n{error}\n{story}") from error
+                trace = self.world.format_trace(40) if hasattr(self, "world") else ""
+                raise AssertionError(f"{path.name}:{number}: {line.strip()}\n{error}\n{trace}") from error
 
     def do(self, name: str, words: list[str]) -> None:
         command: Callable[[list[str]], None] = getattr(self, f"do_{name}")
         command(words)
         if name not in ("brokers", "expect"):
             for node in self.world.nodes.values():
-                self.world.checked(node)
-            self.world.oracle.deep()
+                self.world.check_node(node)
+            self.world.oracle.check_all()
 
     # -- set-up -------------------------------------------------------------------------------------------------
 
     def do_brokers(self, words: list[str]) -> None:
         self.world = world = World(1, int(words[0]), HeldNode)
-        self.letters = world.clients = Letters(world)  # type: ignore[assignment]
+        self.clients = world.clients = ScenarioClients(world)  # type: ignore[assignment]
         for node in world.nodes.values():
             world.begin(node)
         world.elect()
@@ -157,15 +157,15 @@ class Story:
 
     def do_send(self, words: list[str]) -> None:
         value, acks, node = words[0], -1, None
-        for at, word in enumerate(words):
+        for index, word in enumerate(words):
             if word.startswith("acks="):
                 acks = ACKS[word[5:]]
             if word == "to":
-                node = self.node(words[at + 1])
+                node = self.node(words[index + 1])
         if node is None:
-            assert self.state.leader is not None, "nobody leads"
+            assert self.state.leader is not None, "the partition has no leader"
             node = self.world.nodes[self.state.leader]
-        self.letters.send(node, self.partition, value, acks)
+        self.clients.send(node, self.partition, value, acks)
 
     def do_run(self, words: list[str]) -> None:
         self.world.run_until(self.world.now + float(words[0]))
@@ -222,7 +222,7 @@ class Story:
         if ">" not in words:
             self.world.network.cut.add((b, a))
 
-    def do_mend(self, words: list[str]) -> None:
+    def do_heal(self, words: list[str]) -> None:
         self.world.network.cut.clear()
 
     def do_raft(self, words: list[str]) -> None:
@@ -234,7 +234,7 @@ class Story:
     def do_unstall(self, words: list[str]) -> None:
         node = self.node(words[0])
         node.metadata_stalled_until = 0.0
-        self.world.after(0.001, node.apply_next, node.life)
+        self.world.after(0.001, node.apply_next, node.process_number)
 
     def do_hold(self, words: list[str]) -> None:
         self.node(words[0]).held = True
@@ -243,14 +243,14 @@ class Story:
         self.node(words[0]).held = False
 
     def do_damage(self, words: list[str]) -> None:
-        """A bit of the first batch, below the recovery point."""
+        """Flip a bit in the first batch, below the recovery point."""
         node = self.node(words[0])
         log = node.log(self.partition)
         assert log is not None
         log.checkpoint()
-        self.world.oracle.shadow(node.id, self.partition).damaged = True
+        self.world.oracle.view(node.id, self.partition).damaged = True
         path = f"{log.directory}/{log.segments[0].base_offset:020d}.log"
-        self.world.oracle.takes(node, self.partition, lambda: node.fs.flip_bit(path, 65))
+        self.world.oracle.record_losses(node, self.partition, lambda: node.fs.flip_bit(path, 65))
 
     def do_scrub(self, words: list[str]) -> None:
         node = self.node(words[0])
@@ -275,13 +275,13 @@ class Story:
         return self.world.partitions()[0]
 
     def leader(self) -> Node:
-        assert self.state.leader is not None, "nobody leads"
+        assert self.state.leader is not None, "the partition has no leader"
         return self.world.nodes[self.state.leader]
 
     def commit(self, command: Any) -> None:
         self.world.commit(0, command)
 
-    def led(self) -> list[PartitionAtEpoch]:
+    def at_current_epoch(self) -> list[PartitionAtEpoch]:
         return [PartitionAtEpoch(*self.partition, self.state.leader_epoch)]
 
     def do_fence(self, words: list[str]) -> None:
@@ -290,10 +290,10 @@ class Story:
 
     def do_resign(self, words: list[str]) -> None:
         assert self.state.leader is not None
-        self.commit(Resign(self.state.leader, self.led()))
+        self.commit(Resign(self.state.leader, self.at_current_epoch()))
 
     def do_prefer(self, words: list[str]) -> None:
-        self.commit(ElectPreferred(self.led()))
+        self.commit(ElectPreferred(self.at_current_epoch()))
 
     def do_config(self, words: list[str]) -> None:
         key, value = words[0].split("=")
@@ -303,18 +303,18 @@ class Story:
         broker, state = int(words[0]), self.state
         incarnation = self.world.consensus.image.brokers[broker].incarnation
         epochs = (state.leader_epoch, state.partition_epoch)
-        self.commit(UncleanRecover(*self.partition, *epochs, broker, incarnation, "operator", "story"))
+        self.commit(UncleanRecover(*self.partition, *epochs, broker, incarnation, "operator", "scenario"))
 
     def do_remember(self, words: list[str]) -> None:
-        self.kept = self.state
+        self.remembered = self.state
 
     def do_propose_isr(self, words: list[str]) -> None:
-        kept, brokers = self.kept, [int(word) for word in words]
+        remembered, brokers = self.remembered, [int(word) for word in words]
         image = self.world.consensus.image
         incarnations = {str(b): image.brokers[b].incarnation for b in brokers}
-        assert kept.leader is not None
-        epochs = (kept.leader_epoch, kept.partition_epoch)
-        self.commit(AlterIsr(kept.leader, [IsrProposal(*self.partition, *epochs, brokers, incarnations)]))
+        assert remembered.leader is not None
+        epochs = (remembered.leader_epoch, remembered.partition_epoch)
+        self.commit(AlterIsr(remembered.leader, [IsrProposal(*self.partition, *epochs, brokers, incarnations)]))
 
     # -- expectations ---------------------------------------------------------------------------------------------
 
@@ -324,27 +324,27 @@ class Story:
 
     def expect_acked(self, words: list[str]) -> None:
         for value in words:
-            answer = self.letters.answers.get(value)
-            assert answer is not None, f"{value} is not answered; refused: {self.letters.refused.get(value)}"
-            assert answer.error is None, f"{value}: {answer.error}"
+            response = self.clients.responses.get(value)
+            assert response is not None, f"{value} has no response; refused: {self.clients.refused.get(value)}"
+            assert response.error is None, f"{value}: {response.error}"
 
     def expect_failed(self, words: list[str]) -> None:
         for value in words:
-            answer = self.letters.answers.get(value)
-            assert answer is not None and answer.error is not None, f"{value}: {answer}"
+            response = self.clients.responses.get(value)
+            assert response is not None and response.error is not None, f"{value}: {response}"
 
     def expect_refused(self, words: list[str]) -> None:
-        error = self.letters.refused.get(words[0])
+        error = self.clients.refused.get(words[0])
         assert type(error).__name__ == words[1], f"{words[0]}: {error!r}"
 
-    def expect_open(self, words: list[str]) -> None:
+    def expect_pending(self, words: list[str]) -> None:
         for value in words:
-            assert value not in self.letters.answers, f"{value}: {self.letters.answers[value]}"
-            assert value not in self.letters.refused, f"{value}: {self.letters.refused[value]!r}"
+            assert value not in self.clients.responses, f"{value}: {self.clients.responses[value]}"
+            assert value not in self.clients.refused, f"{value}: {self.clients.refused[value]!r}"
 
     def expect_leader(self, words: list[str]) -> None:
-        told = "none" if self.state.leader is None else str(self.state.leader)
-        assert told == words[0], f"{self.state}"
+        actual = "none" if self.state.leader is None else str(self.state.leader)
+        assert actual == words[0], f"{self.state}"
 
     def expect_epoch(self, words: list[str]) -> None:
         assert self.state.leader_epoch == int(words[0]), f"{self.state}"
@@ -390,7 +390,7 @@ class Story:
         self._number(words, "log_start_offset")
 
     def expect_deleted(self, words: list[str]) -> None:
-        assert len(self.letters.deleted) == int(words[0]), f"{self.letters.deleted}"
+        assert len(self.clients.deleted) == int(words[0]), f"{self.clients.deleted}"
 
     def expect_same(self, words: list[str]) -> None:
         logs = [self.values(str(b)) for b in self.state.replicas]

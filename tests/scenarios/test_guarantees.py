@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.scenarios.driver import Story
+from tests.scenarios.driver import Scenario
 
 ROOT = Path(__file__).parents[2]
-THREE = "brokers 3\n"
+THREE_BROKERS = "brokers 3\n"
 
 KILL_ALL = """
 send a
@@ -55,9 +55,9 @@ cut 1 2
 cut 1 3
 send x acks={acks}
 run 0.05
-{told}
+{expectation}
 kill 1
-mend
+heal
 run 4
 expect leader 2
 expect reads 2 a
@@ -67,7 +67,7 @@ expect same
 expect log 1 a
 """
 
-STORIES = {
+SCENARIOS = {
     # acks=all, M = 2
     "all-group-kill": "topic rf=3 m=2 flush=group" + KILL_ALL,
     "all-interval-kill": "topic rf=3 m=2 flush=interval" + KILL_ALL,
@@ -95,7 +95,7 @@ expect acked a x
 power 1 2 3
 start 1 2 3
 run 5
-expect leader none           # never in silence
+expect leader none           # data is never lost silently
 recover 1
 run 5
 expect isr 1 2 3
@@ -142,7 +142,7 @@ run 0.5
 expect acked c
 expect log 1 a c
 """,
-    # acks=all, min.insync.replicas = 1: one broker may be all that has a record
+    # acks=all, min.insync.replicas = 1: a record may be on only one broker
     "m1-kill": """topic rf=2 m=1 flush=os
 send a
 run 0.5
@@ -191,9 +191,9 @@ expect same
 expect log 2 a
 """,
     # fewer acknowledgements
-    "1-failover": "topic rf=3 m=2 flush=group" + BEHIND_AND_KILLED.format(acks=1, told="expect acked x"),
-    "0-failover": "topic rf=3 m=2 flush=group" + BEHIND_AND_KILLED.format(acks=0, told=""),
-    "all-failover": "topic rf=3 m=2 flush=group" + BEHIND_AND_KILLED.format(acks="all", told="expect open x"),
+    "1-failover": "topic rf=3 m=2 flush=group" + BEHIND_AND_KILLED.format(acks=1, expectation="expect acked x"),
+    "0-failover": "topic rf=3 m=2 flush=group" + BEHIND_AND_KILLED.format(acks=0, expectation=""),
+    "all-failover": "topic rf=3 m=2 flush=group" + BEHIND_AND_KILLED.format(acks="all", expectation="expect pending x"),
     # one replica
     "one-group-power": """topic rf=1 m=1 flush=group
 send a
@@ -228,34 +228,34 @@ expect reads 1
 }
 
 
-@pytest.mark.parametrize("name", STORIES)
+@pytest.mark.parametrize("name", SCENARIOS)
 def test_row(name: str, tmp_path: Path) -> None:
     script = tmp_path / f"{name}.txt"
-    script.write_text(THREE + STORIES[name])
-    Story().play(script)
+    script.write_text(THREE_BROKERS + SCENARIOS[name])
+    Scenario().play(script)
 
 
-NAMED = re.compile(r"`(tests/[\w/.]+\.py)::(\w+)(?:\[([^\]`]+)\])?`")
+TEST_REFERENCE = re.compile(r"`(tests/[\w/.]+\.py)::(\w+)(?:\[([^\]`]+)\])?`")
 
 
-def named() -> list[tuple[str, str, str]]:
-    """(file, test, parameter) of every test that the document names."""
-    return NAMED.findall((ROOT / "docs" / "reference" / "guarantees.md").read_text())
+def documented_tests() -> list[tuple[str, str, str]]:
+    """Return (file, test, parameter) for every test that the document names."""
+    return TEST_REFERENCE.findall((ROOT / "docs" / "reference" / "guarantees.md").read_text())
 
 
 def test_every_row_names_tests_that_exist() -> None:
-    assert len(named()) > 20
-    for file, test, parameter in named():
+    assert len(documented_tests()) > 20
+    for file, test, parameter in documented_tests():
         path = ROOT / file
         assert path.exists(), file
         assert re.search(rf"^(async )?def {test}\(", path.read_text(), re.MULTILINE), f"{file}::{test}"
         if file.endswith("test_guarantees.py") and test == "test_row":
-            assert parameter in STORIES, parameter
+            assert parameter in SCENARIOS, parameter
 
 
 def test_every_scenario_is_in_the_document() -> None:
-    told = {parameter for file, test, parameter in named() if test == "test_row"}
-    assert told == set(STORIES)
+    documented = {parameter for file, test, parameter in documented_tests() if test == "test_row"}
+    assert documented == set(SCENARIOS)
 
 
 def test_no_row_is_without_a_test() -> None:
@@ -264,4 +264,4 @@ def test_no_row_is_without_a_test() -> None:
     rows = [line for line in lines if line.startswith("| ") and not line.startswith(heads)]
     assert len(rows) > 20
     for row in rows:
-        assert NAMED.search(row), row
+        assert TEST_REFERENCE.search(row), row

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from tests.sim.replication.world import World
 
 
-class StartRequest(NamedTuple):
+class DeleteRequest(NamedTuple):
     """A DeleteRecords request."""
 
     partition: PartitionId
@@ -33,7 +33,7 @@ class StartRequest(NamedTuple):
 
 
 class Clients:
-    """All of them. `positions` are those of consumers that follow a partition (I14, I7 as a client sees it)."""
+    """All clients. `positions` holds the next offset of each partition's consumer (I14, and I7 as a client sees it)."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -44,17 +44,17 @@ class Clients:
         self.producers = Producers(world)
 
     def produce_idempotent(self) -> None:
-        """One partition's producer sends, or sends again."""
+        """Let an idempotent producer of a random partition send or retry."""
         found = self.pick()
         if found is not None:
             self.producers.act(*found)
 
     def committed(self, command: Command, reply: Reply) -> None:
-        """Raft has decided."""
+        """Handle a committed metadata command."""
         self.producers.committed(command, reply)
 
     def pick(self) -> tuple[Node, PartitionId] | None:
-        """A partition, and a broker that somebody believes to lead it."""
+        """Choose a partition, and a broker that is its current leader, a stale leader or occasionally any broker."""
         world, rng = self.world, self.world.rng
         partitions = world.partitions()
         if not partitions:
@@ -70,14 +70,14 @@ class Clients:
         return node, partition
 
     def produce(self) -> None:
-        """One request with a few records that nobody else sends."""
+        """Send one request with a few unique records."""
         found = self.pick()
         if found is None:
             return
         self.produce_at(*found)
 
     def produce_at(self, node: Node, partition: PartitionId) -> None:
-        """The same, to that broker."""
+        """Like `produce`, but to the given broker and partition."""
         rng = self.world.rng
         self.number += 1
         acks = rng.choices((-1, 1, 0), (8, 1, 1))[0]
@@ -92,7 +92,7 @@ class Clients:
         if node.paused_until > self.world.now:
             self.world.at(node.paused_until, self.deliver, node, request)
             return
-        if request.producer[0] >= 0 and not self.producers.timely(request):
+        if request.producer[0] >= 0 and not self.producers.is_within_limits(request):
             return
         with self.world.attempt(node):
             batch = self.encode(request)
@@ -108,51 +108,51 @@ class Clients:
             except FlyqError as error:
                 self.world.count(f"refused {type(error).__name__}")
             node.flush_outputs()
-        self.world.checked(node)
+        self.world.check_node(node)
 
     def encode(self, request: Request) -> bytearray:
         """The batch that the request carries."""
         values = [request.value] * request.count
         return encode_batch([request.number] * request.count, None, values, producer=request.producer)
 
-    def answered(self, node: Node, answer: WriteOutcome) -> None:
-        request = answer.request
-        if isinstance(request, StartRequest):
-            if answer.error is None:
+    def on_response(self, node: Node, response: WriteOutcome) -> None:
+        request = response.request
+        if isinstance(request, DeleteRequest):
+            if response.error is None:
                 self.world.count("deleted")
                 self.deleted.add(request.partition)
-                assert answer.base_offset >= request.before, "L10: DeleteRecords is answered before the start has moved"
+                assert response.base_offset >= request.before, "L10: DeleteRecords succeeded before the log start moved"
                 self._check_deleted(node, request)
             return
         if request.producer[0] >= 0:
-            self.producers.answered(node, request, answer)
-        if answer.error is not None:
-            self.world.count(f"failed {type(answer.error).__name__}")
+            self.producers.on_response(node, request, response)
+        if response.error is not None:
+            self.world.count(f"failed {type(response.error).__name__}")
             return
-        self.world.trace("ack", node.id, request, answer.base_offset)
-        assert answer.next_offset - answer.base_offset == request.count, f"L6: {request} was told {answer}"
+        self.world.trace("ack", node.id, request, response.base_offset)
+        assert response.next_offset - response.base_offset == request.count, f"L6: {request} received {response}"
         if request.acks == -1:
             self.world.count("acked")
-            args = (request, answer.base_offset, answer.next_offset, request.value)
+            args = (request, response.base_offset, response.next_offset, request.value)
             self.world.oracle.acknowledged(node, request.partition, *args)
         else:
             self.world.count("acked 1")
 
-    def _check_deleted(self, node: Node, request: StartRequest) -> None:
-        """L10: no replica that this leader knows to be electable still has the deleted records."""
+    def _check_deleted(self, node: Node, request: DeleteRequest) -> None:
+        """Check that no replica that this leader considers electable still has the deleted records (L10)."""
         replica = node.engine.replicas.get(request.partition) if node.engine is not None else None
         current = self.world.consensus.image.partition(request.partition)
         if replica is None or replica.state != current:
             return
         for broker in (*current.isr, *current.elr):
             other = self.world.nodes[broker]
-            kept = other.engine.replicas.get(request.partition) if other.engine is not None else None
-            if kept is not None and kept.damage is None:
-                start = kept.store.log.log_start_offset
+            other_replica = other.engine.replicas.get(request.partition) if other.engine is not None else None
+            if other_replica is not None and other_replica.damage is None:
+                start = other_replica.store.log.log_start_offset
                 assert start >= request.before, f"L10: {request} succeeded, but broker {broker} starts at {start}"
 
     def fetch(self) -> None:
-        """A read at a random place, or where the last one ended."""
+        """Read at a random offset, or continue after the last read."""
         found = self.pick()
         if found is None:
             return
@@ -172,7 +172,7 @@ class Clients:
             except FlyqError as error:
                 self.world.count(f"refused {type(error).__name__}")
             node.flush_outputs()
-        self.world.checked(node)
+        self.world.check_node(node)
 
     def _fetch(self, node: Node, partition: PartitionId, leader: Leader, log: Any) -> None:
         rng = self.world.rng
@@ -182,21 +182,21 @@ class Clients:
             offset = rng.randint(start, max(start, end))
         limit = leader.check_fetch(offset, -1, -1)
         found = log.read(offset, rng.choice((1, 500, 4000)), limit)
-        self.world.oracle.touched(node)
+        self.world.oracle.check_node(node)
         self.world.count("fetch")
-        if leader.leader_epoch >= self.world.oracle.truths[partition].recovery_epoch:
+        if leader.leader_epoch >= self.world.oracle.histories[partition].recovery_epoch:
             self.world.oracle.read(partition, offset, found.data, limit)
         if len(found.data):
             self.positions[partition] = found.next_offset
 
     def delete_records(self) -> None:
-        """DeleteRecords, or retention (no answer)."""
+        """Send DeleteRecords, or simulate retention, which has no response."""
         found = self.pick()
         if found is not None:
             self.delete_at(*found)
 
     def delete_at(self, node: Node, partition: PartitionId, everything: bool = False) -> None:
-        """The same, at that broker; `everything` that is committed, for certain."""
+        """Like `delete_records`, but at the given broker. `everything` forces a request for all committed records."""
         if node.engine is None or node.paused_until > self.world.now:
             return
         replica, log = node.engine.replicas.get(partition), node.log(partition)
@@ -210,10 +210,10 @@ class Clients:
                     bases = [s.next_offset for s in log.segments[:-1] if s.next_offset <= log.high_watermark]
                     replica.role.move_start(rng.choice(bases) if bases else log.log_start_offset, node.now())
                 else:
-                    request = StartRequest(partition, target)
+                    request = DeleteRequest(partition, target)
                     replica.role.delete_records(request, target, node.now())
                 self.world.count("delete records")
             except FlyqError as error:
                 self.world.count(f"refused {type(error).__name__}")
             node.flush_outputs()
-        self.world.checked(node)
+        self.world.check_node(node)

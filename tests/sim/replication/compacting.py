@@ -26,25 +26,25 @@ from flyq.replica.core.follower import Follower
 from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PreparedSwap
 from flyq.storage.log.log import Log
 from tests.sim.replication.clients import Clients
-from tests.sim.replication.commits import Truth
-from tests.sim.replication.copies import Shadow, split
+from tests.sim.replication.commits import PartitionHistory
 from tests.sim.replication.faults import Faults
 from tests.sim.replication.ledger import Batch, Ledger, log_files
 from tests.sim.replication.node import UP, Node
 from tests.sim.replication.oracle import Oracle
 from tests.sim.replication.producers import Request
+from tests.sim.replication.replica_views import ReplicaView, split
 from tests.sim.replication.world import World
 
 KEYS = 6
 
 
 class CompactingClients(Clients):
-    """The request's own bytes stand in a header: a tombstone has no value to carry them."""
+    """Stores the request's marker in a header, because a tombstone has no value."""
 
     def encode(self, request: Request) -> bytearray:
         count, number = request.count, request.number
-        keys = [b"key-%d-of-some-length" % ((number * 7 + at) % KEYS) for at in range(count)]
-        values = [None if (number + at) % 4 == 0 else b"v%d" % number for at in range(count)]
+        keys = [b"key-%d-of-some-length" % ((number * 7 + index) % KEYS) for index in range(count)]
+        values = [None if (number + index) % 4 == 0 else b"v%d" % number for index in range(count)]
         headers = [(("id", request.value),)] * count
         return encode_batch([number] * count, keys, values, headers, producer=request.producer)
 
@@ -55,39 +55,39 @@ def records_of(data: bytes) -> tuple[StoredRecord, ...]:
     return tuple(decode_records(data, parse_header(data)))
 
 
-def is_whole(batch: Batch) -> bool:
-    """Has it all its records?"""
+def has_all_records(batch: Batch) -> bool:
+    """Return whether compaction has removed none of the batch's records."""
     return parse_header(batch.data).record_count == batch.end - batch.base
 
 
-class Copy(NamedTuple):
-    """What a log holds now. `spans`: (base, end, epoch) of its batches."""
+class LogContents(NamedTuple):
+    """A log's current contents. `spans` holds (base, end, epoch) for each batch."""
 
     spans: list[tuple[int, int, int]]
     records: dict[int, StoredRecord]
 
     def epoch_at(self, offset: int) -> int:
-        """Epoch of the batch over `offset`, -1 = there is none."""
+        """Return the epoch of the batch that covers `offset`, or -1."""
         return next((epoch for base, end, epoch in self.spans if base <= offset < end), -1)
 
 
-def copy_of(log: Log) -> Copy:
-    """Raises `CorruptLog`."""
-    copy = Copy([], {})
+def read_contents(log: Log) -> LogContents:
+    """Read the whole log. Raises `CorruptLog`."""
+    contents = LogContents([], {})
     offset, end = log.log_start_offset, log.log_end_offset
     while offset < end:
         found = log.read(offset, 1 << 20, end)
-        assert found is not None and len(found.data), "I3: a log gives nothing below its end"
+        assert found is not None and len(found.data), "I3: a read below the log end returned nothing"
         for batch in split(found.data):
-            assert not copy.spans or batch.base == copy.spans[-1][1], f"I3: a gap before {batch.base}"
-            copy.spans.append((batch.base, batch.end, batch.epoch))
-            copy.records.update({record.offset: record for record in records_of(batch.data)})
+            assert not contents.spans or batch.base == contents.spans[-1][1], f"I3: a gap before {batch.base}"
+            contents.spans.append((batch.base, batch.end, batch.epoch))
+            contents.records.update({record.offset: record for record in records_of(batch.data)})
         offset = found.next_offset
-    return copy
+    return contents
 
 
 class CompactingLedger(Ledger):
-    """A copy holds a batch also as what compaction has left of it."""
+    """Also counts the compacted form of a batch as that batch."""
 
     def holds(self, node: Node, partition: PartitionId, batch: Batch, *, durably: bool) -> bool:
         if super().holds(node, partition, batch, durably=durably):
@@ -95,58 +95,67 @@ class CompactingLedger(Ledger):
         for file in log_files(node, self._world.topic_names.get(partition.topic_id), partition):
             for found in _split_safely(bytes(file.durable if durably else file.live)):
                 if found.base <= batch.base and found.end >= batch.end and found.epoch == batch.epoch:
-                    return not is_whole(found)
+                    return not has_all_records(found)
         return False
 
 
 def _split_safely(data: bytes) -> Iterator[Batch]:
-    with suppress(Exception):  # a torn end
+    with suppress(Exception):  # a torn tail
         yield from split(data)
 
 
 class CompactingOracle(Oracle):
-    """See the module."""
+    """Compares records instead of bytes."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self.ledger = CompactingLedger(world)
         self.compacted: dict[PartitionId, int] = {}
-        """No pass has touched anything behind."""
+        """By partition, the offset from which no replica has been compacted."""
 
-    def knows_below(self, partition: PartitionId, shadow: Shadow) -> bool:
-        """S8: of a producer's batches the last five below HW are kept, not those before them. So a copy that began
-        among them has its whole window when it has come past them."""
-        return shadow.end >= self.compacted.get(partition, 0)
+    def has_state_below_start(self, partition: PartitionId, view: ReplicaView) -> bool:
+        """Return whether the replica has passed the compacted range.
 
-    def _start_over(self, state: PartitionState, truth: Truth) -> None:
-        """M5: copies may differ in superseded records from here on; nothing is asked of them any more."""
-        truth.void = True
+        Compaction keeps only a producer's last five batches below the high watermark (S8), so a replica that was reset
+        into that range has complete producer state only once it has passed it.
+        """
+        return view.end >= self.compacted.get(partition, 0)
 
-    def _complete(
-        self, node: Node, partition: PartitionId, shadow: Shadow, truth: Truth, rule: str, epoch: int | None = None
+    def _restart_history(self, state: PartitionState, history: PartitionHistory) -> None:
+        """Stop checking the partition: after an unclean recovery, replicas may differ in superseded records (M5)."""
+        history.unchecked = True
+
+    def _check_complete(
+        self,
+        node: Node,
+        partition: PartitionId,
+        view: ReplicaView,
+        history: PartitionHistory,
+        rule: str,
+        epoch: int | None = None,
     ) -> None:
         last = next(
             (
                 batch
-                for batch, committed_in in zip(reversed(truth.committed), reversed(truth.committed_in), strict=True)
+                for batch, committed_in in zip(reversed(history.committed), reversed(history.committed_in), strict=True)
                 if epoch is None or committed_in < epoch
             ),
             None,
         )
         log = node.log(partition)
-        if last is None or log is None or last.base < log.log_start_offset or last.end <= shadow.start:
+        if last is None or log is None or last.base < log.log_start_offset or last.end <= view.start:
             return
         where = f"{rule}: broker {node.id} lacks committed offset {last.base} of {partition} (epoch {last.epoch})"
         assert log.log_end_offset >= last.end, where
         found = self._batch_at(log, last.base)
         if found is None:
-            shadow.damaged = True
+            view.damaged = True
             return
         assert found.end >= last.end and found.epoch == last.epoch, where
-        assert not is_whole(found) or found == last, where
+        assert not has_all_records(found) or found == last, where
 
     def _batch_at(self, log: Log, offset: int) -> Batch | None:
-        """None = it is damaged."""
+        """Return the batch at `offset`, or None if it is damaged."""
         try:
             found = log.read(offset, 1, log.log_end_offset)
         except CorruptLog:
@@ -154,73 +163,81 @@ class CompactingOracle(Oracle):
         assert found is not None
         return next(iter(split(found.data)))
 
-    def _flushed(self, node: Node, partition: PartitionId, log: Log, shadow: Shadow) -> None:
-        """S2: only the active segment is as it was written."""
-        flushed = [base for base, batch in shadow.by_base.items() if batch.end <= log.flushed_offset]
+    def _flushed(self, node: Node, partition: PartitionId, log: Log, view: ReplicaView) -> None:
+        """Check S2 for the active segment only, because the others may have been rewritten."""
+        flushed = [base for base, batch in view.by_base.items() if batch.end <= log.flushed_offset]
         if flushed and max(flushed) >= log.segments[-1].base_offset:
-            super()._flushed(node, partition, log, shadow)
-        shadow.flushed_seen = log.flushed_offset
+            super()._flushed(node, partition, log, view)
+        view.flushed_seen = log.flushed_offset
 
-    def _follows(self, node: Node, partition: PartitionId, role: Follower, shadow: Shadow) -> None:
-        """F6 is seen by `deep`, which compares what a follower matches with what was committed."""
+    def _check_follower(self, node: Node, partition: PartitionId, role: Follower, view: ReplicaView) -> None:
+        """Do nothing: `check_all` checks F6 by comparing a follower's matched records with the committed ones."""
 
-    def deep(self) -> None:
-        super().deep()
-        for partition, truth in self.truths.items():
+    def check_all(self) -> None:
+        super().check_all()
+        for partition, history in self.histories.items():
             for node in self.world.nodes.values():
                 replica = node.engine.replicas.get(partition) if node.engine is not None else None
-                if truth.void or replica is None or replica.damage is not None or node.log(partition) is None:
+                if history.unchecked or replica is None or replica.damage is not None or node.log(partition) is None:
                     continue
                 role = replica.role
-                if isinstance(role, Follower) and role.leader_epoch == truth.last_epoch:
-                    self.holds_what_counts(node.id, partition, truth, role.matched)
+                if isinstance(role, Follower) and role.leader_epoch == history.last_epoch:
+                    self.check_required_records(node.id, partition, history, role.matched)
 
-    def has_all(self, node: int, partition: PartitionId, shadow: Shadow, truth: Truth) -> None:
-        self.holds_what_counts(node, partition, truth, truth.end)
-        for request, (base, _, value) in truth.acked.items():
-            found = self._batch_of(truth, base)
-            assert found is None or value in found.data, f"I4: acknowledged {request} at {base} of {partition} is gone"
+    def check_has_committed(
+        self, node: int, partition: PartitionId, view: ReplicaView, history: PartitionHistory
+    ) -> None:
+        self.check_required_records(node, partition, history, history.end)
+        for request, (base, _, value) in history.acked.items():
+            found = self._batch_of(history, base)
+            assert found is None or value in found.data, (
+                f"I4: acknowledged {request} at {base} of {partition} is missing"
+            )
 
-    def holds_what_counts(self, node: int, partition: PartitionId, truth: Truth, up_to: int) -> None:
-        """S8, below `up_to`, against everything that was ever committed."""
+    def check_required_records(self, node: int, partition: PartitionId, history: PartitionHistory, up_to: int) -> None:
+        """Check that compaction kept all required committed records below `up_to` (S8)."""
         log = self.world.nodes[node].log(partition)
-        if log is None or truth.void:
+        if log is None or history.unchecked:
             return
         try:
-            copy = copy_of(log)
+            contents = read_contents(log)
         except CorruptLog:
-            self.shadow(node, partition).damaged = True
+            self.view(node, partition).damaged = True
             return
-        self.world.counts["copies compared"] += 1
-        committed = {r.offset: r for batch in truth.committed for r in records_of(batch.data)}
+        self.world.counts["replicas compared"] += 1
+        committed = {r.offset: r for batch in history.committed for r in records_of(batch.data)}
         newest = {record.key: offset for offset, record in committed.items()}
-        up_to = min(up_to, truth.end, log.log_end_offset)
+        up_to = min(up_to, history.end, log.log_end_offset)
         older: dict[bytes | None, int] = {}
         for offset, record in committed.items():
             if not log.log_start_offset <= offset < up_to:
                 continue
-            mine = copy.records.get(offset)
+            actual = contents.records.get(offset)
             where = f"{record} of {partition} at broker {node}"
-            assert mine is None or mine == record, f"I14: {where} is {mine}"
-            if mine is not None:
+            assert actual is None or actual == record, f"I14: {where} is {actual}"
+            if actual is not None:
                 older[record.key] = offset
             elif newest[record.key] == offset:
-                assert record.value is None, f"S8: the newest record of its key, {where}, is gone"
-                assert offset < log.tombstone_horizon or log.restarted_for[0] >= 0, f"S8: no horizon tells of {where}"
-                assert record.key not in older, f"S8: {where} is gone, its older record at {older[record.key]} is not"
-                self.world.counts["tombstone gone"] += 1
+                assert record.value is None, f"S8: the newest record of its key, {where}, is missing"
+                assert offset < log.tombstone_horizon or log.restarted_for[0] >= 0, (
+                    f"S8: the horizon does not cover {where}"
+                )
+                assert record.key not in older, (
+                    f"S8: {where} is missing, its older record at {older[record.key]} is not"
+                )
+                self.world.counts["tombstone removed"] += 1
         if committed:
-            for offset in copy.records:
+            for offset in contents.records:
                 assert offset >= up_to or offset < min(committed) or offset in committed, (
                     f"I14: offset {offset} of {partition} at broker {node} was never committed"
                 )
 
-    def _same(self, partition: PartitionId, a: int, mine: Shadow, b: int, theirs: Shadow) -> None:
-        one, other = self.world.nodes[a].log(partition), self.world.nodes[b].log(partition)
-        if one is None or other is None:
+    def _compare_logs(self, partition: PartitionId, a: int, view_a: ReplicaView, b: int, view_b: ReplicaView) -> None:
+        log_a, log_b = self.world.nodes[a].log(partition), self.world.nodes[b].log(partition)
+        if log_a is None or log_b is None:
             return
         try:
-            first, second = copy_of(one), copy_of(other)
+            first, second = read_contents(log_a), read_contents(log_b)
         except CorruptLog:
             return
         common = sorted(first.records.keys() & second.records.keys())
@@ -232,29 +249,34 @@ class CompactingOracle(Oracle):
                 )
 
     def read(self, partition: PartitionId, offset: int, data: Any, up_to: int) -> None:
-        """I14."""
-        truth = self.truths[partition]
-        if truth.void:
+        """Check that a fetch returns only committed records (I14)."""
+        history = self.histories[partition]
+        if history.unchecked:
             return
         expected = offset
         for number, batch in enumerate(split(data)):
             assert batch.base == expected or (number == 0 and batch.base <= offset < batch.end), "I14: not contiguous"
             expected = batch.end
             for record in records_of(batch.data):
-                known = self._batch_of(truth, record.offset)
+                known = self._batch_of(history, record.offset)
                 if known is not None:
                     assert record in records_of(known.data), f"I14: two reads of {partition} at {record.offset} differ"
 
     def recovered(self, node: Node, logs: Any) -> None:
-        """I16: what is whole before and after is the same; the ends are as for every log."""
+        """Check I16, comparing only batches that are uncompacted both before and after the restart."""
         for partition, log in logs.items():
-            old = self.shadows.get((node.id, partition))
+            old = self.views.get((node.id, partition))
             if old is not None:
-                fresh = {batch.base: batch for batch in self._all(log)}
-                gone = [base for base, batch in old.by_base.items() if fresh.get(base) != batch]
-                for base in gone:
-                    if base in fresh and is_whole(fresh[base]) and is_whole(old.by_base[base]) and old.exact:
-                        assert not old.start <= base < old.end or old.damaged, f"I16: another batch {base}"
+                fresh = {batch.base: batch for batch in self._all_batches(log)}
+                changed_bases = [base for base, batch in old.by_base.items() if fresh.get(base) != batch]
+                for base in changed_bases:
+                    if (
+                        base in fresh
+                        and has_all_records(fresh[base])
+                        and has_all_records(old.by_base[base])
+                        and old.exact
+                    ):
+                        assert not old.start <= base < old.end or old.damaged, f"I16: batch {base} differs"
                     if base in fresh:
                         old.by_base[base] = fresh[base]
                 for base in [base for base in fresh if base not in old.by_base]:
@@ -262,7 +284,7 @@ class CompactingOracle(Oracle):
         super().recovered(node, logs)
 
     @staticmethod
-    def _all(log: Log) -> list[Batch]:
+    def _all_batches(log: Log) -> list[Batch]:
         found = []
         with suppress(CorruptLog):
             for piece in log.stream_from_offset(log.log_start_offset):
@@ -271,19 +293,19 @@ class CompactingOracle(Oracle):
 
 
 class CompactingFaults(Faults):
-    """Compaction as one more kind of thing that happens. Producers are not forgotten: that is another mode's."""
+    """Adds compaction passes to the faults. Producers do not expire; the other modes cover that."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
-        for kind in (self.unclean_recover, world.traps.start_over):
+        for kind in (self.unclean_recover, world.traps.reset_then_truncate):
             self.weights[self.kinds.index(kind)] = 0.0
         if not any(self.weights):
             self.weights[0] = 1.0
         self.compaction_gap = self.rng.choice((0.03, 0.1, 0.3))
         world.clients.producers.expiry = world.oracle.expiry = float("inf")
-        self.under_way: set[tuple[int, PartitionId]] = set()
+        self.in_progress: set[tuple[int, PartitionId]] = set()
 
-    def more_configs(self) -> dict[str, str]:
+    def extra_configs(self) -> dict[str, str]:
         return {
             "cleanup.policy": "compact",
             "delete.retention.ms": str(self.rng.choice((0, 0, 300, 3000))),
@@ -295,7 +317,7 @@ class CompactingFaults(Faults):
         self.compact()
 
     def compact(self) -> None:
-        """A broker begins a pass over one of its copies, and rolls a segment for the next."""
+        """Start a compaction pass on a random replica, and sometimes roll a segment for the next pass."""
         if self.world.quiet:
             return
         self.world.after(self.compaction_gap * self.rng.expovariate(1.0), self.compact)
@@ -306,11 +328,11 @@ class CompactingFaults(Faults):
         if not logs:
             return
         partition, log = self.rng.choice(logs)
-        if (node.id, partition) in self.under_way:
+        if (node.id, partition) in self.in_progress:
             return
         with self.world.attempt(node), suppress(StorageFull, CompactionAborted):
             self._begin(node, partition, log)
-        self.world.checked(node)
+        self.world.check_node(node)
         replica = node.engine.replicas.get(partition) if node.engine is not None else None
         if replica is not None and self.rng.random() < 0.5:
             replica.roll()
@@ -324,8 +346,10 @@ class CompactingFaults(Faults):
         budget = self.rng.choice((16 * 16, 10**6))
         count = self.rng.choice((len(view.segments), self.rng.randint(1, len(view.segments))))
         try:
-            begun = log.begin_compaction(count, now, budget=budget, salt=bytes(16), pace=lambda size: None, keep_free=0)
-            begun.build_key_map()
+            compaction = log.begin_compaction(
+                count, now, budget=budget, salt=bytes(16), pace=lambda size: None, keep_free=0
+            )
+            compaction.build_key_map()
         except CorruptLog as error:
             self._damaged(node, partition, error)
             return
@@ -333,28 +357,34 @@ class CompactingFaults(Faults):
         oracle = self.world.oracle
         assert isinstance(oracle, CompactingOracle)
         oracle.compacted[partition] = max(view.segments[count - 1].next_offset, oracle.compacted.get(partition, 0))
-        self.under_way.add((node.id, partition))
-        later = (node, node.life, partition, log, begun, begun.rewrite(), None)
-        self.world.after(self.world.io_delay(), self._go_on, *later)
+        self.in_progress.add((node.id, partition))
+        args = (node, node.process_number, partition, log, compaction, compaction.rewrite(), None)
+        self.world.after(self.world.io_delay(), self._continue_pass, *args)
 
-    def _go_on(
+    def _continue_pass(
         self,
         node: Node,
-        life: int,
+        process_number: int,
         partition: PartitionId,
         log: Log,
-        begun: CompactionPass,
+        compaction: CompactionPass,
         rewritten: Iterator[PreparedSwap],
         prepared: PreparedSwap | None,
     ) -> None:
-        """The next step of a pass, in a while after the last one."""
-        self.under_way.discard((node.id, partition))
+        """Run the next step of a compaction pass, and schedule the following one."""
+        self.in_progress.discard((node.id, partition))
         replica = node.engine.replicas.get(partition) if node.engine is not None else None
-        if life != node.life or node.state != UP or replica is None or log.closed or node.log(partition) is not log:
+        if (
+            process_number != node.process_number
+            or node.state != UP
+            or replica is None
+            or log.closed
+            or node.log(partition) is not log
+        ):
             return
-        again = self.world.io_delay()
+        delay = self.world.io_delay()
         if node.paused_until > self.world.now:
-            again = node.paused_until - self.world.now
+            delay = node.paused_until - self.world.now
         elif prepared is not None and prepared.swapped is None:
             if replica.damage is not None:
                 return
@@ -370,50 +400,52 @@ class CompactingFaults(Faults):
                 try:
                     prepared = next(rewritten, None)
                     if prepared is None:
-                        log.compacted(begun, node.clock.wall_ms())
+                        log.compacted(compaction, node.clock.wall_ms())
                         self.world.count("compacted")
                     done = prepared is None
                 except CorruptLog as error:
                     self._damaged(node, partition, error)
-            self.world.checked(node)
+            self.world.check_node(node)
             if done:
                 return
-        self.under_way.add((node.id, partition))
-        self.world.after(again, self._go_on, node, life, partition, log, begun, rewritten, prepared)
+        self.in_progress.add((node.id, partition))
+        self.world.after(
+            delay, self._continue_pass, node, process_number, partition, log, compaction, rewritten, prepared
+        )
 
     def _damaged(self, node: Node, partition: PartitionId, error: CorruptLog) -> None:
         assert node.engine is not None
         node.engine.replicas[partition].damaged(error, node.now())
         node.flush_outputs()
 
-    def final(self) -> None:
-        """I19 as maps."""
+    def check_final_state(self) -> None:
+        """Check that all replicas have the same newest record for each key (I19)."""
         world = self.world
         for state in self._states():
-            truth = world.oracle.truths[state.id]
-            if truth.void:
+            history = world.oracle.histories[state.id]
+            if history.unchecked:
                 continue
             views = [self._newest(state, broker) for broker in state.replicas]
-            world.oracle.has_all(state.replicas[0], state.id, Shadow(), truth)
+            world.oracle.check_has_committed(state.replicas[0], state.id, ReplicaView(), history)
             assert all(view == views[0] for view in views), f"I19: the newest records of {state.id} differ"
 
     def _newest(self, state: PartitionState, broker: int) -> dict[bytes | None, StoredRecord]:
-        """Without tombstones: those whose time is over are gone from some copies."""
+        """Return the newest record of each key. Tombstones are omitted, because some replicas have expired them."""
         world, node = self.world, self.world.nodes[broker]
         world.oracle.forget(broker, state.id)
-        shadow, log = world.oracle.look(node, state.id), node.log(state.id)
-        assert shadow is not None and log is not None and not shadow.damaged, f"I19: {broker} has no whole copy"
-        world.oracle.same_producers(node, state.id, shadow, world.oracle.truths[state.id])
+        view, log = world.oracle.observe(node, state.id), node.log(state.id)
+        assert view is not None and log is not None and not view.damaged, f"I19: {broker} has no intact replica"
+        world.oracle.check_producers(node, state.id, view, world.oracle.histories[state.id])
         assert isinstance(world.oracle, CompactingOracle)
-        world.oracle.holds_what_counts(broker, state.id, world.oracle.truths[state.id], log.log_end_offset)
+        world.oracle.check_required_records(broker, state.id, world.oracle.histories[state.id], log.log_end_offset)
         start = max(n.log(state.id).log_start_offset for n in world.nodes.values() if n.log(state.id) is not None)  # type: ignore[union-attr]
-        records = {o: r for o, r in copy_of(log).records.items() if o >= start}
+        records = {o: r for o, r in read_contents(log).records.items() if o >= start}
         newest = {record.key: record for record in records.values()}
         return {key: record for key, record in newest.items() if record.value is not None}
 
 
 class CompactingWorld(World):
-    """See the module."""
+    """A simulated cluster with compacted topics."""
 
     oracle_class = CompactingOracle
     clients_class = CompactingClients

@@ -25,7 +25,7 @@ class Consensus:
         return self.machine.image
 
     def commit(self, command: Command) -> Outcome:
-        """Everybody will apply it."""
+        """Commit a command, which every broker will then apply."""
         outcome = self.machine.apply(len(self.committed) + 1, encode_command(command))
         self.committed.append(outcome)
         return outcome

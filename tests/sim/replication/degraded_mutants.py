@@ -11,7 +11,7 @@ from flyq.replica.core import push
 from flyq.replica.core.push import Pusher
 from flyq.replica.liveness.disk_state import DiskReporter
 from flyq.replica.liveness.sessions import Sessions
-from tests.sim.replication.switched import Patches, mutant
+from tests.sim.replication.mutant_registry import Patches, mutant
 
 
 def _rewritten(module: Any, function: Any, old: str, new: str) -> Any:
@@ -24,7 +24,7 @@ def _rewritten(module: Any, function: Any, old: str, new: str) -> Any:
 
 @mutant
 def i19_an_emptied_log_is_read_again() -> Patches:
-    """I19, F6: a follower behind an emptied log is not told to reset, because the leader looks for records to push."""
+    """I19, F6: a follower behind an emptied log is never reset, because the leader looks for records to push."""
     old = "while max(progress.next, log.log_start_offset) <"
     yield Pusher, "push_to_follower", _rewritten(push, Pusher.push_to_follower, old, "while progress.next <")
 

@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from tests.sim.replication.node import Node
 
 RESERVE = 2 * MIB
-LOOK_SECONDS = 1.0
+REFRESH_SECONDS = 1.0
 
 
-class _WithBallast:
-    """The free space of a simulated disk. The ballast file is only claimed to exist, because every crash copies it."""
+class _DiskWithReserve:
+    """Reports a simulated disk's free space. It only pretends to have a reserve file, which every crash would copy."""
 
     def __init__(self, fs: SimFileSystem) -> None:
         self.disk_usage = fs.disk_usage
@@ -36,15 +36,15 @@ class Disk:
     """Drives the production `DiskReserve` and `DiskReporter` for one broker process."""
 
     def __init__(self, node: Node, data_dir: str) -> None:
-        self.reserve = DiskReserve(cast(Any, _WithBallast(node.fs)), data_dir, RESERVE)
+        self.reserve = DiskReserve(cast(Any, _DiskWithReserve(node.fs)), data_dir, RESERVE)
         self.reporter = DiskReporter(node.id)
-        self.wrong, self.wrong_until = (False, False), 0.0
-        """A false state (full, stalled) that the broker reports until then."""
+        self.false_state, self.false_state_until = (False, False), 0.0
+        """A false state (full, stalled) that the broker reports until `false_state_until`."""
         self._node = node
-        self._look_at = 0.0
+        self._refresh_at = 0.0
 
     def admit_produce(self, partition: PartitionId, size: int) -> bool:
-        """As `Partition.produce`: a refusal asks for a new leader until the metadata shows the full disk (L2)."""
+        """Like `Partition.produce`: on a rejection, the leader resigns unless the metadata shows the full disk (L2)."""
         node = self._node
         assert node.engine is not None
         leader = node.engine.leader(partition)
@@ -57,10 +57,10 @@ class Disk:
     def tick(self) -> None:
         node, world = self._node, self._node.world
         assert node.engine is not None
-        if world.now >= self._look_at:
-            self._look_at = world.now + LOOK_SECONDS
+        if world.now >= self._refresh_at:
+            self._refresh_at = world.now + REFRESH_SECONDS
             self.reserve.refresh()
-        full, stalled = self.wrong if world.now < self.wrong_until else (self.reserve.full, False)
+        full, stalled = self.false_state if world.now < self.false_state_until else (self.reserve.full, False)
         command = self.reporter.report(
             node.image, node.engine.shared.incarnation, world.now, full=full, stalled=stalled
         )
@@ -77,25 +77,25 @@ class DiskFaults:
         self._faults, self._world, self._rng = faults, faults.world, faults.rng
 
     def schedule(self) -> None:
-        for kind in (self.reach_reserve, self.misjudge_disk, self.stray_report):
+        for kind in (self.reach_reserve, self.report_false_state, self.stale_report):
             if self._rng.random() < 0.6:
-                self._faults.often(kind)
+                self._faults.add_frequent(kind)
 
     def reach_reserve(self) -> None:
         if node := self._faults.any_node():
             node.fs.limit_space(RESERVE + self._rng.choice((-1, 500, 5000)))
-            self._faults.lift(self._rng.choice((1.5, 4.0)), lambda: node.fs.limit_space(None))
+            self._faults.schedule_after(self._rng.choice((1.5, 4.0)), lambda: node.fs.limit_space(None))
 
-    def misjudge_disk(self) -> None:
+    def report_false_state(self) -> None:
         if (node := self._faults.any_node()) and node.disk is not None:
-            node.disk.wrong = self._any_state()
-            node.disk.wrong_until = self._world.now + self._rng.choice((0.1, 1.0, 3.0))
+            node.disk.false_state = self._random_disk_state()
+            node.disk.false_state_until = self._world.now + self._rng.choice((0.1, 1.0, 3.0))
 
-    def stray_report(self) -> None:
+    def stale_report(self) -> None:
         """A delayed report, which may come from a broker that is down or from an earlier incarnation."""
         broker = self._rng.choice(list(self._world.consensus.image.brokers.values()))
         incarnation = max(1, broker.incarnation - (self._rng.random() < 0.1))
-        self._world.propose(0, SetDiskState(broker.broker_id, incarnation, *self._any_state()))
+        self._world.propose(0, SetDiskState(broker.broker_id, incarnation, *self._random_disk_state()))
 
-    def _any_state(self) -> tuple[bool, bool]:
+    def _random_disk_state(self) -> tuple[bool, bool]:
         return self._rng.random() < 0.5, self._rng.random() < 0.5

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Batch(NamedTuple):
-    """A batch as bytes on some disk. `producer`: (id, epoch, first sequence, last_offset_delta), or None."""
+    """A batch as stored on disk. `producer` is (id, epoch, first sequence, last_offset_delta), or None."""
 
     base: int
     end: int
@@ -27,7 +27,7 @@ class Batch(NamedTuple):
 
 
 def log_files(node: Node, topic: str | None, partition: PartitionId) -> list[Any]:
-    """The files of a copy as its disk has them (`live`, `durable`), newest first, whether the broker is up or not."""
+    """Return a replica's simulated log files, newest first, even if the broker is down."""
     try:
         directory = node.fs._disk.root.live["data"].live[f"{topic}-{partition.partition}"]  # type: ignore[union-attr]
     except KeyError:
@@ -36,27 +36,27 @@ def log_files(node: Node, topic: str | None, partition: PartitionId) -> list[Any
 
 
 class Ledger:
-    """By (node, partition): batches that were there and are gone; True = they had been on the disk."""
+    """The batches that each (node, partition) has lost, and for each whether it had been durable."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._lost: dict[tuple[int, PartitionId], dict[Batch, bool]] = {}
 
     def holds(self, node: Node, partition: PartitionId, batch: Batch, *, durably: bool) -> bool:
-        """Now, byte for byte."""
+        """Return whether the replica holds the batch now, byte for byte."""
         data = batch.data
         for file in log_files(node, self._world.topic_names.get(partition.topic_id), partition):
-            if (file.durable if durably else file.live).rfind(data) >= 0:  # most are asked for while they are new
+            if (file.durable if durably else file.live).rfind(data) >= 0:  # most lookups are for recent batches
                 return True
         return False
 
     def lost(self, node: Node, partition: PartitionId, batch: Batch, *, durably: bool) -> bool:
-        """Was it there, until something took it that may?"""
+        """Return whether the replica held the batch until a permitted loss."""
         was_durable = self._lost.get((node.id, partition), {}).get(batch)
         return was_durable is not None and (was_durable or not durably)
 
     def before(self, node: Node, partition: PartitionId, batches: Iterable[Batch]) -> list[tuple[Batch, bool]]:
-        """Which of `batches` are there, and which of these durably: to be asked before a fault, for `after`."""
+        """Return those of `batches` that the replica holds, each with its durability. Call it before a fault."""
         files = log_files(node, self._world.topic_names.get(partition.topic_id), partition)
         found = []
         for batch in batches:
@@ -66,7 +66,7 @@ class Ledger:
         return found
 
     def deleted(self, node: Node, partition: PartitionId, batches: Iterable[Batch]) -> None:
-        """The log is about to be deleted after a reassignment."""
+        """Record the loss of a log that is about to be deleted after a reassignment."""
         lost = self._lost.setdefault((node.id, partition), {})
         for batch, durable in self.before(node, partition, batches):
             lost[batch] = lost.get(batch, False) or durable
@@ -74,12 +74,15 @@ class Ledger:
     def after(
         self, node: Node, partition: PartitionId, before: list[tuple[Batch, bool]], *, prefix: bool = False
     ) -> None:
-        """The fault is over: whatever is gone was taken by it. `prefix`: so was what lies behind it, though its bytes
-        may be there, for recovery cuts the log where the first is gone."""
+        """Record the batches of `before` that a fault has removed.
+
+        With `prefix`, all batches after a missing one are lost too, even if their bytes remain, because recovery
+        truncates the log at the first missing batch.
+        """
         files = log_files(node, self._world.topic_names.get(partition.topic_id), partition)
         lost = self._lost.setdefault((node.id, partition), {})
-        cut = False
+        truncated = False
         for batch, durable in before:
-            if cut or not any(batch.data in file.live for file in files):
+            if truncated or not any(batch.data in file.live for file in files):
                 lost[batch] = lost.get(batch, False) or durable
-                cut = prefix
+                truncated = prefix

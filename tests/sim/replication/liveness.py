@@ -16,7 +16,7 @@ from tests.sim.replication.raft_world import RaftWorld
 IDLE_SECONDS = 1.1
 """Longer than the intervals at which pushes, proposals and failed steps are repeated."""
 WORK = ("replication frame", "io", "commit")
-"""Heartbeats are not among these."""
+"""The events that an idle cluster must not produce. Heartbeats continue."""
 SETTLE_SECONDS = 15.0
 OUTAGE_SECONDS = 30
 RECOVERY_SECONDS = 10
@@ -33,7 +33,7 @@ class Liveness:
         """All partitions, except those whose replicas may differ after a loss."""
         world = self._world
         states = [state for topic in world.consensus.image.topics_by_id.values() for state in topic.partitions]
-        return [state for state in states if not world.oracle.truths[state.id].void]
+        return [state for state in states if not world.oracle.histories[state.id].unchecked]
 
     def _wait(self, seconds: float) -> None:
         self._world.run_until(self._world.now + seconds)
@@ -73,9 +73,9 @@ class Liveness:
         world.counts["idle"] += 1
 
     def check_outage(self) -> None:
-        """I20 in a healed cluster. The broker then returns to logs that may be empty or moving, without a write."""
+        """Check I20 in a healed cluster, then that the broker catches up without writes on empty or reassigned logs."""
         world, rng = self._world, self._rng
-        if len(world.nodes) < 3 or not world.run_until(world.now + SETTLE_SECONDS, self._faults.whole):
+        if len(world.nodes) < 3 or not world.run_until(world.now + SETTLE_SECONDS, self._faults.is_converged):
             return
         victim, image = rng.choice(world.all_nodes), world.consensus.image
         served = [
@@ -100,7 +100,7 @@ class Liveness:
 
     def _impair(self, victim: Node) -> str:
         world = self._world
-        # Raft needs the ballast on a disk that has no byte left, and the simulation has none.
+        # Raft needs the reserve file on a completely full disk, and the simulation has none.
         kinds = ("dead", "full") if isinstance(world, RaftWorld) else ("dead", "full", "completely full")
         kind = self._rng.choice(kinds)
         world.trace("outage", victim.id, kind)
@@ -126,7 +126,7 @@ class Liveness:
 
     def _check_probe(self, probe: Request, when: str) -> None:
         world, partition = self._world, probe.partition
-        state, acked = world.consensus.image.partition(partition), world.oracle.truths[partition].acked
+        state, acked = world.consensus.image.partition(partition), world.oracle.histories[partition].acked
         assert probe in acked, f"I20: produce fails {when}: {state}"
         node, offset = self._leader(partition), acked[probe][0]
         assert node is not None and node.engine is not None, f"I20: no leader {when}: {state}"
@@ -149,6 +149,6 @@ class Liveness:
             world.propose(0, ReassignPartitions([target], 8_000))
         world.clients.deleted.clear()
         self.empty_logs()
-        answered = set(served).difference(moving)  # a move may change the leader, which fails the request
-        done = world.run_until(world.now + RECOVERY_SECONDS, lambda: answered <= world.clients.deleted)
-        assert done, f"I20: DeleteRecords has no response for {answered - world.clients.deleted}"
+        expected = set(served).difference(moving)  # a move may change the leader, which fails the request
+        done = world.run_until(world.now + RECOVERY_SECONDS, lambda: expected <= world.clients.deleted)
+        assert done, f"I20: DeleteRecords has no response for {expected - world.clients.deleted}"

@@ -9,17 +9,17 @@ from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.replica.core.outputs import MoveStart, Reset, SetAside, Step, Truncate
 from tests.sim.replication.commits import Commits
-from tests.sim.replication.copies import Shadow
+from tests.sim.replication.replica_views import ReplicaView
 
 if TYPE_CHECKING:
     from tests.sim.replication.node import Node
 
 
 class Losses(Commits):
-    """It is told before and after whatever may take something."""
+    """The simulation calls these methods before and after each event that may remove data."""
 
     def before_frame(self, node: Node, frame: Any) -> list[tuple[PartitionId, int]]:
-        """I10: partitions of which the frame pushes an epoch older than what the receiver has applied."""
+        """Return each pushed partition and its log end, if all pushes in the frame have stale leader epochs (I10)."""
         if node.engine is None:
             return []
         stale = []
@@ -34,29 +34,29 @@ class Losses(Commits):
         for partition, end in stale:
             log = node.log(partition)
             if log is not None and node.engine is not None:
-                assert log.log_end_offset == end, f"I10: {node.id} took records of an old leader of {partition}"
+                assert log.log_end_offset == end, f"I10: {node.id} appended records from an old leader of {partition}"
 
     def step_begins(self, node: Node, partition: PartitionId, step: Step) -> None:
-        shadow = self.shadow(node.id, partition)
-        shadow.exact = False
+        view = self.view(node.id, partition)
+        view.exact = False
         log = node.log(partition)
         if log is not None:
             self._watermark_before = (log.high_watermark, log.log_end_offset)
         self._before_step = []
         replica = node.engine.replicas.get(partition) if node.engine is not None else None
         if isinstance(step, MoveStart | Reset):
-            self._before_step = self.ledger.before(node, partition, shadow.by_base.values())
+            self._before_step = self.ledger.before(node, partition, view.by_base.values())
         elif isinstance(step, SetAside) and replica is not None and replica.damage is not None:
-            self._before_step = self.ledger.before(node, partition, self.anywhere(partition))
+            self._before_step = self.ledger.before(node, partition, self.known_batches(partition))
 
     def step_ended(self, node: Node, partition: PartitionId, step: Step, result: Any) -> None:
-        """I8."""
-        shadow, log = self.shadow(node.id, partition), node.log(partition)
-        shadow.exact = not isinstance(result, FlyqError)
+        """Check that the step removed only data that it may remove (I8)."""
+        view, log = self.view(node.id, partition), node.log(partition)
+        view.exact = not isinstance(result, FlyqError)
         if self._before_step:
             start = log.log_start_offset if log is not None else 0
-            gone = [entry for entry in self._before_step if isinstance(step, SetAside) or entry[0].end <= start]
-            self.ledger.after(node, partition, gone)
+            removed = [entry for entry in self._before_step if isinstance(step, SetAside) or entry[0].end <= start]
+            self.ledger.after(node, partition, removed)
         if log is None or isinstance(result, FlyqError) or isinstance(step, SetAside):
             if isinstance(step, SetAside):
                 self.world.damaged.discard((node.id, partition))
@@ -64,23 +64,23 @@ class Losses(Commits):
                 if state is not None and node.engine is not None:
                     replica = node.engine.replicas.get(partition)
                     if replica is not None and replica.damage is None:
-                        assert self.truths[partition].recovery_epoch >= 0, "I8: a whole copy was set aside"
+                        assert self.histories[partition].recovery_epoch >= 0, "I8: an intact replica was quarantined"
             return
         watermark, end = self._watermark_before
         if isinstance(step, Truncate):
             self.world.count("truncate")
-            assert log.log_end_offset >= watermark, f"I8: {node.id} cut {partition} below its HW {watermark}"
+            assert log.log_end_offset >= watermark, f"I8: {node.id} truncated {partition} below its HW {watermark}"
         if isinstance(step, Reset):
             self.world.count("reset")
-            # F6: what ends below a start that some leader has set (L10) may go, though the batch that holds the start
-            # may begin far below it, as a hole of a compacted log does
+            # F6: a log that ends below a leader's log start (L10) may be discarded. The batch that contains the log
+            # start may begin far below it, for example if it is a compaction hole.
             starts = [other.log_start_offset for n in self.world.nodes.values() if (other := n.log(partition))]
             legal = log.log_start_offset >= watermark or step.horizon > end or max(starts, default=0) > end
             assert legal, f"I8: {node.id} reset {partition}"
 
-    def takes(self, node: Node, partition: PartitionId, fault: Callable[[], object]) -> None:
-        """A fault that may take what the copy holds: a bit that turns, or a damaged copy that is set aside."""
-        before = self.ledger.before(node, partition, self.anywhere(partition))
+    def record_losses(self, node: Node, partition: PartitionId, fault: Callable[[], object]) -> None:
+        """Run an action that may destroy batches, such as a bit flip or a quarantine, and record the loss."""
+        before = self.ledger.before(node, partition, self.known_batches(partition))
         fault()
         self.ledger.after(node, partition, before)
 
@@ -90,38 +90,38 @@ class Losses(Commits):
         if state is not None and state.recovery_epoch < 0:
             assert node.id not in state.isr + state.elr, f"A7: {node.id} deletes its replica of {state}"
         self.world.counts["replica deleted"] += 1
-        self.ledger.deleted(node, partition, self.anywhere(partition))
+        self.ledger.deleted(node, partition, self.known_batches(partition))
         self.forget(node.id, partition)
-        self.shadow(node.id, partition).previous = {}
+        self.view(node.id, partition).previous = {}
 
     def died(self, node: Node, power: bool, within: bool) -> None:
-        """Remember every copy as it was."""
+        """Record the state of each replica as its process ends."""
         assert node.manager is not None
         for partition in list(node.manager.logs):
-            shadow = self.shadow(node.id, partition)
+            view = self.view(node.id, partition)
             log = node.log(partition)
             if log is None:
                 continue
-            if within or log is not shadow.log or log._state.generation != shadow.generation:
-                shadow.exact = False
-            shadow.power = power
-            shadow.flushed = log.flushed_offset
-            if log.log_end_offset != shadow.end:
-                shadow.exact = False
+            if within or log is not view.log or log._state.generation != view.generation:
+                view.exact = False
+            view.power = power
+            view.flushed = log.flushed_offset
+            if log.log_end_offset != view.end:
+                view.exact = False
 
-    def power_cut(self, node: Node, cut: Callable[[], object]) -> None:
-        """What no flush covered may be gone."""
+    def power_cut(self, node: Node, crash: Callable[[], object]) -> None:
+        """Cut the power, and record the unflushed batches that were lost."""
         found = []
-        for (broker, partition), shadow in self.shadows.items():
-            if broker == node.id and shadow.end > shadow.flushed:
-                loose = sorted(b for b in shadow.by_base.values() if b.end > shadow.flushed)
-                found.append((partition, self.ledger.before(node, partition, loose)))
-        cut()
+        for (broker, partition), view in self.views.items():
+            if broker == node.id and view.end > view.flushed:
+                unflushed = sorted(b for b in view.by_base.values() if b.end > view.flushed)
+                found.append((partition, self.ledger.before(node, partition, unflushed)))
+        crash()
         for partition, before in found:
             self.ledger.after(node, partition, before, prefix=True)
 
     def flush_failed(self, node: Node) -> None:
-        """S3: of an only copy nothing certain is left."""
+        """Stop checking partitions whose sole replica had unflushed records (S3)."""
         assert node.manager is not None
         for partition, log in node.manager.logs.items():
             state = self.world.consensus.image.partition(partition)
@@ -129,19 +129,19 @@ class Losses(Commits):
                 continue
             known = node.engine.replicas.get(partition) if node.engine else None  # may predate a reassignment
             if state.replicas == (node.id,) or (known is not None and known.state.replicas == (node.id,)):
-                self.truths[partition].void = True
-                self.world.count("only copy spoiled")
+                self.histories[partition].unchecked = True
+                self.world.count("sole replica flush failed")
 
     def recovered(self, node: Node, logs: Any) -> None:
-        """I16: a prefix of what was there, with all that was flushed; after a kill, all."""
+        """Check that each recovered log is a prefix with all flushed records, or all records after a kill (I16)."""
         for partition, log in logs.items():
-            old = self.shadows.get((node.id, partition))
-            fresh = Shadow()
+            old = self.views.get((node.id, partition))
+            fresh = ReplicaView()
             fresh.previous = old.by_base if old is not None else {}
-            self.shadows[node.id, partition] = self.near[node.id][partition] = fresh
-            self.look(node, partition)
+            self.views[node.id, partition] = self.views_by_node[node.id][partition] = fresh
+            self.observe(node, partition)
             if (
-                self.truths[partition].void
+                self.histories[partition].unchecked
                 or old is None
                 or old.log is None
                 or not old.exact
@@ -150,10 +150,10 @@ class Losses(Commits):
             ):
                 continue
             for base, batch in fresh.by_base.items():
-                if old.start <= base < old.end:  # what a full disk refused may be found behind
-                    assert old.by_base.get(base) == batch, f"I16: {node.id} has another batch {base} in {partition}"
-            least = old.flushed if old.power else old.end
-            assert log.log_end_offset >= least, (
-                f"I16: {node.id} recovered {partition} up to {log.log_end_offset}, it had {least} "
+                if old.start <= base < old.end:  # a write rejected by a full disk may appear after the old end
+                    assert old.by_base.get(base) == batch, f"I16: {node.id} has a different batch {base} in {partition}"
+            min_end = old.flushed if old.power else old.end
+            assert log.log_end_offset >= min_end, (
+                f"I16: {node.id} recovered {partition} up to {log.log_end_offset}, it had {min_end} "
                 f"({'flushed' if old.power else 'written'})"
             )

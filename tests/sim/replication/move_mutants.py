@@ -12,7 +12,7 @@ from flyq.replica import reconcile
 from flyq.replica.core import leader
 from flyq.replica.core.progress import Progress
 from flyq.replica.core.push import Pusher
-from tests.sim.replication.switched import Patches, mutant
+from tests.sim.replication.mutant_registry import Patches, mutant
 
 
 def _changing_result(change: Any) -> tuple[Any, str, Any]:
@@ -27,14 +27,14 @@ def a1_new_replicas_start_in_sync() -> Patches:
 
 
 @mutant
-def a2_new_replicas_raise_m() -> Patches:
-    """A2: M is capped at the number of all replicas."""
+def a2_new_replicas_raise_min_isr() -> Patches:
+    """A2: min.insync.replicas is capped at the replica count including the new replicas."""
     original = MetadataImage.min_insync
     yield MetadataImage, "min_insync", lambda self, state: original(self, replace(state, reassignment=None))
 
 
 @mutant
-def a3_unflushed_copies_join() -> Patches:
+def a3_unflushed_replicas_join() -> Patches:
     """A3: a new replica joins the ISR with old records only in its page cache."""
     yield Progress, "must_flush", False
 

@@ -32,7 +32,7 @@ class Moves:
             return
         self.schedule()
         world.oracle.moves.check_throttles()
-        if (state := self._faults.any_state()) is None:
+        if (state := self._faults.any_partition()) is None:
             return
         if world.consensus.image.feature_level < REASSIGNMENT_LEVEL:
             world.propose(0, SetFeatureLevel(REASSIGNMENT_LEVEL))
@@ -45,14 +45,14 @@ class Moves:
             self._propose(state, rng.sample(sorted(world.nodes), count))
 
     def _propose(self, state: PartitionState, replicas: list[int] | None) -> None:
-        # Rot is injected only into a minority of the replicas, and must stay in one.
+        # Corruption is injected into a minority of the replicas, and a reassignment could make that a majority.
         if all(partition != state.id for _, partition in self._world.damaged):
             throttle = self._rng.choice((0, 0, 8_000, 50_000))
             self._world.propose(0, ReassignPartitions([PartitionTarget(*state.id, replicas)], throttle))
 
 
 class MoveChecks:
-    """What reassignments promise beyond the invariants. Every method raises `AssertionError` naming the rule."""
+    """Checks the reassignment rules. Every method raises `AssertionError` naming the rule."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -84,13 +84,13 @@ class MoveChecks:
 
     def _check_flushed(self, old: PartitionState, new: PartitionState) -> None:
         oracle = self._world.oracle
-        truth = oracle.truths[new.id]
+        history = oracle.histories[new.id]
         for broker in set(new.replicas) - set(old.replicas):
-            if truth.committed:
-                self._history[new.id, broker] = truth.committed[-1]
+            if history.committed:
+                self._history[new.id, broker] = history.committed[-1]
         for broker in set(new.isr) - set(old.isr):
             batch, log = self._history.pop((new.id, broker), None), self._world.nodes[broker].log(new.id)
-            if batch is not None and log is not None and truth.recovery_epoch < 0 and not truth.void:
+            if batch is not None and log is not None and history.recovery_epoch < 0 and not history.unchecked:
                 reset = log.log_end_offset < batch.end  # I5 covers missing records
                 assert reset or log.flushed_offset >= batch.end, f"A3: {broker} joined {new} with old records unflushed"
 

@@ -35,67 +35,67 @@ from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.datadir.markers import LOSSY_FILE, Marker
 from flyq.storage.manager import LogManager
 from tests.sim.replication import degraded_mutants, move_mutants, node, producer_mutants
+from tests.sim.replication.mutant_registry import MUTANTS, Patches, mutant
 from tests.sim.replication.run import STEPS, run_seed
-from tests.sim.replication.switched import MUTANTS, Patches, mutant
 
-assert producer_mutants.__doc__ and move_mutants.__doc__  # they register their own
+assert producer_mutants.__doc__ and move_mutants.__doc__  # importing them registers their mutants
 
 
 # -- followers ------------------------------------------------------------------------------------------------
 
 
 @mutant
-def f1_old_leaders_are_followed() -> Patches:
-    """F1, I10: a push of another leader epoch is taken."""
+def f1_push_epoch_is_not_checked() -> Patches:
+    """F1, I10: a follower accepts a push from another leader epoch."""
     pushed = Follower.pushed
 
-    def take(self: Follower, sender: int, push: Any, now: Any) -> None:
+    def accept(self: Follower, sender: int, push: Any, now: Any) -> None:
         if self.leader is None:
             return
         pushed(self, self.leader, msgspec.structs.replace(push, leader_epoch=self.leader_epoch), now)
 
-    yield Follower, "pushed", take
+    yield Follower, "pushed", accept
 
 
 @mutant
-def i10_held_pushes_outlive_their_epoch() -> Patches:
-    """I10: what an old leader pushed, and waits for a step, is appended in the next epoch."""
+def i10_queued_pushes_survive_the_epoch() -> Patches:
+    """I10: pushes queued under an old leader are appended in the next epoch."""
     begin, end = Follower.__init__, Follower.end
-    left: dict[Any, Any] = {}
+    leftover: dict[Any, Any] = {}
 
     def keep(self: Follower) -> None:
-        left[self._store] = list(self._queue)
+        leftover[self._store] = list(self._queue)
         end(self)
 
     def inherit(self: Follower, shared: Any, store: Any, state: Any) -> None:
         begin(self, shared, store, state)
-        self._queue.extend(left.pop(store, ()))
+        self._queue.extend(leftover.pop(store, ()))
 
     yield Follower, "__init__", inherit
     yield Follower, "end", keep
 
 
 @mutant
-def f2_strays_stay() -> Patches:
-    """F2: records beyond LESO are not cut."""
+def f2_stale_tail_is_kept() -> Patches:
+    """F2: stale records beyond the leader epoch start offset are not truncated."""
     yield Follower, "_stale_tail_offset", lambda self, push: NONE
 
 
 @mutant
-def f3_no_look_before() -> Patches:
+def f3_previous_record_is_not_checked() -> Patches:
     """F3: the record before a push is not compared."""
     yield Follower, "_previous_record_matches", lambda self, push, batches: True
 
 
 @mutant
-def f4_present_means_equal() -> Patches:
-    """F4: what is present is skipped whatever its epoch is."""
+def f4_overlap_epochs_are_not_checked() -> Patches:
+    """F4: records that a follower already has are skipped without comparing their epochs."""
     yield follower, "first_epoch_mismatch", lambda *_: NONE
 
 
 @mutant
 def f5_old_flushes_count() -> Patches:
-    """F5: a flush that was asked for before a truncation says something about what stands there now."""
+    """F5: a flush requested before a truncation counts for the records appended after it."""
 
     def synced(self: Store, step: Any, end: int) -> bool:
         self.syncing = None
@@ -106,8 +106,8 @@ def f5_old_flushes_count() -> Patches:
 
 
 @mutant
-def f5_no_exception_after_recovery() -> Patches:
-    """F5, M5: a high watermark from before an unclean recovery holds for ever."""
+def f5_unclean_recovery_is_ignored() -> Patches:
+    """F5, M5: a high watermark from before an unclean recovery still prevents truncation."""
     init = Follower.__init__
 
     def forget(self: Follower, shared: Any, store: Any, state: Any) -> None:
@@ -119,35 +119,35 @@ def f5_no_exception_after_recovery() -> Patches:
 
 @mutant
 def f6_unflushed_is_acknowledged() -> Patches:
-    """F6, S2: under `group` a follower acknowledges what is not on its disk."""
+    """F6, S2: under `group`, a follower acknowledges unflushed records."""
 
     def acknowledge(self: Follower, *, always: bool = False) -> None:
         log = self._store.log
         if self.matched == NONE or self.leader is None:
             return
-        news = (self.matched, self.matched, log.log_start_offset, log.high_watermark)
-        ack = PartitionAck(*self._store.id, self.leader_epoch, self._round, OK, *news)
+        offsets = (self.matched, self.matched, log.log_start_offset, log.high_watermark)
+        ack = PartitionAck(*self._store.id, self.leader_epoch, self._round, OK, *offsets)
         self._store.out.ack(self.leader, ack)
 
     yield Follower, "_acknowledge", acknowledge
 
 
 @mutant
-def f6_begins_again_within_a_batch() -> Patches:
-    """F6: a log start within a batch restarts its follower for ever (found by seed 55)."""
+def f6_log_start_within_a_batch_resets() -> Patches:
+    """F6: a log start within a batch resets the follower endlessly (found by seed 55)."""
 
-    def must(self: Follower, push: Any, start: int) -> bool:
+    def must_reset(self: Follower, push: Any, start: int) -> bool:
         return self._store.log.log_end_offset < push.log_start
 
-    yield Follower, "_must_reset", must
+    yield Follower, "_must_reset", must_reset
 
 
 # -- leaders ----------------------------------------------------------------------------------------------------
 
 
 @mutant
-def l1_first_own_is_zero() -> Patches:
-    """L1, L7: LESO is not known, so a follower joins before it has come to it, and F2 looks in the wrong place."""
+def l1_epoch_start_is_zero() -> Patches:
+    """L1, L7: the leader epoch start offset is 0, so followers join too early and F2 checks the wrong offset."""
     init = Leader.__init__
 
     def zero(self: Leader, *args: Any) -> None:
@@ -158,13 +158,13 @@ def l1_first_own_is_zero() -> Patches:
 
 
 @mutant
-def l1_waiters_survive_the_epoch() -> Patches:
-    """L1: whoever waits is told success by the next leader epoch."""
+def l1_pending_writes_succeed() -> Patches:
+    """L1: pending acks=all requests succeed when the leader epoch ends."""
     fail = ProduceQueue.fail
 
     def succeed(self: ProduceQueue) -> None:
-        for _, _, answer in self._awaiting_quorum:
-            self._store.out.outcomes.append(answer)
+        for _, _, response in self._awaiting_quorum:
+            self._store.out.outcomes.append(response)
         self._awaiting_quorum.clear()
         fail(self)
 
@@ -185,7 +185,7 @@ def l4_acks_of_other_epochs_count() -> Patches:
 
 @mutant
 def b2_incarnations_are_ignored() -> Patches:
-    """B2: acks of an earlier life of the follower count, and what it had matched stays."""
+    """B2: acks from a follower's earlier incarnation count, and its matched offset is kept."""
     update, acknowledged = Pusher.update, Pusher.acknowledged
 
     def keep(self: Pusher, state: Any, members: Any, now: Any) -> None:
@@ -202,7 +202,7 @@ def b2_incarnations_are_ignored() -> Patches:
 
 @mutant
 def l4_matched_counts_as_flushed() -> Patches:
-    """L4, L6: match is read as `matched` under `group` too, and so is what is on disks."""
+    """L4, L6: under `group`, a follower's matched offset counts as its flushed offset."""
 
     def position(self: Pusher, broker: int) -> int:
         return self.followers[broker].matched if broker in self.followers else NONE
@@ -213,23 +213,23 @@ def l4_matched_counts_as_flushed() -> Patches:
 
 
 def _ack_all_matched(self: Follower, *, always: bool = False) -> None:
-    """A follower of the same mistake: flushed is told truly, matched is all."""
+    """Report the true flushed offset, but include unflushed records in the matched offset."""
     log = self._store.log
     if self.matched != NONE and self.leader is not None:
-        news = (self.matched, min(self.matched, log.flushed_offset), log.log_start_offset, log.high_watermark)
-        ack = PartitionAck(*self._store.id, self.leader_epoch, self._round, OK, *news)
+        offsets = (self.matched, min(self.matched, log.flushed_offset), log.log_start_offset, log.high_watermark)
+        ack = PartitionAck(*self._store.id, self.leader_epoch, self._round, OK, *offsets)
         self._store.out.ack(self.leader, ack)
 
 
 @mutant
 def l5_proposed_members_do_not_count() -> Patches:
-    """L5: Q is the ISR alone."""
+    """L5: the quorum is only the ISR, without proposed members."""
     yield leader, "quorum", lambda members, proposed: frozenset(members)
 
 
 @mutant
-def l5_watermark_moves_below_m() -> Patches:
-    """L5: with fewer than M in sync the high watermark moves on."""
+def l5_watermark_ignores_min_isr() -> Patches:
+    """L5: the high watermark advances while the ISR is smaller than min.insync.replicas."""
 
     def moves(own: int, me: int, members: Any, q: Any, min_insync: int, position: Any) -> int:
         return leader.min_position(own, me, q, position)
@@ -238,15 +238,15 @@ def l5_watermark_moves_below_m() -> Patches:
 
 
 @mutant
-def l5_own_end_counts_unflushed() -> Patches:
-    """L5: under `group` the leader counts its own unflushed records (and L6's second look is blind too)."""
+def l5_leader_counts_unflushed_records() -> Patches:
+    """L5: under `group`, the leader counts its own unflushed records. L6's second check is disabled too."""
     yield Store, "position", property(lambda self: self.log.log_end_offset)
     yield Leader, "_acks_all_offset", lambda self: self._store.log.high_watermark
 
 
 @mutant
-def l6_flushes_are_not_asked_again() -> Patches:
-    """L6: under `group` the high watermark alone counts, though it rose under another policy."""
+def l6_flushes_are_not_rechecked() -> Patches:
+    """L6: under `group`, the high watermark is sufficient even if it advanced under another policy."""
 
     def committed(self: Leader) -> int:
         return self._store.log.high_watermark if len(self.state.isr) >= self.min_insync else NONE
@@ -255,9 +255,8 @@ def l6_flushes_are_not_asked_again() -> Patches:
 
 
 @mutant
-def l6_flushed_by_fewer_than_m() -> Patches:
-    """L6, I9: M is not asked for when answers are given: what is flushed by, or committed in, a quorum of fewer than M
-    is acknowledged."""
+def l6_min_isr_is_not_rechecked() -> Patches:
+    """L6, I9: min.insync.replicas is not checked again when a request is acknowledged."""
 
     def bound(self: Leader) -> int:
         log = self._store.log
@@ -273,7 +272,7 @@ def l6_flushed_by_fewer_than_m() -> Patches:
 
 @mutant
 def l7_joins_below_the_watermark() -> Patches:
-    """L7: a follower joins that has not reached the high watermark."""
+    """L7: a follower joins the ISR before it has reached the high watermark."""
 
     def join(
         progress: Any, position: int, *, fenced: bool, high_watermark: int, epoch_start: int, log_start: int
@@ -285,7 +284,7 @@ def l7_joins_below_the_watermark() -> Patches:
 
 @mutant
 def l7_timeouts_resolve_proposals() -> Patches:
-    """L7, L5: a proposal that is not answered in time is forgotten."""
+    """L7, L5: a proposal is dropped when it times out."""
     due = isr.IsrProposer.due
 
     def forget(self: isr.IsrProposer, now: float) -> Any:
@@ -298,8 +297,8 @@ def l7_timeouts_resolve_proposals() -> Patches:
 
 
 @mutant
-def l7_start_is_not_followed() -> Patches:
-    """L7, L10: a member joins, or stays behind, with an older log start: DeleteRecords is never whole."""
+def l7_log_start_is_not_adopted() -> Patches:
+    """L7, L10: followers do not adopt the leader's log start, so DeleteRecords never completes."""
 
     def stay(self: Follower) -> None:
         pass
@@ -309,7 +308,7 @@ def l7_start_is_not_followed() -> Patches:
 
 @mutant
 def l10_start_beyond_the_watermark() -> Patches:
-    """L10: records are deleted that are not committed."""
+    """L10: uncommitted records are deleted."""
 
     def move(self: Leader, before: int, now: Any, request: Any = None) -> None:
         end = self._store.log.log_end_offset
@@ -320,22 +319,22 @@ def l10_start_beyond_the_watermark() -> Patches:
 
 
 @mutant
-def l10_answered_before_it_is_everywhere() -> Patches:
-    """L10: DeleteRecords is answered before the start has moved."""
+def l10_delete_succeeds_early() -> Patches:
+    """L10: DeleteRecords succeeds before the log start has moved."""
     move = Leader.move_start
 
-    def at_once(self: Leader, before: int, now: Any, request: Any = None) -> None:
+    def respond_early(self: Leader, before: int, now: Any, request: Any = None) -> None:
         start = self._store.log.log_start_offset
         move(self, before, now, None)
         if request is not None:
             self._store.out.outcomes.append(leader.WriteOutcome(request, start, start))
 
-    yield Leader, "move_start", at_once
+    yield Leader, "move_start", respond_early
 
 
 @mutant
 def c1_reads_beyond_the_watermark() -> Patches:
-    """C1: a fetch gives what is not committed."""
+    """C1: a fetch returns uncommitted records."""
     check = Leader.check_fetch
 
     def beyond(self: Leader, offset: int, leader_epoch: int, last_epoch: int) -> int:
@@ -349,8 +348,8 @@ def c1_reads_beyond_the_watermark() -> Patches:
 
 
 @mutant
-def m0_anybody_is_elected() -> Patches:
-    """M0: with nobody in ISR or ELR any live replica leads."""
+def m0_any_replica_is_elected() -> Patches:
+    """M0: if the ISR and ELR are empty, any live replica is elected."""
     settle = partition_commands.change_isr
 
     def unclean(image: Any, partition: Any, members: Any, min_insync: int, **more: Any) -> Any:
@@ -373,8 +372,8 @@ def m0_anybody_is_elected() -> Patches:
 
 
 @mutant
-def m0_unclean_copies_stay_eligible() -> Patches:
-    """M0, M1: the ELR keeps a broker whose copy may have lost something."""
+def m0_unclean_replicas_stay_eligible() -> Patches:
+    """M0, M1: the ELR keeps a replica that may have lost records."""
     settle = brokers.change_isr
 
     def keep(image: Any, partition: Any, members: Any, min_insync: int, **more: Any) -> Any:
@@ -385,7 +384,7 @@ def m0_unclean_copies_stay_eligible() -> Patches:
 
 @mutant
 def m3_partition_epochs_are_not_compared() -> Patches:
-    """M3: an old proposal is applied in whatever state there is."""
+    """M3: a proposal with a stale partition epoch is applied."""
     alter = partition_commands.alter_isr
 
     def stale(image: Any, index: int, command: Any) -> Any:
@@ -402,7 +401,7 @@ def m3_partition_epochs_are_not_compared() -> Patches:
 
 @mutant
 def m3_incarnations_are_not_compared() -> Patches:
-    """M3: a member joins in another life than the leader saw."""
+    """M3: a broker joins the ISR although it has restarted since the leader proposed it."""
     yield (
         partition_commands,
         "_may_join_isr",
@@ -411,16 +410,16 @@ def m3_incarnations_are_not_compared() -> Patches:
 
 
 @mutant
-def m5_m_changes_alone() -> Patches:
-    """M5: min.insync.replicas changes without settling."""
+def m5_min_isr_change_skips_partitions() -> Patches:
+    """M5: min.insync.replicas changes without updating the partitions."""
     yield topics, "apply_min_insync", lambda image, topic, configs: []
 
 
-# -- lives and disks --------------------------------------------------------------------------------------------
+# -- restarts and disks -----------------------------------------------------------------------------------------
 
 
 @mutant
-def b3_losses_are_not_told() -> Patches:
+def b3_losses_are_not_reported() -> Patches:
     """B3: Register carries no lossy set."""
     register = node.Registration
 
@@ -431,8 +430,8 @@ def b3_losses_are_not_told() -> Patches:
 
 
 @mutant
-def b3_a_second_crash_washes_clean() -> Patches:
-    """B3: the lossy set lives in memory only."""
+def b3_lossy_set_is_not_persisted() -> Patches:
+    """B3: the lossy set is not persisted."""
     add = Marker.add
 
     def forget(self: Marker, partitions: Any) -> None:
@@ -446,13 +445,13 @@ def b3_a_second_crash_washes_clean() -> Patches:
 
 @mutant
 def b3_nothing_is_marked_unflushed() -> Patches:
-    """B3: `interval` and `os` leave no mark."""
+    """B3: logs under `interval` and `os` are not marked as unflushed."""
     yield LogManager, "mark_unflushed", lambda self, partitions: None
 
 
 @mutant
-def b3_marks_go_before_the_flush() -> Patches:
-    """B3: the unflushed mark is struck although the policy is not `group`."""
+def b3_unflushed_marker_is_cleared() -> Patches:
+    """B3: the unflushed marker is cleared although the policy is not `group`."""
 
     def apply(log: Any, marks: Any, step: Any, wall_ms: int) -> int:
         log.apply_config(step.config)
@@ -463,25 +462,25 @@ def b3_marks_go_before_the_flush() -> Patches:
 
 
 @mutant
-def s3_no_last_words() -> Patches:
-    """S3: after a failed flush the next life is told nothing."""
+def s3_failed_flush_is_not_recorded() -> Patches:
+    """S3: a failed flush is not recorded for the next start."""
     yield node, "mark_untrusted_replicas", lambda logs, replicas, marks: None
 
 
 @mutant
-def s5_set_aside_while_counted() -> Patches:
-    """S5: a damaged copy is emptied before metadata shows that nobody counts on it."""
+def s5_quarantined_while_in_sync() -> Patches:
+    """S5: a damaged replica is quarantined while it is still in the ISR or ELR."""
     yield Replica, "_may_set_aside", lambda self: True
 
 
 @mutant
-def s5_damage_is_not_told() -> Patches:
+def s5_damage_is_not_reported() -> Patches:
     """S5: DropReplica is never proposed."""
     yield Replica, "_request_drop", lambda self, now: None
 
 
 @mutant
-def b1_damage_is_not_told() -> Patches:
+def b1_damage_is_not_reported() -> Patches:
     """B1, S4: Register carries no damaged set."""
     register = node.Registration
 
@@ -492,8 +491,8 @@ def b1_damage_is_not_told() -> Patches:
 
 
 @mutant
-def b1_boot_is_not_looked_at() -> Patches:
-    """B3: every crash is taken for one of the process."""
+def b1_reboot_is_not_detected() -> Patches:
+    """B3: a power loss is mistaken for a process crash."""
     init = IncarnationTracker.__init__
 
     def same(self: IncarnationTracker, fs: Any, data_dir: str, owned: Any, *more: Any) -> None:
@@ -504,8 +503,8 @@ def b1_boot_is_not_looked_at() -> Patches:
 
 
 @contextmanager
-def switched_off(name: str) -> Iterator[None]:
-    """The rule is off within."""
+def applied(name: str) -> Iterator[None]:
+    """Apply the named mutant within the block."""
     with ExitStack() as stack:
         for target, attribute, value in MUTANTS[name]():
             if isinstance(target, dict):
@@ -520,10 +519,10 @@ TRAPS = {"l7_timeouts_resolve_proposals": "slow_join", "m3_incarnations_are_not_
 
 
 def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[int, str] | None:
-    """(seeds needed, what was violated), or None."""
+    """Return the number of seeds needed to detect the mutant and the violation, or None."""
     degraded = MUTANTS[name].__module__ == degraded_mutants.__name__
     modes = {"evict": "evict" in name, "moves": name.startswith("a"), "disks": degraded, "outage": degraded}
-    with switched_off(name):
+    with applied(name):
         for number in range(seeds):
             try:
                 run_seed(first + number, steps_each, raft=False, trap=TRAPS.get(name), **modes)
@@ -535,11 +534,11 @@ def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[in
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="Rules of replication switched off")
-    parser.add_argument("--seeds", type=int, default=2000, help="most seeds for each")
-    parser.add_argument("--first", type=int, default=100_000, help="the first one")
-    parser.add_argument("--steps", type=int, default=STEPS, help="steps a run")
-    parser.add_argument("--only", default="", help="names that hold this")
+    parser = argparse.ArgumentParser(description="Mutation tests of the replication rules")
+    parser.add_argument("--seeds", type=int, default=2000, help="maximum seeds per mutant")
+    parser.add_argument("--first", type=int, default=100_000, help="the first seed")
+    parser.add_argument("--steps", type=int, default=STEPS, help="steps per seed")
+    parser.add_argument("--only", default="", help="only mutants whose name contains this text")
     options = parser.parse_args()
     logging.disable(logging.WARNING)  # full disks are expected
     missed = []
@@ -550,8 +549,8 @@ def main() -> int:
         took = time.monotonic() - began
         if found is None:
             missed.append(name)
-        told = "NOT CAUGHT" if found is None else f"after {found[0]} seeds: {found[1][:150]}"
-        print(f"{name} ({took:.0f} s): {told}", flush=True)
+        summary = "NOT CAUGHT" if found is None else f"after {found[0]} seeds: {found[1][:150]}"
+        print(f"{name} ({took:.0f} s): {summary}", flush=True)
     print(f"{len(names) - len(missed)} of {len(names)} caught; missed: {', '.join(missed) or 'none'}")
     return 1 if missed else 0
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 
 class Message(NamedTuple):
-    """`kind` is `frame`, `beat` or `answer`."""
+    """`kind` is `frame`, `heartbeat` or `heartbeat response`; real Raft adds `raft` and `proposal`."""
 
     kind: str
     sender: int
@@ -16,7 +16,7 @@ class Message(NamedTuple):
 
 
 class Network:
-    """Decides when a message arrives. Rates are chances; `slow` stretches delays."""
+    """Decides when a message arrives. `loss`, `duplication` and `reorder` are probabilities."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
@@ -28,25 +28,25 @@ class Network:
         self._last: dict[tuple[int, int], float] = {}
 
     def arrivals(self, sender: int, receiver: int, now: float) -> list[float]:
-        """When copies of a message sent now arrive; empty = it is lost."""
+        """Return the arrival times of a message sent now: none if it is lost, two if it is duplicated."""
         rng, link = self.rng, (sender, receiver)
         if link in self.cut or rng.random() < self.loss:
             return []
         times = [self._arrival(link, now)]
         if rng.random() < self.duplication:
-            late = 1.0 if rng.random() < 0.2 else 20 * self.delay  # some copies outlive a leader epoch
+            late = 1.0 if rng.random() < 0.2 else 20 * self.delay  # some duplicates outlive a leader epoch
             times.append(now + rng.expovariate(1 / late))
         return times
 
     def _arrival(self, link: tuple[int, int], now: float) -> float:
         rng = self.rng
-        at = now + self.delay * (0.2 + rng.expovariate(1.0))
+        arrival = now + self.delay * (0.2 + rng.expovariate(1.0))
         if rng.random() < self.reorder:
-            return at + rng.expovariate(1 / (10 * self.delay))
-        at = max(at, self._last.get(link, 0.0) + 1e-6)  # as in a connection: in order
-        self._last[link] = at
-        return at
+            return arrival + rng.expovariate(1 / (10 * self.delay))
+        arrival = max(arrival, self._last.get(link, 0.0) + 1e-6)  # in order, as over TCP
+        self._last[link] = arrival
+        return arrival
 
     def reachable(self, a: int, b: int) -> bool:
-        """Do messages go both ways?"""
+        """Return whether messages pass in both directions."""
         return (a, b) not in self.cut and (b, a) not in self.cut

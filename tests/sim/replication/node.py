@@ -47,7 +47,7 @@ LIMITS = Limits(push_bytes=2048, queued_bytes=64 * 1024, held_bytes=16 * 1024, h
 
 
 class NodeClock:
-    """The broker's own clock: its wall clock may be set."""
+    """A broker's clock. Faults can skew its wall time."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -61,7 +61,7 @@ class NodeClock:
 
 
 class Node:
-    """One broker. `life` numbers its processes; events of an earlier one are void."""
+    """One broker. `process_number` changes at each start and stop; events of an earlier process are ignored."""
 
     engine_class: type[ReplicationEngine] = ReplicationEngine
     sessions_class: type[Sessions] = Sessions
@@ -73,7 +73,7 @@ class Node:
         self.fs.make_dirs(DATA)
         self.clock = NodeClock(world)
         self.state = DOWN
-        self.life = 0
+        self.process_number = 0
         self.applied = 0
         self.image: MetadataImage = world.consensus.empty
         self.paused_until = 0.0
@@ -86,11 +86,11 @@ class Node:
         self.registration: Registration | None = None
         self.queues: dict[PartitionId, deque[Callable[[], None]]] = {}
         self.offline: set[PartitionId] = set()
-        self.moved_away: set[PartitionId] = set()
+        self.reassigned_away: set[PartitionId] = set()
         self.clean_stop_at: float | None = None
         self._now, self._skew = Now(-1.0, 0), 0
         self.expired_at = 0.0
-        """When idle producers were last forgotten (P4)."""
+        """When idle producers were last expired (P4)."""
 
     # -- time -----------------------------------------------------------------------------------------------
 
@@ -104,30 +104,32 @@ class Node:
 
     def start(self) -> None:
         world = self.world
-        self.life += 1
+        self.process_number += 1
         self.state = STARTING
-        world.trace("start", self.id, self.life)
+        world.trace("start", self.id, self.process_number)
         self.load_metadata()
         self.manager = LogManager(self.fs, DATA, CLUSTER, self.clock, FileCache(), broker_id=self.id)
-        life = self.manager.lock()
-        configs = {i.partition_id: (i.topic, self._config_of(i.partition_id)) for i in self._found()}
+        tracker = self.manager.lock()
+        configs = {i.partition_id: (i.topic, self._config_of(i.partition_id)) for i in self._partitions_on_disk()}
         report = self.manager.open_logs(configs, threads=1)
         world.oracle.recovered(self, report.logs)
-        damaged = {*report.damaged, *report.missing, *life.damaged.partitions}
+        damaged = {*report.damaged, *report.missing, *tracker.damaged.partitions}
         self.offline = damaged
-        self.registration = Registration(self.id, {}, lossy=life.lossy.partitions, damaged=damaged, level=HIGHEST_LEVEL)
-        self.registration.set_incarnation(life.incarnation, life.nonce, life.tried)
-        self.lease = Lease(life.incarnation)
-        world.after(0.001, self.apply_next, self.life)
-        self.tick(self.life)
+        self.registration = Registration(
+            self.id, {}, lossy=tracker.lossy.partitions, damaged=damaged, level=HIGHEST_LEVEL
+        )
+        self.registration.set_incarnation(tracker.incarnation, tracker.nonce, tracker.tried)
+        self.lease = Lease(tracker.incarnation)
+        world.after(0.001, self.apply_next, self.process_number)
+        self.tick(self.process_number)
 
     def load_metadata(self) -> None:
-        """What is applied when the broker starts (R7)."""
+        """Choose the metadata that the broker starts with, which may be older than at its last stop (R7)."""
         world = self.world
         self.applied = world.rng.randint(max(0, self.applied - 3), self.applied)
         self.image = world.consensus.image_at(self.applied)
 
-    def _found(self) -> list[PartitionIdentity]:
+    def _partitions_on_disk(self) -> list[PartitionIdentity]:
         return cluster_identities(self.fs, DATA, CLUSTER)
 
     def _config_of(self, partition: PartitionId) -> TopicConfig:
@@ -144,15 +146,15 @@ class Node:
         if stage is Stage.PROPOSE:
             self.world.propose(self.id, registration.command())
         elif stage is Stage.INCREASE_INCARNATION:
-            life = manager.incarnation_tracker
-            life.raise_incarnation(registration.registered_incarnation)
-            registration.set_incarnation(life.incarnation, life.nonce, life.tried)
-            self.lease = Lease(life.incarnation)
+            tracker = manager.incarnation_tracker
+            tracker.raise_incarnation(registration.registered_incarnation)
+            registration.set_incarnation(tracker.incarnation, tracker.nonce, tracker.tried)
+            self.lease = Lease(tracker.incarnation)
         elif stage is Stage.DONE:
             self._registered()
 
     def _registered(self) -> None:
-        """B1, end: the metadata is new enough to judge folders by."""
+        """Finish starting (B1): the metadata is now recent enough to decide which directories to keep."""
         manager, image, world = self.manager, self.image, self.world
         assert manager is not None
         manager.mark_registered()
@@ -166,21 +168,21 @@ class Node:
             shared.admit = self.disk.reserve.admit
         self.engine = self.engine_class(shared, self.now())
         self.state = UP
-        wanted = self._wanted(image)
-        removable = reconcile(self._found(), manager.logs, image, {}, self.id).delete
-        for partition in [identity.partition_id for identity in self._found()]:
+        assigned = self._assigned_partitions(image)
+        removable = reconcile(self._partitions_on_disk(), manager.logs, image, {}, self.id).delete
+        for partition in [identity.partition_id for identity in self._partitions_on_disk()]:
             if image.partition(partition) is None:
                 manager.remove(partition)
             elif partition in removable:
-                self._move_away(partition)
+                self._schedule_deletion(partition)
             else:
-                assert partition in wanted, f"A7: {self.id} has no evidence for deleting {partition}"
+                assert partition in assigned, f"A7: {self.id} has no evidence for deleting {partition}"
         flushed = [p for p, log in manager.logs.items() if not is_marked_unflushed(log.config.flush_policy)]
         stale = [p for p in flushed if p in manager.incarnation_tracker.unflushed.partitions]
         for partition in stale:
             manager.logs[partition].sync()
         manager.unmark_unflushed(stale)
-        for partition, (topic, config) in wanted.items():
+        for partition, (topic, config) in assigned.items():
             if partition in self.offline:
                 self._replace_damaged(partition, topic, config)
             elif partition not in manager.logs:
@@ -189,7 +191,7 @@ class Node:
                 self._add(partition, config)
         world.oracle.registered(self)
 
-    def _wanted(self, image: MetadataImage) -> dict[PartitionId, tuple[str, TopicConfig]]:
+    def _assigned_partitions(self, image: MetadataImage) -> dict[PartitionId, tuple[str, TopicConfig]]:
         return {
             state.id: (topic.name, self._config(topic))
             for topic in image.topics_by_id.values()
@@ -198,14 +200,14 @@ class Node:
         }
 
     def _replace_damaged(self, partition: PartitionId, topic: str, config: TopicConfig) -> None:
-        """S4: nobody counts on the copy any more (M1), so it may be filled anew; an only copy is an operator's."""
+        """Replace a damaged replica once it has left the ISR and ELR (S4, M1). A sole replica needs an operator."""
         state = self.image.partition(partition)
         assert state is not None and self.manager is not None
         if self.id in state.isr or self.id in state.elr:
             return
         if state.is_sole_replica(self.id) and not self.world.healing:
             return
-        self.world.oracle.takes(self, partition, lambda m=self.manager: m.set_aside(partition))
+        self.world.oracle.record_losses(self, partition, lambda m=self.manager: m.set_aside(partition))
         self.offline.discard(partition)
         self.world.damaged.discard((self.id, partition))
         self._create(partition, topic, config)
@@ -218,33 +220,33 @@ class Node:
         try:
             self.manager.create(identity, config)
         except StorageFull:
-            self.later(partition, lambda: self._create_again(partition), 0.5)
+            self.enqueue(partition, lambda: self._create_if_missing(partition), 0.5)
             return
         self._add(partition, config)
 
     def _is_assigned(self, partition: PartitionId) -> bool:
         state = self.image.partition(partition)
-        return state is not None and self.id in state.replicas and partition not in self.moved_away
+        return state is not None and self.id in state.replicas and partition not in self.reassigned_away
 
-    def _move_away(self, partition: PartitionId) -> None:
+    def _schedule_deletion(self, partition: PartitionId) -> None:
         self.offline.discard(partition)
-        if partition not in self.moved_away:
-            self.moved_away.add(partition)
-            self.later(partition, lambda: self._delete_moved(partition))
+        if partition not in self.reassigned_away:
+            self.reassigned_away.add(partition)
+            self.enqueue(partition, lambda: self._delete_reassigned(partition))
 
-    def _delete_moved(self, partition: PartitionId) -> None:
+    def _delete_reassigned(self, partition: PartitionId) -> None:
         assert self.manager is not None
         self.world.oracle.deletes(self, partition)
         try:
             self.manager.remove(partition)
         except StorageFull:
-            self.later(partition, lambda: self._delete_moved(partition), 0.5)
+            self.enqueue(partition, lambda: self._delete_reassigned(partition), 0.5)
             return
         self.world.damaged.discard((self.id, partition))
-        self.moved_away.discard(partition)
-        self._create_again(partition)
+        self.reassigned_away.discard(partition)
+        self._create_if_missing(partition)
 
-    def _create_again(self, partition: PartitionId) -> None:
+    def _create_if_missing(self, partition: PartitionId) -> None:
         topic = self.image.topic_by_id(partition.topic_id)
         if topic is not None and self.manager is not None and partition not in self.manager.logs:
             self._create(partition, topic.name, self._config(topic))
@@ -261,10 +263,10 @@ class Node:
 
     # -- metadata ---------------------------------------------------------------------------------------------
 
-    def apply_next(self, life: int) -> None:
-        """Apply one committed command, if there is one, and come again."""
+    def apply_next(self, process_number: int) -> None:
+        """Apply the next committed command, if any, and schedule the next call."""
         world = self.world
-        if life != self.life or self.state == DOWN:
+        if process_number != self.process_number or self.state == DOWN:
             return
         wait = 0.004 * (0.2 + world.rng.expovariate(1.0))
         due = self.applied < len(world.consensus.committed) and world.now >= self.metadata_stalled_until
@@ -274,17 +276,17 @@ class Node:
             world.count("apply")
             self.apply(outcome)
             if self.applied < len(world.consensus.committed):
-                world.after(wait, self.apply_next, life)
+                world.after(wait, self.apply_next, process_number)
                 return
-        world.waiting_for_metadata[self.id] = life
+        world.waiting_for_metadata[self.id] = process_number
         if world.now < self.metadata_stalled_until:
-            world.after(self.metadata_stalled_until - world.now, self.apply_next, life)
+            world.after(self.metadata_stalled_until - world.now, self.apply_next, process_number)
 
     def apply(self, outcome: Outcome) -> None:
         self.changed(outcome.before, outcome.after, outcome.records)
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: Sequence[Record] | None) -> None:
-        """Metadata is another: by one command, or (no records) by a snapshot of Raft's leader."""
+        """Handle new metadata, from one command or, if `records` is None, from the Raft leader's snapshot."""
         self.image = after
         if self.state == STARTING:
             self._register()
@@ -299,19 +301,19 @@ class Node:
         for placed in delta.deleted:
             self.engine.remove(placed.partition.id)
             self.offline.discard(placed.partition.id)
-            self.later(placed.partition.id, lambda p=placed.partition.id: self._remove(p))
+            self.enqueue(placed.partition.id, lambda p=placed.partition.id: self._remove(p))
         for placed in delta.created:
             partition, config = placed.partition.id, self._config(placed.topic)
             name = placed.topic.name
-            self.later(partition, lambda p=partition, n=name, c=config: self._created(p, n, c))
+            self.enqueue(partition, lambda p=partition, n=name, c=config: self._created(p, n, c))
         for topic in delta.reconfigured:
             for state in topic.partitions:
                 self.engine.configure(state.id, self._config(topic), self.now())
         for moved in delta.changed:
             if self.id not in moved.after.replicas:
-                self._move_away(moved.after.id)
+                self._schedule_deletion(moved.after.id)
             elif self.id not in moved.before.replicas:
-                self.later(moved.after.id, lambda p=moved.after.id: self._create_again(p))
+                self.enqueue(moved.after.id, lambda p=moved.after.id: self._create_if_missing(p))
             elif moved.after.id in self.offline:
                 self._replace_damaged(moved.after.id, moved.topic.name, self._config(moved.topic))
         self.flush_outputs()
@@ -325,13 +327,13 @@ class Node:
         try:
             self.manager.remove(partition)
         except StorageFull:
-            self.later(partition, lambda: self._remove(partition), 0.5)
+            self.enqueue(partition, lambda: self._remove(partition), 0.5)
         self.world.damaged.discard((self.id, partition))
 
     # -- steps ------------------------------------------------------------------------------------------------
 
     def flush_outputs(self) -> None:
-        """Carry out what the machines want."""
+        """Execute the outputs of the state machines."""
         world, engine = self.world, self.engine
         if engine is None:
             return
@@ -343,29 +345,29 @@ class Node:
             world.send("frame", self.id, peer, frame)
         for partition, step in outputs.steps:
             if isinstance(step, Sync):
-                world.after(world.io_delay(), self.run_sync, self.life, partition, step)
+                world.after(world.io_delay(), self.run_sync, self.process_number, partition, step)
             else:
-                self.later(partition, lambda p=partition, s=step: self.run_step(p, s))
+                self.enqueue(partition, lambda p=partition, s=step: self.run_step(p, s))
         for command in outputs.commands:
             world.propose(self.id, command)
-        for answer in outputs.outcomes:
-            world.clients.answered(self, answer)
+        for response in outputs.outcomes:
+            world.clients.on_response(self, response)
 
-    def later(self, partition: PartitionId, job: Callable[[], None], delay: float = 0.0) -> None:
-        """One partition's jobs in their order, each after a while."""
+    def enqueue(self, partition: PartitionId, job: Callable[[], None], delay: float = 0.0) -> None:
+        """Queue a job. The jobs of one partition run in order, each after an I/O delay."""
         queue = self.queues.setdefault(partition, deque())
         queue.append(job)
         if len(queue) == 1:
-            self.world.after(delay + self.world.io_delay(), self.next_job, self.life, partition)
+            self.world.after(delay + self.world.io_delay(), self.next_job, self.process_number, partition)
 
-    def next_job(self, life: int, partition: PartitionId) -> None:
-        if life != self.life or self.state == DOWN:
+    def next_job(self, process_number: int, partition: PartitionId) -> None:
+        if process_number != self.process_number or self.state == DOWN:
             return
         queue = self.queues[partition]
         self.world.count("io")
         job = queue.popleft()
         if queue:
-            self.world.after(self.world.io_delay(), self.next_job, life, partition)
+            self.world.after(self.world.io_delay(), self.next_job, process_number, partition)
         job()
         self.flush_outputs()
 
@@ -381,9 +383,9 @@ class Node:
         self.world.oracle.step_ended(self, partition, step, result)
         self.engine.step_done(partition, step, result, self.now())
 
-    def run_sync(self, life: int, partition: PartitionId, step: Sync) -> None:
-        """The flush itself; that it is done is learned later."""
-        if life != self.life or self.state == DOWN:
+    def run_sync(self, process_number: int, partition: PartitionId, step: Sync) -> None:
+        """Flush the log now, and report the completion after a delay."""
+        if process_number != self.process_number or self.state == DOWN:
             return
         assert self.manager is not None
         log = self.manager.logs.get(partition)
@@ -391,67 +393,69 @@ class Node:
             return
         self.world.count("io")
         result = perform(log, self.manager, step, self.clock.wall_ms())
-        late = self.world.rng.choices((0.5, 30, 500), (90, 7, 3))[0]
-        self.world.after(min(late * self.world.io_delay(), 1.0), self.sync_done, life, partition, step, result)
+        delay_factor = self.world.rng.choices((0.5, 30, 500), (90, 7, 3))[0]
+        self.world.after(
+            min(delay_factor * self.world.io_delay(), 1.0), self.sync_done, process_number, partition, step, result
+        )
 
-    def sync_done(self, life: int, partition: PartitionId, step: Sync, result: Any) -> None:
-        if life != self.life or self.state == DOWN or self.engine is None:
+    def sync_done(self, process_number: int, partition: PartitionId, step: Sync, result: Any) -> None:
+        if process_number != self.process_number or self.state == DOWN or self.engine is None:
             return
         replica = self.engine.replicas.get(partition)
         if replica is not None and replica.store.syncing is not step:
-            return  # the flush of a log that was moved away
+            return  # the flush belongs to a replica that was reassigned away
         self.engine.step_done(partition, step, result, self.now())
         self.flush_outputs()
 
     # -- messages and time --------------------------------------------------------------------------------------
 
     def receive(self, kind: str, sender: int, content: Any) -> None:
-        if kind == "beat":
-            self._heard(sender, content)
-        elif kind == "answer":
-            if self.lease is not None and content[0] == self.life:
+        if kind == "heartbeat":
+            self._on_heartbeat(sender, content)
+        elif kind == "heartbeat response":
+            if self.lease is not None and content[0] == self.process_number:
                 self.lease.acknowledged(content[1])
         elif self.engine is not None and self.state == UP:
             self.engine.received(content, self.now())
             self.flush_outputs()
 
-    def _heard(self, sender: int, content: Any) -> None:
-        life, beat = content
+    def _on_heartbeat(self, sender: int, content: Any) -> None:
+        process_number, heartbeat = content
         if self.sessions is not None and self.leads_raft():
-            self.sessions.record_heartbeat(sender, beat, self.world.now)
+            self.sessions.record_heartbeat(sender, heartbeat, self.world.now)
             if sender == self.id:
-                self.receive("answer", sender, (life, beat.number))
+                self.receive("heartbeat response", sender, (process_number, heartbeat.number))
             else:
-                self.world.send("answer", self.id, sender, (life, beat.number))
+                self.world.send("heartbeat response", self.id, sender, (process_number, heartbeat.number))
 
     def raft_leader(self) -> int | None:
-        """Who leads Raft, as far as this broker knows."""
+        """Return the Raft leader as known to this broker."""
         return self.world.consensus.leader
 
     def leads_raft(self) -> bool:
-        """For certain, now (RF10)."""
+        """Return whether this broker is certain to be the Raft leader now (RF10)."""
         return self.world.consensus.leader == self.id and self.world.in_majority(self.id)
 
     def hand_over_controller(self, reporter: DiskReporter) -> None:
         """B6. The ideal log needs no disk, so its leader stays."""
 
-    def tick(self, life: int) -> None:
+    def tick(self, process_number: int) -> None:
         world = self.world
-        if life != self.life or self.state == DOWN:
+        if process_number != self.process_number or self.state == DOWN:
             return
-        world.after(0.05, self.tick, life)
+        world.after(0.05, self.tick, process_number)
         if self.state == STARTING:
             self._register()
         leader = self.raft_leader()
-        self._judge(leader)
+        self._check_sessions(leader)
         if self.state == UP:
             assert self.lease is not None and self.engine is not None
-            beat = self.lease.next_heartbeat(world.now, self.applied)
-            if beat is not None and leader is not None:
+            heartbeat = self.lease.next_heartbeat(world.now, self.applied)
+            if heartbeat is not None and leader is not None:
                 if leader == self.id:
-                    self._heard(self.id, (life, beat))
+                    self._on_heartbeat(self.id, (process_number, heartbeat))
                 else:
-                    world.send("beat", self.id, leader, (life, beat))
+                    world.send("heartbeat", self.id, leader, (process_number, heartbeat))
             self.engine.tick(self.now())
             self.flush_outputs()
             self._expire()
@@ -461,13 +465,13 @@ class Node:
                 world.clean_stop(self)
 
     def _expire(self) -> None:
-        """P4: idle producers are forgotten, every so often."""
+        """Expire idle producers once a second (P4)."""
         if self.manager is not None and self.world.now >= self.expired_at + 1.0:
             self.expired_at = self.world.now
             for log in self.manager.logs.values():
                 log.expire_producers()
 
-    def _judge(self, leader: int | None) -> None:
+    def _check_sessions(self, leader: int | None) -> None:
         world = self.world
         if leader != self.id:
             self.sessions = None
@@ -477,13 +481,13 @@ class Node:
         for command in self.sessions.tick(self.image, world.now):
             world.propose(self.id, command)
 
-    # -- the end ------------------------------------------------------------------------------------------------
+    # -- shutdown -----------------------------------------------------------------------------------------------
 
     def fatal(self, error: FlyqError) -> None:
-        """S3: the process ends, and says durably that it may have lost something."""
+        """End the process, after durably recording that it may have lost data (S3)."""
         self.world.trace("fatal", self.id, error.message)
         if not isinstance(error, StorageFailed) or "below the high watermark" in error.message or "I8" in error.message:
-            raise AssertionError(f"broker {self.id} gave up: {error.message}")
+            raise AssertionError(f"broker {self.id} stopped with a fatal error: {error.message}")
         assert self.manager is not None
         self.fs.heal()
         self.world.oracle.flush_failed(self)
@@ -491,12 +495,12 @@ class Node:
         self.world.die(self, power=False)
 
     def stop(self) -> None:
-        """The process is gone."""
+        """Discard the state of the process."""
         self.state = DOWN
-        self.life += 1
+        self.process_number += 1
         self.engine = self.sessions = self.registration = self.manager = self.disk = None
         self.queues = {}
-        self.moved_away = set()
+        self.reassigned_away = set()
         self.clean_stop_at = None
 
     def log(self, partition: PartitionId) -> Log | None:

@@ -1,8 +1,8 @@
 """The invariant checker, derived only from docs/internals/invariants.md.
 
 It observes log batches, committed metadata, client responses and disk contents, and never relies on a state machine's
-own view. Cheap checks run after every step, on the state that the step touched. `deep` runs periodically and at the
-end.
+own view. Cheap checks run after every step, on the state that the step touched. `check_all` runs periodically and at
+the end.
 """
 
 from __future__ import annotations
@@ -11,42 +11,45 @@ from typing import TYPE_CHECKING, Any
 
 from flyq.model.ids import PartitionId
 from flyq.replica.core.leader import Leader
-from tests.sim.replication.commits import Truth
-from tests.sim.replication.copies import Shadow, split
-from tests.sim.replication.folds import folded
+from tests.sim.replication.commits import PartitionHistory
 from tests.sim.replication.ledger import Batch
 from tests.sim.replication.losses import Losses
+from tests.sim.replication.producer_model import producer_model_of
+from tests.sim.replication.replica_views import ReplicaView, split
 
 if TYPE_CHECKING:
     from tests.sim.replication.node import Node
 
 
 class Oracle(Losses):
-    """All of it; here are what clients were told (I9, I14) and what copies say of each other (I2, I4, I13).
+    """The complete checker. This class checks client responses (I9, I14) and compares replicas (I2, I4, I13).
 
-    Every method raises `AssertionError` naming the invariant."""
+    Every method raises `AssertionError` naming the invariant.
+    """
 
     def acknowledged(self, node: Node, partition: PartitionId, request: Any, base: int, end: int, value: bytes) -> None:
-        """I9: an acks=all success."""
-        truth = self.truths[partition]
+        """Check a successful acks=all response (I9)."""
+        history = self.histories[partition]
         assert node.engine is not None
         replica = node.engine.replicas[partition]
-        if truth.void or replica.state.leader_epoch < truth.recovery_epoch:
+        if history.unchecked or replica.state.leader_epoch < history.recovery_epoch:
             return
-        self.touched(node)
-        epoch, shadow = replica.state.leader_epoch, self.shadow(node.id, partition)
-        assert truth.leaders.get(epoch) == node.id, f"L6: {node.id} acknowledged {request} and does not lead {epoch}"
-        if replica.damage is not None and replica.store.log.high_watermark > truth.end:
-            # it led until it met damage, after the answer and within the same step
-            shadow.leader_watermark = (epoch, replica.store.log.high_watermark)
-            self._commit(node, partition, shadow, truth, replica.store.log.high_watermark)
-        if truth.void:
+        self.check_node(node)
+        epoch, view = replica.state.leader_epoch, self.view(node.id, partition)
+        assert history.leaders.get(epoch) == node.id, f"L6: {node.id} acknowledged {request} and does not lead {epoch}"
+        if replica.damage is not None and replica.store.log.high_watermark > history.end:
+            # The leader found damage after responding, within the same step.
+            view.leader_watermark = (epoch, replica.store.log.high_watermark)
+            self._commit(node, partition, view, history, replica.store.log.high_watermark)
+        if history.unchecked:
             return
-        assert end <= truth.end, f"I9: {request} acknowledged up to {end}, the true HW of {partition} is {truth.end}"
-        batch = self._batch_of(truth, base)
-        if batch is None or batch.end <= truth.start:
-            return  # deleted meanwhile (a copy of an old request is answered)
-        assert value in batch.data, f"I9: {request} was told offset {base} of {partition}, another record is there"
+        assert end <= history.end, (
+            f"I9: {request} acknowledged up to {end}, the true HW of {partition} is {history.end}"
+        )
+        batch = self._batch_of(history, base)
+        if batch is None or batch.end <= history.start:
+            return  # a duplicate of a request whose batch has since been deleted
+        assert value in batch.data, f"I9: {request} received offset {base} of {partition}, which holds another record"
         group = replica.store.policy == "group"
         nodes = self.world.nodes.values()
         holders = [n for n in nodes if self.ledger.holds(n, partition, batch, durably=group)]
@@ -57,123 +60,138 @@ class Oracle(Losses):
             f"I9: {request} at {base} of {partition} was acknowledged, held{' durably' if group else ''} by "
             f"{[n.id for n in holders]}, M = {replica.min_insync}"
         )
-        truth.acked[request] = (base, end, value)
+        history.acked[request] = (base, end, value)
 
-    def _batch_of(self, truth: Truth, offset: int) -> Batch | None:
-        low, high = 0, len(truth.committed)
+    def _batch_of(self, history: PartitionHistory, offset: int) -> Batch | None:
+        low, high = 0, len(history.committed)
         while low < high:
             middle = (low + high) // 2
-            if truth.committed[middle].end <= offset:
+            if history.committed[middle].end <= offset:
                 low = middle + 1
             else:
                 high = middle
-        if low < len(truth.committed) and truth.committed[low].base <= offset:
-            return truth.committed[low]
+        if low < len(history.committed) and history.committed[low].base <= offset:
+            return history.committed[low]
         return None
 
     def read(self, partition: PartitionId, offset: int, data: Any, up_to: int) -> None:
-        """I14: whoever answers, the bytes below the high watermark are the committed ones."""
-        truth = self.truths[partition]
-        if truth.void:
+        """Check that a fetch from any broker returns only committed bytes (I14)."""
+        history = self.histories[partition]
+        if history.unchecked:
             return
         expected = offset
         for number, batch in enumerate(split(data)):
             assert batch.base == expected or (number == 0 and batch.base <= offset < batch.end), "I14: not contiguous"
             expected = batch.end
-            known = self._batch_of(truth, batch.base)
+            known = self._batch_of(history, batch.base)
             if known is None:
-                assert batch.end <= truth.start or not truth.committed or batch.base < truth.committed[0].base, (
-                    f"I14: a read of {partition} at {batch.base} gives what was never committed"
+                assert batch.end <= history.start or not history.committed or batch.base < history.committed[0].base, (
+                    f"I14: a read of {partition} at {batch.base} returns uncommitted records"
                 )
                 continue
             assert known == batch, f"I14: two reads of {partition} at {batch.base} differ"
 
-    def deep(self) -> None:
-        """I2, and I4 in full: every so often."""
-        for partition, truth in self.truths.items():
-            if truth.void:
+    def check_all(self) -> None:
+        """Run the expensive periodic checks: I2, I13, and I4 for every batch."""
+        for partition, history in self.histories.items():
+            if history.unchecked:
                 continue
-            copies = []
+            replicas = []
             for node in self.world.nodes.values():
                 if node.engine is not None and partition in node.engine.replicas and node.log(partition) is not None:
-                    shadow = self.look(node, partition)
-                    if shadow is not None and not shadow.damaged:
-                        copies.append((node, shadow))
-            for at, (node, shadow) in enumerate(copies):
-                for other, theirs in copies[at + 1 :]:
-                    self._same(partition, node.id, shadow, other.id, theirs)
+                    view = self.observe(node, partition)
+                    if view is not None and not view.damaged:
+                        replicas.append((node, view))
+            for index, (node, view) in enumerate(replicas):
+                for other, other_view in replicas[index + 1 :]:
+                    self._compare_logs(partition, node.id, view, other.id, other_view)
             state = self.world.consensus.image.partition(partition)
-            for node, shadow in copies:
+            for node, view in replicas:
                 assert node.engine is not None
                 role = node.engine.replicas[partition].role
                 current = state is not None and state.leader == node.id
-                if current and isinstance(role, Leader) and role.serving and role.leader_epoch == truth.last_epoch:
-                    self.has_all(node.id, partition, shadow, truth)
-                self.same_producers(node, partition, shadow, truth)
+                if current and isinstance(role, Leader) and role.serving and role.leader_epoch == history.last_epoch:
+                    self.check_has_committed(node.id, partition, view, history)
+                self.check_producers(node, partition, view, history)
 
-    def same_producers(self, node: Node, partition: PartitionId, shadow: Shadow, truth: Truth) -> None:
-        """I13: a copy's producers are the fold of its log behind what was committed below it. P4: who may be expired
-        on one side is not compared."""
-        log = shadow.log
-        assert log is not None and shadow.fold is not None
-        if not shadow.by_base or log.log_end_offset != shadow.end:
+    def check_producers(self, node: Node, partition: PartitionId, view: ReplicaView, history: PartitionHistory) -> None:
+        """Check that a replica's producer state matches its log and the committed batches before it (I13).
+
+        Producers that may have expired are not compared (P4).
+        """
+        log = view.log
+        assert log is not None and view.producer_model is not None
+        if not view.by_base or log.log_end_offset != view.end:
             return
-        first = next(iter(shadow.by_base))
-        known_below = truth.recovery_epoch < 0 and truth.end >= first and self.knows_below(partition, shadow)
-        wanted = shadow.fold.producers
+        first = next(iter(view.by_base))
+        known_below = (
+            history.recovery_epoch < 0 and history.end >= first and self.has_state_below_start(partition, view)
+        )
+        expected = view.producer_model.producers
         if known_below:
-            below = truth.below.get(first)
+            below = history.below.get(first)
             if below is None:
-                below = truth.below[first] = folded((b for b in truth.committed if b.base < first), self.sequences)
-            wanted = shadow.fold.behind(below)
+                below = history.below[first] = producer_model_of(
+                    (b for b in history.committed if b.base < first), self.sequences
+                )
+            expected = view.producer_model.appended_to(below)
         found = {n: (epoch, tuple(map(tuple, seen))) for n, (epoch, seen) in log.producers.replicated_state().items()}
-        for number in found.keys() | wanted.keys():
-            times = self.heard(partition, number).values()
+        for producer_id in found.keys() | expected.keys():
+            times = self.last_append_times(partition, producer_id).values()
             if self.world.now - min(times, default=0.0) >= self.expiry:
-                idle = node.expired_at - max(shadow.fresh_at, *times, 0.0)
-                assert number not in found or idle < self.expiry, f"P4: {number} is remembered at {node.id}"
+                idle = node.expired_at - max(view.reread_at, *times, 0.0)
+                assert producer_id not in found or idle < self.expiry, f"P4: {producer_id} has not expired at {node.id}"
                 continue
             self.world.counts["producer compared"] += 1
-            mine, fold = found.get(number), wanted.get(number)
-            if self.evicts and number in log.producers.evicted:
-                if mine is None:
+            actual, derived = found.get(producer_id), expected.get(producer_id)
+            if self.evicts and producer_id in log.producers.evicted:
+                if actual is None:
                     continue
-                if fold is not None:  # a replica that was reset may have only the end of the window
-                    fold = fold[0], fold[1][-len(mine[1]) :]
-            if not known_below and mine is not None and fold is not None:
-                mine = mine[0], mine[1][-len(fold[1]) :]
-            if mine is not None and fold is not None and mine[1][0][2] in self.rested.get((partition, number), ()):
-                fold = fold[0], fold[1][-len(mine[1]) :]
-            assert mine == fold or (fold is None and not known_below), (
-                f"I13: producer {number} of {partition} is {mine} at {node.id}, its log from {first} says {fold}"
+                if derived is not None:  # a replica that was reset may have only the end of the window
+                    derived = derived[0], derived[1][-len(actual[1]) :]
+            if not known_below and actual is not None and derived is not None:
+                actual = actual[0], actual[1][-len(derived[1]) :]
+            if (
+                actual is not None
+                and derived is not None
+                and actual[1][0][2] in self.after_expiry.get((partition, producer_id), ())
+            ):
+                derived = derived[0], derived[1][-len(actual[1]) :]
+            assert actual == derived or (derived is None and not known_below), (
+                f"I13: producer {producer_id} of {partition} is {actual} at {node.id}, "
+                f"but its log from {first} implies {derived}"
             )
 
-    def knows_below(self, partition: PartitionId, shadow: Shadow) -> bool:
-        """Was a copy that began anew told of all batches before its start (F6)?"""
+    def has_state_below_start(self, partition: PartitionId, view: ReplicaView) -> bool:
+        """Return whether a replica that was reset received the state of all batches before its log start (F6)."""
         return True
 
-    def _same(self, partition: PartitionId, a: int, mine: Shadow, b: int, theirs: Shadow) -> None:
-        """I2: where the epochs agree the logs are the same up to there."""
-        start = max(mine.start, theirs.start)
-        common = sorted(base for base in mine.by_base.keys() & theirs.by_base.keys() if base >= start)
-        agree = [base for base in common if mine.by_base[base].epoch == theirs.by_base[base].epoch]
+    def _compare_logs(self, partition: PartitionId, a: int, view_a: ReplicaView, b: int, view_b: ReplicaView) -> None:
+        """Check that two logs are identical up to the last offset at which their epochs agree (I2)."""
+        start = max(view_a.start, view_b.start)
+        common = sorted(base for base in view_a.by_base.keys() & view_b.by_base.keys() if base >= start)
+        agree = [base for base in common if view_a.by_base[base].epoch == view_b.by_base[base].epoch]
         if not agree:
             return
         last = agree[-1]
         for base in common:
             if base > last:
                 break
-            assert mine.by_base[base] == theirs.by_base[base], (
+            assert view_a.by_base[base] == view_b.by_base[base], (
                 f"I2: {a} and {b} agree on the epoch at {last} of {partition}, but differ at {base}"
             )
 
-    def has_all(self, node: int, partition: PartitionId, shadow: Shadow, truth: Truth) -> None:
-        """I4 in full."""
-        for batch in truth.committed:
-            if batch.base >= shadow.start:
-                assert shadow.by_base.get(batch.base) == batch, (
+    def check_has_committed(
+        self, node: int, partition: PartitionId, view: ReplicaView, history: PartitionHistory
+    ) -> None:
+        """Check that a replica has every committed batch (I4)."""
+        for batch in history.committed:
+            if batch.base >= view.start:
+                assert view.by_base.get(batch.base) == batch, (
                     f"I4: leader {node} lacks committed batch {batch.base} of {partition}"
                 )
-        for request, (base, _, value) in truth.acked.items():
-            found = self._batch_of(truth, base)
-            assert found is None or value in found.data, f"I4: acknowledged {request} at {base} of {partition} is gone"
+        for request, (base, _, value) in history.acked.items():
+            found = self._batch_of(history, base)
+            assert found is None or value in found.data, (
+                f"I4: acknowledged {request} at {base} of {partition} is missing"
+            )

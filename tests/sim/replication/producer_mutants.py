@@ -19,12 +19,12 @@ from flyq.storage.producers import state as producer_state
 from flyq.storage.producers.evictions import EvictedProducers
 from flyq.storage.producers.sequence_check import check_sequences
 from flyq.storage.producers.state import ProducerState, ProducerTable, SeenBatch
-from tests.sim.replication.switched import Patches, mutant
+from tests.sim.replication.mutant_registry import Patches, mutant
 
 
 @mutant
 def p1_blocks_of_ids_overlap() -> Patches:
-    """P1, M6: a block begins within the one before."""
+    """P1, M6: a block of producer ids overlaps the previous block."""
 
     def overlap(image: Any, index: int, command: Any) -> Any:
         records, _ = cluster.allocate_producer_ids(image, index, command)
@@ -35,7 +35,7 @@ def p1_blocks_of_ids_overlap() -> Patches:
 
 
 @mutant
-def p1_epochs_are_given_twice() -> Patches:
+def p1_epochs_are_reused() -> Patches:
     """P1, M6: the epoch of a producer is not raised."""
 
     def same(image: Any, index: int, command: Any) -> Any:
@@ -46,8 +46,8 @@ def p1_epochs_are_given_twice() -> Patches:
 
 
 @mutant
-def p2_followers_do_not_fold() -> Patches:
-    """P2: only a leader's appends change what is known of producers."""
+def p2_followers_skip_producer_state() -> Patches:
+    """P2: followers do not update producer state when they append."""
     append = Log.append_stamped
 
     def forget(self: Log, *args: Any) -> Any:
@@ -61,21 +61,21 @@ def p2_followers_do_not_fold() -> Patches:
 
 
 @mutant
-def p2_a_cut_takes_nothing_back() -> Patches:
-    """P2, F5: producers stay as they are when the log is cut."""
-    cut = Log._truncate
-    yield Log, "_truncate", lambda self, kept, dropped, fresh, _: cut(self, kept, dropped, fresh, self.producers)
+def p2_truncation_keeps_producer_state() -> Patches:
+    """P2, F5: truncation does not roll back producer state."""
+    truncate = Log._truncate
+    yield Log, "_truncate", lambda self, kept, dropped, fresh, _: truncate(self, kept, dropped, fresh, self.producers)
 
 
 @mutant
-def p2_a_start_knows_nobody() -> Patches:
-    """P2: neither snapshots nor the log are read at a start."""
+def p2_startup_restores_nothing() -> Patches:
+    """P2: producer state is not restored at startup."""
     yield recovery, "restore", lambda *args: ProducerTable()
 
 
 @mutant
-def p2_a_start_knows_snapshots_alone() -> Patches:
-    """P2: the batches behind the newest snapshot are not read at a start."""
+def p2_startup_restores_only_snapshots() -> Patches:
+    """P2: the batches after the newest snapshot are not replayed at startup."""
     restore = recovery.restore
     yield (
         recovery,
@@ -87,31 +87,31 @@ def p2_a_start_knows_snapshots_alone() -> Patches:
 
 
 @mutant
-def f6_a_new_copy_knows_nobody() -> Patches:
-    """F6, P2: a follower that begins anew does not take over the leader's snapshot."""
+def f6_reset_ignores_producer_state() -> Patches:
+    """F6, P2: a follower that is reset ignores the leader's producer snapshot."""
     reset = Log.reset_to
     yield Log, "reset_to", lambda self, offset, *, producers=(), **more: reset(self, offset, **more)
 
 
 @mutant
-def f6_a_new_copy_is_told_what_is_left() -> Patches:
-    """F6, P2: the leader tells of producers what its newest windows still have of it (found by seed 20422)."""
+def f6_reset_receives_current_windows() -> Patches:
+    """F6, P2: the leader derives the producer state at its log start from its current windows (found by seed 20422)."""
 
-    def left(self: Log, start: int) -> Any:
+    def from_current_windows(self: Log, start: int) -> Any:
         rows = []
         for number, epoch, idle, window in self.producers.rows(self._now_ms()):
             size = producer_state.ENTRY_SIZE
-            entries = [window[at : at + size] for at in range(0, len(window), size)]
+            entries = [window[position : position + size] for position in range(0, len(window), size)]
             below = b"".join(entry for entry in entries if int.from_bytes(entry[8:], "big") < start)
             if below:
                 rows.append((number, epoch, idle, below))
         return rows
 
-    yield Log, "producer_rows", left
+    yield Log, "producer_rows", from_current_windows
 
 
-def _taken(*errors: type[FlyqError]) -> Any:
-    """A leader that appends what it should refuse with one of `errors`."""
+def _accepting(*errors: type[FlyqError]) -> Any:
+    """Return a sequence check that accepts the batches it should reject with one of `errors`."""
 
     def lenient(table: Any, batches: Any, now_ms: int, may_evict: bool) -> Any:
         try:
@@ -123,8 +123,8 @@ def _taken(*errors: type[FlyqError]) -> Any:
 
 
 @mutant
-def p3_copies_are_appended() -> Patches:
-    """P3: what is in the window is appended again."""
+def p3_duplicates_are_appended() -> Patches:
+    """P3: a duplicate batch is appended again."""
 
     def again(table: Any, batches: Any, now_ms: int, may_evict: bool) -> None:
         check_sequences(table, batches, now_ms, may_evict)
@@ -133,22 +133,21 @@ def p3_copies_are_appended() -> Patches:
 
 
 @mutant
-def p3_gaps_are_taken() -> Patches:
-    """P3: a batch is appended though one before it is missing."""
-    yield log_module, "check_sequences", _taken(OutOfOrderSequence)
+def p3_gaps_are_accepted() -> Patches:
+    """P3: a batch is appended although an earlier one is missing."""
+    yield log_module, "check_sequences", _accepting(OutOfOrderSequence)
 
 
 @mutant
-def p3_old_epochs_are_taken() -> Patches:
-    """P3: a producer that was fenced goes on."""
-    yield log_module, "check_sequences", _taken(FencedProducer)
+def p3_old_epochs_are_accepted() -> Patches:
+    """P3: a fenced producer can still write."""
+    yield log_module, "check_sequences", _accepting(FencedProducer)
 
 
 @mutant
-def p3_unknown_producers_are_taken() -> Patches:
-    """P3: a producer of which nothing is known may begin anywhere. With all else in order nobody notices but who was
-    forgotten (P4)."""
-    yield log_module, "check_sequences", _taken(UnknownProducer)
+def p3_unknown_producers_are_accepted() -> Patches:
+    """P3: an unknown producer may start at any sequence. Only expired producers reveal this (P4)."""
+    yield log_module, "check_sequences", _accepting(UnknownProducer)
 
 
 @mutant
@@ -163,8 +162,8 @@ def p3_only_the_newest_batch_is_known() -> Patches:
 
 
 @mutant
-def p3_copies_are_told_the_newest_offset() -> Patches:
-    """P3: a copy is answered with the offset of the newest batch."""
+def p3_duplicates_get_the_newest_offset() -> Patches:
+    """P3: a duplicate is acknowledged with the offset of the newest batch."""
     offset_of = ProducerState.offset_of
 
     def newest(self: ProducerState, first: int, last: int) -> int:
@@ -174,24 +173,24 @@ def p3_copies_are_told_the_newest_offset() -> Patches:
 
 
 @mutant
-def p3_copies_are_answered_at_once() -> Patches:
-    """P3, L6: the answer to a copy does not wait for the high watermark."""
+def p3_duplicates_are_acknowledged_early() -> Patches:
+    """P3, L6: the response to a duplicate does not wait for the high watermark."""
     wait = ProduceQueue._await_acks
 
-    def at_once(
-        self: ProduceQueue, queued: Any, end: int, base: int, following: int, offsets: Any = (), **flags: bool
+    def respond_early(
+        self: ProduceQueue, queued: Any, end: int, base: int, next_offset: int, offsets: Any = (), **flags: bool
     ) -> None:
         if end < self._store.log.log_end_offset or base < self._store.log.log_end_offset - 5:
-            self._store.out.outcomes.append(WriteOutcome(queued.request, base, following, offsets=offsets))
+            self._store.out.outcomes.append(WriteOutcome(queued.request, base, next_offset, offsets=offsets))
         else:
-            wait(self, queued, end, base, following, offsets, **flags)
+            wait(self, queued, end, base, next_offset, offsets, **flags)
 
-    yield ProduceQueue, "_await_acks", at_once
+    yield ProduceQueue, "_await_acks", respond_early
 
 
 @mutant
-def p4_producers_are_forgotten_too_soon() -> Patches:
-    """P4: after a twentieth of the time."""
+def p4_producers_expire_early() -> Patches:
+    """P4: producers expire after a twentieth of the expiry time."""
     live, expire = ProducerTable.live, ProducerTable.expire
 
     def later(now_ms: int) -> int:
@@ -202,17 +201,17 @@ def p4_producers_are_forgotten_too_soon() -> Patches:
 
 
 @mutant
-def p4_nobody_is_forgotten() -> Patches:
-    """P4: idle producers stay."""
+def p4_producers_never_expire() -> Patches:
+    """P4: idle producers never expire."""
     yield ProducerTable, "expire", lambda self, now_ms: 0
     yield ProducerTable, "live", lambda self, number, now_ms: self._states.get(number)
 
 
 @mutant
-def p4_sequences_end() -> Patches:
-    """P4: behind the highest sequence comes none."""
+def p4_sequences_do_not_wrap() -> Patches:
+    """P4: sequence numbers do not wrap around."""
 
-    def stuck(table: Any, batches: Any, now_ms: int, may_evict: bool) -> Any:
+    def no_wrap(table: Any, batches: Any, now_ms: int, may_evict: bool) -> Any:
         for _, header in batches:
             if (
                 header.producer_id >= 0
@@ -221,11 +220,11 @@ def p4_sequences_end() -> Patches:
                 raise OutOfOrderSequence
         return check_sequences(table, batches, now_ms, may_evict)
 
-    yield log_module, "check_sequences", stuck
+    yield log_module, "check_sequences", no_wrap
 
 
 @mutant
-def p2_epochs_do_not_begin_anew() -> Patches:
+def p2_new_epoch_keeps_the_window() -> Patches:
     """P3: the window of an older epoch stays when a higher one begins."""
     appended = ProducerTable.appended
 

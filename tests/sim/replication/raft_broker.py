@@ -35,20 +35,20 @@ if TYPE_CHECKING:
     from tests.sim.replication.raft_world import RaftWorld
 
 TICK = 0.05
-LATE = 0.2
-ROOM_AGAIN = 0.2
+STALL_SECONDS = 0.2
+DISK_FULL_RETRY_SECONDS = 0.2
 
 
-class Offer(NamedTuple):
-    """A command on its way to Raft's leader. `asker` 0: an administrator, who wants to know how it ended."""
+class Proposal(NamedTuple):
+    """A command in flight to the Raft leader. `proposer` 0 is an administrator, who retries after a failure."""
 
-    asker: int
+    proposer: int
     command: Command
     tries: int
 
 
 class RaftBroker(Node):
-    """See the module. `applied` is the index in the Raft log of what the metadata holds."""
+    """A broker with real Raft. `applied` is the Raft log index of its metadata."""
 
     world: RaftWorld
     fs: SimFileSystem
@@ -64,7 +64,7 @@ class RaftBroker(Node):
         self._due = 0.0
         self._tick_at = float("inf")
 
-    # -- a life -----------------------------------------------------------------------------------------------
+    # -- start and stop ---------------------------------------------------------------------------------------
 
     def start(self) -> None:
         super().start()
@@ -73,7 +73,7 @@ class RaftBroker(Node):
         self.raft_turn()
 
     def load_metadata(self) -> None:
-        """Snapshot, and what is known to be committed."""
+        """Load the snapshot, and apply the entries that are known to be committed."""
         raft, world = self.raft, self.world
         machine = raft.begin(world.microseconds())
         self.metadata = MetadataMachine(CLUSTER)
@@ -84,19 +84,19 @@ class RaftBroker(Node):
         for entry in machine.entries(self.applied + 1, machine.commit):
             self._apply_entry(entry)
         self.image = self.metadata.image
-        self._compare()
+        self._check_metadata()
 
     def stop(self) -> None:
         super().stop()
         self.raft.stop()
-        self.world.given_up(self.id)
+        self.world.abandon_proposals(self.id)
 
     # -- metadata ---------------------------------------------------------------------------------------------
 
-    def apply_next(self, life: int) -> None:
-        """Restore or apply one entry, and come again."""
+    def apply_next(self, process_number: int) -> None:
+        """Restore a snapshot or apply one entry, and schedule the next call."""
         world = self.world
-        if life != self.life or self.state == DOWN:
+        if process_number != self.process_number or self.state == DOWN:
             return
         self._applying = False
         if world.now >= self.metadata_stalled_until:
@@ -111,7 +111,7 @@ class RaftBroker(Node):
                     self._changed(before, None)
             elif self.applied < self.commit:
                 self._apply_next_entry()
-        if life == self.life and self.state != DOWN:
+        if process_number == self.process_number and self.state != DOWN:
             self._apply_soon()
 
     def _apply_soon(self) -> None:
@@ -119,13 +119,13 @@ class RaftBroker(Node):
             return
         self._applying = True
         wait = 0.004 * (0.2 + self.world.rng.expovariate(1.0))
-        self.world.after(max(wait, self.metadata_stalled_until - self.world.now), self.apply_next, self.life)
+        self.world.after(max(wait, self.metadata_stalled_until - self.world.now), self.apply_next, self.process_number)
 
     def _apply_next_entry(self) -> None:
         machine, before = self.raft.machine, self.image
         assert machine is not None
         entries = machine.entries(self.applied + 1, self.applied + 1)
-        assert entries, f"broker {self.id} does not hold entry {self.applied + 1}, and no snapshot is on its way"
+        assert entries, f"broker {self.id} does not hold entry {self.applied + 1}, and no snapshot is pending"
         records = self._apply_entry(entries[0])
         self.world.count("apply")
         self._changed(before, records)
@@ -143,13 +143,13 @@ class RaftBroker(Node):
         self.metadata.restore(snapshot.body, snapshot.index)
         self.applied = snapshot.index
 
-    def _compare(self) -> None:
-        """I11, R7."""
+    def _check_metadata(self) -> None:
+        """Check that the broker's metadata equals the committed metadata at its index (I11, R7)."""
         expected = self.world.consensus.image_at(self.applied)
-        assert self.metadata.image == expected, f"I11: broker {self.id} has other metadata at {self.applied}"
+        assert self.metadata.image == expected, f"I11: broker {self.id} has different metadata at {self.applied}"
 
     def _changed(self, before: MetadataImage, records: Any) -> None:
-        self._compare()
+        self._check_metadata()
         after = self.metadata.image
         for broker in after.brokers.values():
             known = before.brokers.get(broker.broker_id)
@@ -164,7 +164,7 @@ class RaftBroker(Node):
             self.world.counts["raft snapshot"] += 1
             self.raft_event(SnapshotTaken(self.applied, self.metadata.snapshot()))
 
-    # -- who leads --------------------------------------------------------------------------------------------
+    # -- leadership -------------------------------------------------------------------------------------------
 
     def raft_leader(self) -> int | None:
         machine = self.raft.machine
@@ -180,7 +180,9 @@ class RaftBroker(Node):
         machine = self.raft.machine
         if machine is not None and machine.role is Role.LEADER:
             voters = [
-                node for node, each in machine.progress.items() if not each.rejoin and machine.peers[node].process_id
+                node
+                for node, progress in machine.progress.items()
+                if not progress.rejoin and machine.peers[node].process_id
             ]
             if (successor := reporter.successor(self.image, voters, self.world.now)) is not None:
                 self.world.counts["controller handover"] += 1
@@ -188,27 +190,27 @@ class RaftBroker(Node):
 
     # -- events -----------------------------------------------------------------------------------------------
 
-    def tick(self, life: int) -> None:
-        if life == self.life and self.state != DOWN:
+    def tick(self, process_number: int) -> None:
+        if process_number == self.process_number and self.state != DOWN:
             if self.manager is not None:
                 self.raft.incarnation = self.manager.incarnation_tracker.incarnation  # B1 may have raised it
             self.raft_event(Tick())
             self._due = self.world.now + TICK
-        super().tick(life)
+        super().tick(process_number)
 
-    def raft_tick(self, life: int) -> None:
-        """What is due by the machine's own word."""
-        if life == self.life and self.state != DOWN and self.world.now >= self._tick_at:
+    def raft_tick(self, process_number: int) -> None:
+        """Tick at the deadline that the Raft state machine requested."""
+        if process_number == self.process_number and self.state != DOWN and self.world.now >= self._tick_at:
             self._tick_at = float("inf")
             self.raft_event(Tick())
 
     def raft_event(self, event: Event) -> None:
-        """Something has happened; a process that did not run learns that first (RF10)."""
+        """Deliver an event. A process that was paused first receives `Stalled` (RF10)."""
         machine, raft, world = self.raft.machine, self.raft, self.world
         if machine is None:
             return
         late = world.now - self._due
-        if late >= LATE:
+        if late >= STALL_SECONDS:
             self._due = world.now + TICK
             machine.handle(Stalled(int(late * US)), raft.clock(world.microseconds()))
         machine.handle(event, raft.clock(world.microseconds()))
@@ -217,37 +219,37 @@ class RaftBroker(Node):
     def receive(self, kind: str, sender: int, content: Any) -> None:
         if kind == "raft":
             self._raft_message(sender, content)
-        elif kind == "offer":
-            self._offered(content)
+        elif kind == "proposal":
+            self._handle_proposal(content)
         else:
             super().receive(kind, sender, content)
 
     def _raft_message(self, sender: int, content: tuple[bytes, bytes, Message]) -> None:
-        theirs, mine, message = content
-        if self.raft.machine is None or mine != self.raft.life:
+        sender_process_id, receiver_process_id, message = content
+        if self.raft.machine is None or receiver_process_id != self.raft.life:
             return
         if not isinstance(message, Append) or message.entries:
             self.world.count("message")
-        self.raft_event(Received(sender, theirs, message))
+        self.raft_event(Received(sender, sender_process_id, message))
 
-    def _offered(self, offer: Offer) -> None:
-        """`propose` of the shipped node: only where Raft leads, and while the disk has room (RF13)."""
+    def _handle_proposal(self, proposal: Proposal) -> None:
+        """Like the production `propose`: accept a proposal only as the leader, and only with free disk space (RF13)."""
         world, raft = self.world, self.raft
         machine = raft.machine
-        command = encode_command(offer.command)
+        command = encode_command(proposal.command)
         if machine is None or machine.role is not Role.LEADER:
-            world.ended(offer, "not leader")
+            world.proposal_failed(proposal, "not leader")
         elif self.fs.disk_usage(DIRECTORY).free < RAFT_DISK_MARGIN + len(command):
-            world.ended(offer, "disk full")
+            world.proposal_failed(proposal, "disk full")
         else:
-            ticket = world.ticket(self.id, offer, command)
+            ticket = world.ticket(self.id, proposal, command)
             expires = raft.clock(world.microseconds()) + int(raft.rng.choice((0.1, 1.0, 5.0)) * US)
             self.raft_event(Propose(ticket, command, expires))
 
     # -- turns ------------------------------------------------------------------------------------------------
 
     def raft_turn(self) -> None:
-        """Carry out what the machine wants, in the order of `Ready`, and judge it."""
+        """Execute and check the state machine's outputs, in the order of `Ready`."""
         raft, world = self.raft, self.world
         machine = raft.machine
         if machine is None:
@@ -268,7 +270,7 @@ class RaftBroker(Node):
         self._apply_soon()
         for outcome in ready.outcomes:
             world.outcome(outcome)
-        world.judge_leases(self)
+        world.check_leases(self)
         self._tick_soon(ready)
 
     def _tick_soon(self, ready: Ready) -> None:
@@ -277,7 +279,7 @@ class RaftBroker(Node):
         due = max((machine.deadline() - self.raft.skew) / US, self.world.now + 0.001)
         if due < self._tick_at:
             self._tick_at = due
-            self.world.at(due, self.raft_tick, self.life)
+            self.world.at(due, self.raft_tick, self.process_number)
 
     # -- the writer -------------------------------------------------------------------------------------------
 
@@ -285,12 +287,14 @@ class RaftBroker(Node):
         raft = self.raft
         if raft.steps and not raft.writing:
             raft.take_group()
-            self.world.after(self.world.io_delay() + self.world.writer_wait(self.id), self.raft_written, self.life)
+            self.world.after(
+                self.world.io_delay() + self.world.writer_wait(self.id), self.raft_written, self.process_number
+            )
 
-    def raft_written(self, life: int) -> None:
-        """The writer's thread: a failure is the end of the process (RF2), a full disk is not (RF1c)."""
+    def raft_written(self, process_number: int) -> None:
+        """Simulate the writer thread. An I/O error ends the process (RF2), but a full disk does not (RF1c)."""
         raft, world = self.raft, self.world
-        if life != self.life or self.state == DOWN or not raft.writing:
+        if process_number != self.process_number or self.state == DOWN or not raft.writing:
             return
         if not all(isinstance(step, NoteCommit) for step in raft.writing):
             world.count("io")
@@ -299,8 +303,8 @@ class RaftBroker(Node):
         except StorageFull:
             refused = raft.refuse_snapshot()
             if refused is None:
-                world.counts["raft waits for room"] += 1
-                world.after(ROOM_AGAIN, self.raft_written, life)
+                world.counts["raft waits for space"] += 1
+                world.after(DISK_FULL_RETRY_SECONDS, self.raft_written, process_number)
                 return
             done = refused
         except StorageFailed as error:
@@ -310,12 +314,12 @@ class RaftBroker(Node):
             world.die(self, power=False, within=True)
             return
         self.raft_event(done)
-        if life == self.life and self.state in (STARTING, "up"):
+        if process_number == self.process_number and self.state in (STARTING, "up"):
             self._write_soon()
 
 
 def with_raft(node_class: type[Node]) -> type[Node]:
-    """The same broker, perhaps with a rule switched off, with a Raft of its own."""
+    """Return a variant of `node_class` that runs real Raft."""
     if node_class is Node:
         return RaftBroker
     return type(f"Raft{node_class.__name__}", (RaftBroker, node_class), {})

@@ -40,7 +40,7 @@ US = 1_000_000
 
 
 class Settings:
-    """What a seed chooses of Raft: sizes, and how often state is made a snapshot."""
+    """The Raft settings that a seed chooses: sizes, timeouts and the snapshot interval."""
 
     def __init__(self, rng: random.Random, brokers: int) -> None:
         self.voters = tuple(range(1, brokers + 1))
@@ -64,8 +64,10 @@ class Settings:
 
 
 class History(Checker):
-    """What Raft must keep after every step; what it commits becomes metadata. Commands may be committed twice here:
-    brokers propose again what they do not see (R6)."""
+    """Checks Raft's safety properties after every step, and passes committed entries to the metadata.
+
+    A command may be committed twice here, because brokers repeat proposals whose effect they do not see (R6).
+    """
 
     def __init__(self, voters: int, commit: Callable[[Entry], None]) -> None:
         super().__init__(voters)
@@ -77,23 +79,25 @@ class History(Checker):
 
 
 class RaftConsensus(Consensus):
-    """`committed[i]` is the outcome of the entry i + 1, whoever showed first that it is committed; no-ops change
-    nothing. `leader` is who held the lease last."""
+    """`committed[i]` is the outcome of entry i + 1, recorded when any node first commits it.
+
+    No-ops change nothing, and `leader` is the most recent lease holder.
+    """
 
     def advance(self, entry: Entry) -> Outcome:
-        """One more entry is committed."""
+        """Apply the next committed entry."""
         image = self.machine.image
         if entry.kind == KIND_COMMAND:
             outcome = self.machine.apply(entry.index, entry.command)
         else:
             outcome = Outcome(Reply(), (), image, image)
         self.committed.append(outcome)
-        assert len(self.committed) == entry.index, f"entry {entry.index} is committed behind {len(self.committed) - 1}"
+        assert len(self.committed) == entry.index, f"entry {entry.index} is committed after {len(self.committed) - 1}"
         return outcome
 
 
 class Member(RaftNode):
-    """One broker's Raft: what survives a life, the running machine, and a shadow of what the disk holds for certain."""
+    """One broker's Raft node: its persistent state, its running state machine and a model of its durable data."""
 
     def __init__(self, number: int, seed: int, fs: SimFileSystem, config: RaftConfig) -> None:
         super().__init__(number, seed, Machine, MemberStore)
@@ -102,29 +106,29 @@ class Member(RaftNode):
         self.boot = LoadedState()
 
     def initialise(self) -> None:
-        """`cluster init`."""
+        """Create the store, as `cluster init` does."""
         self._new_store().initialise()
 
     def _new_store(self) -> MemberStore:
         return self.make_store(self.fs, DIRECTORY, CLUSTER, self.number, random_bytes=self.rng.randbytes)
 
     def begin(self, now: int) -> Machine:
-        """A new life. Raises what the store raises."""
+        """Start a new process. Errors from the store propagate."""
         incarnation = self.incarnation
         super().start(now, self.config)
-        self.incarnation = incarnation  # the broker's own counts here (RF19)
+        self.incarnation = incarnation  # use the broker's incarnation (RF19)
         assert self.machine is not None
         return self.machine
 
     @staticmethod
     def _chain_of(boot: LoadedState) -> Chain:
-        """Only its index is of use: the state is the broker's."""
+        """Return a chain with only its index set, because the broker holds the actual state."""
         chain = Chain()
         chain.index = boot.snapshot.index if boot.snapshot else 0
         return chain
 
     def stop(self) -> None:
-        """Killed, perhaps in the middle of what is being written."""
+        """Kill the process, possibly in the middle of a write."""
         if self.machine is not None and self.writing and self.rng.random() < 0.5:
             writing = list(self.writing)
             try:
@@ -134,7 +138,7 @@ class Member(RaftNode):
         super().stop()
 
     def lose_directory(self, history: History) -> None:
-        """RF18. What it held counts for what was agreed before."""
+        """Delete the Raft directory (RF18). Its contents still count towards earlier commits and votes."""
         history.wiped.setdefault(self.number, []).append(self.disk)
         self.fs.remove_tree(DIRECTORY)
         self.fs.sync_dir(DIRECTORY.rpartition("/")[0])
@@ -146,7 +150,7 @@ class Member(RaftNode):
     # -- the writer -------------------------------------------------------------------------------------------
 
     def write(self) -> StepDone:
-        """Execute what is being written. A full disk leaves what is not written yet: call it again."""
+        """Execute the pending writes. If the disk is full, the remaining ones stay pending for the next call."""
         assert self.store is not None
         last = self.writing[-1]
         appends = [step for step in self.writing if isinstance(step, AppendGroup)]
@@ -168,7 +172,10 @@ class Member(RaftNode):
         self.writing = rest
 
     def refuse_snapshot(self) -> StepDone | None:
-        """The disk has no room for the node's own snapshot: it goes on without. None: something else waits."""
+        """Skip the node's own snapshot because the disk is full.
+
+        Returns None if the pending write is something else.
+        """
         step = self.writing[0]
         if not isinstance(step, SaveSnapshot):
             return None
@@ -178,17 +185,17 @@ class Member(RaftNode):
     # -- checks -----------------------------------------------------------------------------------------------
 
     def staged(self, ready: Ready, history: History) -> None:
-        """Steps go to the writer: log matching."""
+        """Queue the steps for the writer, and check the log matching property."""
         for step in ready.steps:
             if isinstance(step, AppendGroup):
                 before = self.ahead.term_at(step.entries[0].index - 1)
-                demand(before is not None, f"{step} follows nothing")
+                demand(before is not None, f"{step} has no preceding entry")
                 history.staged(before or 0, step.entries)
             self.ahead.done(step)
         self.steps.extend(ready.steps)
 
     def commits(self, ready: Ready, history: History, members: Sequence[Member]) -> None:
-        """The commit index has moved: everybody's is one sequence, and a majority has it durably."""
+        """Check that newly committed entries agree with all other nodes, and are durable on a majority."""
         machine = self.machine
         assert machine is not None
         first = max(self.seen_commit, machine.log.base_index) + 1
@@ -200,7 +207,10 @@ class Member(RaftNode):
         self.seen_commit = max(self.seen_commit, ready.commit)
 
     def check_role(self, history: History, members: Sequence[Member]) -> bool:
-        """One leader a term, elected by a majority of disks, with all that is committed. Is it a new one?"""
+        """Check a leader, and return whether it is newly elected.
+
+        A term has one leader, which has durable votes from a majority and holds all committed entries.
+        """
         machine = self.machine
         if machine is None or machine.role is not Role.LEADER:
             return False

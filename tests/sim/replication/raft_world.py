@@ -19,7 +19,7 @@ from tests.sim.raft.checks import demand
 from tests.sim.replication.faults import Faults
 from tests.sim.replication.network import Message
 from tests.sim.replication.node import DOWN, UP, Node
-from tests.sim.replication.raft_broker import Offer, RaftBroker, with_raft
+from tests.sim.replication.raft_broker import Proposal, RaftBroker, with_raft
 from tests.sim.replication.raft_consensus import DIRECTORY, US, History, Member, RaftConsensus, Settings
 from tests.sim.replication.world import World
 
@@ -28,7 +28,7 @@ TRIES = 4
 
 
 class RaftWorld(World):
-    """See the module."""
+    """A simulated cluster with real Raft."""
 
     consensus_class = RaftConsensus
     consensus: RaftConsensus
@@ -37,8 +37,8 @@ class RaftWorld(World):
         self.settings = Settings(random.Random(seed + 2), brokers)
         self.history = History(brokers, self.committed)
         self.links: dict[tuple[int, int], tuple[bytes, bytes]] = {}
-        self.stuck_until: dict[int, float] = {}
-        self.offers: dict[int, tuple[int, Offer]] = {}
+        self.writer_stalled_until: dict[int, float] = {}
+        self.proposals: dict[int, tuple[int, Proposal]] = {}
         self.tickets = 0
         super().__init__(seed, brokers, with_raft(node_class))
         self.brokers = [cast(RaftBroker, node) for node in self.nodes.values()]
@@ -50,14 +50,14 @@ class RaftWorld(World):
     def members(self) -> list[Member]:
         return self._members
 
-    def note(self, what: str) -> None:
-        """Into the digest alone."""
-        self.digest = crc32(f"{self.now:.6f}{what}".encode(), self.digest)
+    def note(self, text: str) -> None:
+        """Add to the digest without adding to the trace."""
+        self.digest = crc32(f"{self.now:.6f}{text}".encode(), self.digest)
 
-    # -- what is committed ------------------------------------------------------------------------------------
+    # -- committed entries ------------------------------------------------------------------------------------
 
     def committed(self, entry: Entry) -> None:
-        """Somebody has shown that it is."""
+        """Handle an entry the first time that any node commits it."""
         outcome = self.consensus.advance(entry)
         note = "" if outcome.reply.ok else outcome.reply.message
         self.trace("commit", entry.index, entry.term, entry.command[:60] or "no-op", note)
@@ -72,8 +72,8 @@ class RaftWorld(World):
         self.counts["raft election"] += 1
         self.trace("raft leader", broker.id, term)
 
-    def judge_leases(self, broker: RaftBroker) -> None:
-        """RF10: one at most says that it leads."""
+    def check_leases(self, broker: RaftBroker) -> None:
+        """Check that at most one node holds the leader lease (RF10)."""
         if broker.leads_raft():
             self.consensus.leader = broker.id
             holders = [other.id for other in self.brokers if other.leads_raft()]
@@ -84,23 +84,23 @@ class RaftWorld(World):
     # -- links ------------------------------------------------------------------------------------------------
 
     def elect(self) -> None:
-        """Raft elects by itself; what it needs from here are connections."""
+        """Maintain the connections between brokers; Raft then elects a leader itself."""
         self.after(LINKS_EVERY * (0.5 + self.rng.random()), self.elect)
         for a, b in combinations(self.brokers, 2):
             link = self.links.get((a.id, b.id))
             if link is not None and link != (a.raft.life, b.raft.life):
-                self.hang_up(a, b)
+                self.disconnect(a, b)
             elif link is None:
                 self.connect(a, b)
         for broker in self.brokers:
-            self.judge_leases(broker)
+            self.check_leases(broker)
 
-    def _runs(self, broker: RaftBroker) -> bool:
+    def _is_running(self, broker: RaftBroker) -> bool:
         return broker.raft.machine is not None and broker.state != DOWN and broker.paused_until <= self.now
 
     def connect(self, a: RaftBroker, b: RaftBroker) -> None:
-        """Both have read the other's hello."""
-        if not (self._runs(a) and self._runs(b) and self.network.reachable(a.id, b.id)):
+        """Connect two brokers, and deliver their handshakes."""
+        if not (self._is_running(a) and self._is_running(b) and self.network.reachable(a.id, b.id)):
             return
         self.links[a.id, b.id] = (a.raft.life, b.raft.life)
         hellos = [(b, self._hello(a)), (a, self._hello(b))]
@@ -114,13 +114,13 @@ class RaftWorld(World):
         assert raft.machine is not None
         return PeerUp(broker.id, raft.incarnation, raft.life, not raft.machine.full)
 
-    def hang_up(self, a: RaftBroker, b: RaftBroker) -> None:
-        """The connection ends; who sleeps has it end later."""
-        lives = self.links.get((a.id, b.id))
-        if lives is None:
+    def disconnect(self, a: RaftBroker, b: RaftBroker) -> None:
+        """Close a connection. If either broker is paused, it is closed later."""
+        process_ids = self.links.get((a.id, b.id))
+        if process_ids is None:
             return
-        sides = ((a, b.id, lives[0]), (b, a.id, lives[1]))
-        alive = [(broker, peer) for broker, peer, life in sides if broker.raft.life == life]
+        sides = ((a, b.id, process_ids[0]), (b, a.id, process_ids[1]))
+        alive = [(broker, peer) for broker, peer, pid in sides if broker.raft.life == pid]
         if any(broker.raft.machine is not None and broker.paused_until > self.now for broker, _ in alive):
             return
         del self.links[a.id, b.id]
@@ -129,99 +129,99 @@ class RaftWorld(World):
                 broker.raft_event(PeerDown(peer))
 
     def send_raft(self, sender: RaftBroker, receiver: int, message: RaftMessage) -> None:
-        """Over the connection that stands, if one does."""
+        """Send a message, if the two brokers are connected."""
         pair = (min(sender.id, receiver), max(sender.id, receiver))
-        lives = self.links.get(pair)
-        if lives is None:
+        process_ids = self.links.get(pair)
+        if process_ids is None:
             return
-        mine, theirs = lives if sender.id < receiver else lives[::-1]
-        if mine == sender.raft.life:
+        sender_process_id, receiver_process_id = process_ids if sender.id < receiver else process_ids[::-1]
+        if sender_process_id == sender.raft.life:
             if self.rng.random() < 0.1:
                 message = decode(encode(message))
             self.note(f"{sender.id}{type(message).__name__}{message.term}")
-            self.send("raft", sender.id, receiver, (mine, theirs, message))
+            self.send("raft", sender.id, receiver, (sender_process_id, receiver_process_id, message))
 
     # -- proposals --------------------------------------------------------------------------------------------
 
     def propose(self, node_id: int, command: Command) -> None:
-        """To whom the proposer takes for the leader of Raft."""
-        self.offer_soon(Offer(node_id, command, 0))
+        """Send a command to the node that the proposer believes to be the Raft leader."""
+        self.send_proposal(Proposal(node_id, command, 0))
 
-    def offer_soon(self, offer: Offer) -> None:
+    def send_proposal(self, proposal: Proposal) -> None:
         if self.rng.random() < self.proposal_loss:
             return
         delay = 0.003 * (0.2 + self.rng.expovariate(1.0))
         if self.rng.random() < self.proposal_loss:
             delay = self.rng.expovariate(1.0)
-        self.after(delay, self.offer, offer)
+        self.after(delay, self.route_proposal, proposal)
 
-    def _asked(self, offer: Offer) -> RaftBroker | None:
-        """Who tells where Raft's leader is: the broker itself, for an administrator anyone."""
-        able = [b for b in self.brokers if self._runs(b) and offer.asker in (0, b.id)]
-        return self.rng.choice(able) if able else None
+    def _entry_broker(self, proposal: Proposal) -> RaftBroker | None:
+        """Choose the broker that looks up the Raft leader: the proposer, or any broker for an administrator."""
+        candidates = [b for b in self.brokers if self._is_running(b) and proposal.proposer in (0, b.id)]
+        return self.rng.choice(candidates) if candidates else None
 
-    def offer(self, offer: Offer) -> None:
-        asked = self._asked(offer)
-        leader = asked.raft_leader() if asked is not None else None
+    def route_proposal(self, proposal: Proposal) -> None:
+        entry_broker = self._entry_broker(proposal)
+        leader = entry_broker.raft_leader() if entry_broker is not None else None
         if leader is None:
-            self.ended(offer, "no leader")
-        elif leader == offer.asker:
-            self.deliver(Message("offer", leader, leader, offer))
+            self.proposal_failed(proposal, "no leader")
+        elif leader == proposal.proposer:
+            self.deliver(Message("proposal", leader, leader, proposal))
         else:
-            for when in self.network.arrivals(offer.asker, leader, self.now):
-                self.at(when, self.deliver, Message("offer", offer.asker, leader, offer))
+            for when in self.network.arrivals(proposal.proposer, leader, self.now):
+                self.at(when, self.deliver, Message("proposal", proposal.proposer, leader, proposal))
 
-    def ticket(self, node_id: int, offer: Offer, command: bytes) -> int:
-        """It is under way at `node_id`."""
+    def ticket(self, node_id: int, proposal: Proposal, command: bytes) -> int:
+        """Register a proposal as in flight at `node_id`, and return its ticket."""
         self.tickets += 1
-        self.offers[self.tickets] = (node_id, offer)
+        self.proposals[self.tickets] = (node_id, proposal)
         self.history.proposed(self.tickets, command, node_id)
         return self.tickets
 
     def outcome(self, outcome: Outcome) -> None:
-        """RF13: once, and true."""
+        """Check that a proposal has exactly one outcome, and a correct one (RF13)."""
         self.history.answered(outcome)
-        _, offer = self.offers.pop(outcome.ticket)
+        _, proposal = self.proposals.pop(outcome.ticket)
         if outcome.result is Result.COMMITTED:
             self.counts["raft acknowledged"] += 1
         else:
-            self.ended(offer, outcome.result.value)
+            self.proposal_failed(proposal, outcome.result.value)
 
-    def given_up(self, node_id: int) -> None:
-        """The process is gone: nobody knows what became of its proposals."""
+    def abandon_proposals(self, node_id: int) -> None:
+        """Mark the outcome of a stopped process's proposals as unknown."""
         self.history.forget(node_id)
-        for ticket, (at, offer) in list(self.offers.items()):
-            if at == node_id:
-                del self.offers[ticket]
-                self.ended(offer, Result.UNKNOWN.value)
+        for ticket, (proposer_node, proposal) in list(self.proposals.items()):
+            if proposer_node == node_id:
+                del self.proposals[ticket]
+                self.proposal_failed(proposal, Result.UNKNOWN.value)
 
-    def ended(self, offer: Offer, how: str) -> None:
-        """Not as it should. Brokers look at their metadata anyway; an administrator reads it again."""
-        self.counts[f"raft proposal {how}"] += 1
-        if offer.asker == 0:
-            self.after(self.rng.choice((0.1, 0.5)), self.read_again, offer, how)
+    def proposal_failed(self, proposal: Proposal, reason: str) -> None:
+        """Handle a proposal that was not acknowledged. Brokers retry on their own; an administrator checks first."""
+        self.counts[f"raft proposal {reason}"] += 1
+        if proposal.proposer == 0:
+            self.after(self.rng.choice((0.1, 0.5)), self.retry_if_needed, proposal, reason)
 
-    def read_again(self, offer: Offer, how: str) -> None:
-        """R6: has it taken effect, is it void, or is it to be proposed again?"""
-        able = [broker for broker in self.brokers if broker.state == UP and broker.paused_until <= self.now]
-        if not able:
+    def retry_if_needed(self, proposal: Proposal, reason: str) -> None:
+        """Propose the command again, unless it has taken effect or no longer applies (R6)."""
+        candidates = [broker for broker in self.brokers if broker.state == UP and broker.paused_until <= self.now]
+        if not candidates:
             return
-        image = self.rng.choice(able).image
-        records: tuple[Record, ...] = handle(image, image.index + 1, offer.command)[0]
-        if how == Result.UNKNOWN.value:
-            self.counts["raft unknown: " + ("nothing is seen of it" if records else "done or void")] += 1
-        if records and offer.tries < TRIES:
-            self.offer_soon(offer._replace(tries=offer.tries + 1))
+        image = self.rng.choice(candidates).image
+        records: tuple[Record, ...] = handle(image, image.index + 1, proposal.command)[0]
+        if reason == Result.UNKNOWN.value:
+            self.counts["raft unknown: " + ("not applied" if records else "applied or obsolete")] += 1
+        if records and proposal.tries < TRIES:
+            self.send_proposal(proposal._replace(tries=proposal.tries + 1))
 
     # -- disks ------------------------------------------------------------------------------------------------
 
     def writer_wait(self, node_id: int) -> float:
-        """Seconds for which the writer stands still."""
-        return max(0.0, self.stuck_until.get(node_id, 0.0) - self.now)
+        """Return the seconds for which the writer remains stalled."""
+        return max(0.0, self.writer_stalled_until.get(node_id, 0.0) - self.now)
 
 
 class RaftFaults(Faults):
-    """More kinds of faults, and a cluster that is well only with its Raft whole."""
+    """Adds Raft faults, and requires Raft to converge too."""
 
     world: RaftWorld
 
@@ -230,11 +230,11 @@ class RaftFaults(Faults):
         more = {
             self.lose_raft_directory: 1.5,
             self.break_raft: 1.0,
-            self.stick_raft: 1.0,
+            self.stall_raft_writer: 1.0,
             self.transfer: 1.5,
             self.reset_link: 2.0,
             self.kill_raft_leader: 2.0,
-            self.cut_off_raft_leader: 2.0,
+            self.isolate_raft_leader: 2.0,
         }
         self.kinds += more
         self.weights += [w * self.rng.choice((0, 1, 1, 3)) for w in more.values()]
@@ -246,34 +246,34 @@ class RaftFaults(Faults):
         if leader := self._leader():
             self.world.die(leader, power=self.rng.random() < 0.5)
 
-    def cut_off_raft_leader(self) -> None:
+    def isolate_raft_leader(self) -> None:
         if leader := self._leader():
             self._cut([p for b in self.world.nodes if b != leader.id for p in ((leader.id, b), (b, leader.id))])
 
     def lose_raft_directory(self) -> None:
-        """RF18: as many as the rules can bear."""
+        """Delete a broker's Raft directory, as long as only a minority has lost it (RF18)."""
         world = self.world
         lost = sum(not broker.raft.full_on_disk for broker in world.brokers)
         broker = self.rng.choice(world.brokers)
         if not broker.raft.full_on_disk or lost + 1 > (len(world.brokers) - 1) // 2:
             return
         world.die(broker, power=self.rng.random() < 0.3)
-        world.trace("raft folder lost", broker.id)
-        world.counts["raft folder lost"] += 1
+        world.trace("raft directory lost", broker.id)
+        world.counts["raft directory lost"] += 1
         broker.raft.lose_directory(world.history)
 
     def break_raft(self) -> None:
-        """RF2."""
+        """Inject an I/O error into the Raft directory (RF2)."""
         kind = self.rng.choice(("append", "sync", "truncate", "rename", "sync_dir"))
         self.rng.choice(self.world.brokers).fs.fail(kind, error=errno.EIO, path=DIRECTORY)
 
-    def stick_raft(self) -> None:
-        """RF1c: the disk hangs, for Raft's writer alone."""
+    def stall_raft_writer(self) -> None:
+        """Stall the disk for the Raft writer only (RF1c)."""
         world = self.world
-        world.stuck_until[self.rng.choice(world.brokers).id] = world.now + self.rng.choice((0.5, 2.5, 4.0))
+        world.writer_stalled_until[self.rng.choice(world.brokers).id] = world.now + self.rng.choice((0.5, 2.5, 4.0))
 
     def transfer(self) -> None:
-        """RF8: leadership is handed over."""
+        """Transfer the Raft leadership (RF8)."""
         leader = self._leader()
         if leader is not None and leader.paused_until <= self.world.now:
             with self.world.attempt(leader):
@@ -282,27 +282,27 @@ class RaftFaults(Faults):
     def reset_link(self) -> None:
         if len(self.world.brokers) > 1:
             a, b = sorted(self.rng.sample(self.world.brokers, 2), key=lambda broker: broker.id)
-            self.world.hang_up(a, b)
+            self.world.disconnect(a, b)
 
     def clean_stop(self) -> None:
-        """A leader of Raft hands over first."""
+        """Stop a broker cleanly. A Raft leader first transfers its leadership."""
         super().clean_stop()
         leader = self._leader()
         if leader is not None and leader.clean_stop_at is not None:
             self.transfer()
 
     def heal(self) -> None:
-        self.world.stuck_until.clear()
+        self.world.writer_stalled_until.clear()
         super().heal()
         self.world.history.at_end()
 
-    def why_not(self) -> list[Any]:
-        """RF18: all are full members again, one leads, all have applied the same."""
-        found = super().why_not()
+    def convergence_problems(self) -> list[Any]:
+        """Also require a Raft leader, and that all nodes are full members and have caught up (RF18)."""
+        found = super().convergence_problems()
         for broker in self.world.brokers:
             machine = broker.raft.machine
             if machine is None or not machine.full or broker.applied < len(self.world.consensus.committed) - 5:
                 found.append((broker.id, "Raft", machine and machine.status(), broker.applied))
         if self._leader() is None:
-            found.append("nobody leads Raft")
+            found.append("no Raft leader")
         return found

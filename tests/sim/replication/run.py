@@ -35,11 +35,11 @@ from tests.sim.seeds import run_seeds, seed_options
 
 STEPS = 1500
 RAFT_EVERY = 3
-"""One seed in so many has the real Raft."""
+"""One seed in this many uses real Raft."""
 COMPACT_EVERY = 4
-"""One in so many has compacted topics."""
+"""One seed in this many uses compacted topics."""
 LATE_ACKS_EVERY = 4
-"""In one of so many, drawn from the seed, the trap of that name is set again and again."""
+"""About one seed in this many repeatedly sets the `late_acks` trap."""
 OUTAGE_EVERY = 8
 
 
@@ -56,14 +56,16 @@ def run_seed(
     outage: bool | None = False,
     trap: str | None = None,
 ) -> World:
-    """One run, healed at its end. Raises `AssertionError` that says how to replay it. `raft`: real Raft or an ideal
-    log, None = by the seed; `compact`: compacted topics (over an ideal log), None = by the seed; `late_acks`: the trap,
-    None = by the seed; `evict`: a producer limit that causes evictions; `moves`: reassignments, None = by the seed;
-    `disks`: disk reports, and logs emptied before healing, None = by the seed; `outage`: the check of I20, None = by
-    the seed; `trap`: a method of `Traps` that catches a replica as it joins the ISR, set repeatedly."""
-    shape = random.Random(seed)
-    brokers = shape.choice((3, 3, 3, 3, 5, 5, 1))
-    late_acks = shape.randrange(LATE_ACKS_EVERY) == 0 if late_acks is None else late_acks
+    """Run one seed, then heal the cluster. Raises `AssertionError` with the command that replays the run.
+
+    For each option, None lets the seed decide. `raft` uses real Raft instead of an ideal log, and `compact` uses
+    compacted topics with an ideal log. `late_acks` sets the trap of that name. `evict` sets a producer limit that
+    causes evictions. `moves` adds reassignments. `disks` adds disk reports, and may empty the logs before healing.
+    `outage` checks I20. `trap` names a method of `Traps` that is triggered repeatedly as replicas join the ISR.
+    """
+    rng = random.Random(seed)
+    brokers = rng.choice((3, 3, 3, 3, 5, 5, 1))
+    late_acks = rng.randrange(LATE_ACKS_EVERY) == 0 if late_acks is None else late_acks
     compact = raft is None and seed % COMPACT_EVERY == 1 if compact is None else compact
     raft = not compact and (seed % RAFT_EVERY == 0 if raft is None else raft)
     world_class, faults_class = (
@@ -73,10 +75,10 @@ def run_seed(
     world.oracle.evicts = evict
     faults = faults_class(world)
     if late_acks:
-        faults.often(world.traps.late_acks)
+        faults.add_frequent(world.traps.late_acks)
     if trap:
-        faults.often(faults.false_fence)  # so that replicas leave the ISR and join it again
-        faults.often(getattr(world.traps, trap))
+        faults.add_frequent(faults.false_fence)  # so that replicas leave the ISR and join it again
+        faults.add_frequent(getattr(world.traps, trap))
     moves = random.Random(f"moves {seed}").random() < 0.5 if moves is None else moves
     if moves:
         Moves(faults).schedule()
@@ -88,7 +90,7 @@ def run_seed(
         DiskFaults(faults).schedule()
     liveness = Liveness(faults)
     try:
-        with world.clients.producers.rules():
+        with world.clients.producers.patched_limits():
             faults.begin()
             world.run(steps)
             if disks and degraded.random() < 0.5:
@@ -98,9 +100,9 @@ def run_seed(
             if outage:
                 liveness.check_outage()
     except Exception as error:
-        story = world.story(80)
+        trace = world.format_trace(80)
         raise AssertionError(
-            f"seed {seed} failed at step {world.steps}: {type(error).__name__}: {error}\n{story}\n"
+            f"seed {seed} failed at step {world.steps}: {type(error).__name__}: {error}\n{trace}\n"
             f"replay: python -m tests.sim.replication.run --first {seed} --seeds 1 --steps {steps} "
             f"{'--compact' if compact else '--raft' if raft else '--ideal'} --{'' if late_acks else 'no-'}late-acks"
             f"{' --evict' if evict else ''} --{'' if moves else 'no-'}moves "
@@ -115,7 +117,7 @@ def main() -> int:
     mode.add_argument("--raft", action="store_true", default=None, help="the real Raft in every seed")
     mode.add_argument("--ideal", action="store_false", dest="raft", default=None, help="an ideal log in every seed")
     parser.add_argument("--compact", action="store_true", default=None, help="compacted topics in every seed")
-    trap = "acknowledgements that come late, in every seed or in none"
+    trap = "delayed acknowledgements in every seed or in none"
     parser.add_argument("--late-acks", action=argparse.BooleanOptionalAction, help=trap)
     parser.add_argument("--evict", action="store_true", help="evict producers in every seed")
     parser.add_argument("--moves", action=argparse.BooleanOptionalAction, help="reassignments in every seed or in none")

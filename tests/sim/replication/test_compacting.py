@@ -15,15 +15,15 @@ def test_no_invariant_is_violated() -> None:
 
 
 def test_the_simulation_compacts() -> None:
-    """Seeds in which segments are swapped and tombstones go."""
+    """These seeds must swap segments and compare replicas."""
     counts = [run_seed(seed, compact=True).counts for seed in range(8)]
     assert sum(count["swap"] for count in counts) > 20
-    assert sum(count["copies compared"] for count in counts) > 20
+    assert sum(count["replicas compared"] for count in counts) > 20
 
 
 def test_the_same_seed_gives_the_same_trace() -> None:
-    one, two = run_seed(4712, 500, compact=True), run_seed(4712, 500, compact=True)
-    assert (one.digest, one.counts) == (two.digest, two.counts)
+    first, second = run_seed(4712, 500, compact=True), run_seed(4712, 500, compact=True)
+    assert (first.digest, first.counts) == (second.digest, second.counts)
 
 
 def test_removing_the_last_batch_of_a_producer_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,8 +19,8 @@ def test_the_cluster_serves_during_an_outage_and_then_goes_idle(mode):
 
 
 def test_the_same_seed_gives_the_same_trace():
-    one, two = (run_seed(4713, 400, raft=False, outage=True) for _ in range(2))
-    assert (one.digest, one.counts) == (two.digest, two.counts)
+    first, second = (run_seed(4713, 400, raft=False, outage=True) for _ in range(2))
+    assert (first.digest, first.counts) == (second.digest, second.counts)
 
 
 @pytest.mark.parametrize("name", ["i19_followers_are_polled", "i20_impaired_leaders_stay"])

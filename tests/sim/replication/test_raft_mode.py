@@ -20,14 +20,14 @@ def test_every_third_seed_has_the_real_raft() -> None:
 
 
 @pytest.mark.parametrize(
-    ("seed", "what"),
+    ("seed", "description"),
     [
-        (2123, "a follower began anew within a batch, after a push without records"),
-        (400_001_030, "a bit turned in a copy that an acknowledgement on its way counted"),
-        (300_001_105, "a power cut took what an acknowledgement on its way counted"),
-        (1078, "an ack waited for metadata while a bit of the leader's durable copy flipped"),
+        (2123, "a follower was reset within a batch, after a push without records"),
+        (400_001_030, "a bit flipped in a replica that an in-flight acknowledgement counted"),
+        (300_001_105, "a power cut lost records that an in-flight acknowledgement counted"),
+        (1078, "an ack waited for metadata while a bit of the leader's durable replica flipped"),
     ],
     ids=str,
 )
-def test_regression_seeds(seed: int, what: str) -> None:
+def test_regression_seeds(seed: int, description: str) -> None:
     run_seed(seed, 1500, raft=True)

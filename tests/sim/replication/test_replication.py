@@ -15,33 +15,33 @@ from tests.sim.replication.run import run_seed
 from tests.support.seed import FIRST, SEED
 
 QUICK = [
-    "f3_no_look_before",
-    "f4_present_means_equal",
+    "f3_previous_record_is_not_checked",
+    "f4_overlap_epochs_are_not_checked",
     "f6_unflushed_is_acknowledged",
-    "l1_waiters_survive_the_epoch",
+    "l1_pending_writes_succeed",
     "l4_matched_counts_as_flushed",
     "l5_proposed_members_do_not_count",
-    "l5_watermark_moves_below_m",
-    "l5_own_end_counts_unflushed",
+    "l5_watermark_ignores_min_isr",
+    "l5_leader_counts_unflushed_records",
     "c1_reads_beyond_the_watermark",
     "b2_incarnations_are_ignored",
     "l10_start_beyond_the_watermark",
-    "m5_m_changes_alone",
-    "p1_epochs_are_given_twice",
-    "p2_a_start_knows_nobody",
-    "p2_a_cut_takes_nothing_back",
-    "p3_copies_are_appended",
-    "p3_gaps_are_taken",
-    "p3_old_epochs_are_taken",
-    "p3_copies_are_answered_at_once",
+    "m5_min_isr_change_skips_partitions",
+    "p1_epochs_are_reused",
+    "p2_startup_restores_nothing",
+    "p2_truncation_keeps_producer_state",
+    "p3_duplicates_are_appended",
+    "p3_gaps_are_accepted",
+    "p3_old_epochs_are_accepted",
+    "p3_duplicates_are_acknowledged_early",
 ]
-"""Rules whose absence shows within a few seeds; all are hunted by `mutants.py`."""
+"""Mutants that are detected within a few seeds. `mutants.py` runs all of them."""
 
 
 def test_the_same_seed_gives_the_same_trace() -> None:
-    one, two = run_seed(4711, 800, raft=False), run_seed(4711, 800, raft=False)
-    assert (one.digest, one.steps, one.counts) == (two.digest, two.steps, two.counts)
-    assert one.digest != run_seed(4712, 800, raft=False).digest
+    first, second = run_seed(4711, 800, raft=False), run_seed(4711, 800, raft=False)
+    assert (first.digest, first.steps, first.counts) == (second.digest, second.steps, second.counts)
+    assert first.digest != run_seed(4712, 800, raft=False).digest
 
 
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))

@@ -24,12 +24,11 @@ from tests.sim.replication.traps import Traps
 from tests.support.sim_filesystem import SimulatedCrash
 
 TRACE = 400
-DEEP_EVERY = 200
+CHECK_ALL_EVERY = 200
 
 
 class World:
-    """See the module. `steps` counts what was delivered, applied, completed, asked or broken; looking at the time is
-    none."""
+    """`steps` counts deliveries, applied commands, I/O operations, client requests and faults, but not timer ticks."""
 
     consensus_class: type[Consensus] = Consensus
     oracle_class: type[Oracle] = Oracle
@@ -52,7 +51,7 @@ class World:
         self.kept_down: set[int] = set()
         self.io = 0.001
         self.proposal_loss = 0.0
-        self.proposal_copies = 0.0
+        self.proposal_duplication = 0.0
         self.consensus = self.consensus_class()
         self.network = Network(random.Random(seed + 1))
         self.oracle = self.oracle_class(self)
@@ -74,18 +73,18 @@ class World:
         self.at(self.now + delay, call, *args)
 
     def run(self, steps: int) -> None:
-        """Until `steps` more have been made."""
+        """Run `steps` more steps."""
         until = self.steps + steps
         while self.steps < until and self.events:
             self.next_event()
 
     def run_until(self, when: float, done: Callable[[], bool] | None = None) -> bool:
-        """Until simulated time `when`, or until `done` (looked at every tenth of a second)."""
-        look = self.now
+        """Run until simulated time `when`, or until `done` returns True; it is polled every 0.1 s."""
+        next_poll = self.now
         while self.events and self.now < when:
             self.next_event()
-            if done is not None and self.now >= look:
-                look = self.now + 0.1
+            if done is not None and self.now >= next_poll:
+                next_poll = self.now + 0.1
                 if done():
                     return True
         return done is not None and done()
@@ -102,21 +101,21 @@ class World:
                 call(*args)
             except (SimulatedCrash, EngineError) as error:
                 self.stopped(node, error)
-            self.checked(node)
+            self.check_node(node)
             return
         self.now = when
         call(*args)
 
     @contextmanager
     def attempt(self, node: Node) -> Iterator[None]:
-        """Whatever stops the process stops it."""
+        """Stop the node's process if the block raises a crash or a fatal error."""
         try:
             yield
         except (SimulatedCrash, EngineError) as error:
             self.stopped(node, error)
 
     def stopped(self, node: Node, error: Exception) -> None:
-        """Something has; what stops none is raised again."""
+        """Stop the node's process because of `error`. An error that must not stop a running broker is raised again."""
         if isinstance(error, SimulatedCrash):
             self.trace("crash", node.id, str(error))
             self.die(node, power=self.rng.random() < 0.5, within=True)
@@ -131,25 +130,25 @@ class World:
             self.trace("cannot start", node.id, str(error))
             self.die(node, power=False, within=True)
 
-    def checked(self, node: Node) -> None:
-        """The oracle looks at what an event has touched."""
-        self.oracle.touched(node)
+    def check_node(self, node: Node) -> None:
+        """Run the oracle's checks on a node after an event."""
+        self.oracle.check_node(node)
 
-    def count(self, what: str) -> None:
-        """One more step of a kind."""
-        self.counts[what] += 1
-        if what in _STEPS or what.startswith("fault"):
+    def count(self, kind: str) -> None:
+        """Count one event of a kind."""
+        self.counts[kind] += 1
+        if kind in _STEPS or kind.startswith("fault"):
             self.steps += 1
-            if self.steps % DEEP_EVERY == 0:
-                self.oracle.deep()
+            if self.steps % CHECK_ALL_EVERY == 0:
+                self.oracle.check_all()
 
-    def trace(self, *what: Any) -> None:
-        self.log.append((self.now, what))
-        self.digest = crc32(f"{self.now:.6f}{what[0]}".encode(), self.digest)
+    def trace(self, *kind: Any) -> None:
+        self.log.append((self.now, kind))
+        self.digest = crc32(f"{self.now:.6f}{kind[0]}".encode(), self.digest)
 
-    def story(self, length: int) -> str:
-        """The newest lines of what happened."""
-        return "\n".join(f"{at:.4f} {' '.join(str(part) for part in what)}" for at, what in list(self.log)[-length:])
+    def format_trace(self, length: int) -> str:
+        """Return the last `length` lines of the trace."""
+        return "\n".join(f"{at:.4f} {' '.join(str(part) for part in kind)}" for at, kind in list(self.log)[-length:])
 
     def io_delay(self) -> float:
         return self.io * (0.2 + self.rng.expovariate(1.0))
@@ -185,12 +184,12 @@ class World:
             self.count("message")
             self.counts["replication frame"] += 1
             self.oracle.after_frame(node, stale)
-            self.checked(node)
+            self.check_node(node)
 
     # -- consensus --------------------------------------------------------------------------------------------
 
     def in_majority(self, node_id: int) -> bool:
-        """Can the node exchange messages with a majority, itself included?"""
+        """Return whether the node can exchange messages with a majority, itself included."""
         node = self.nodes[node_id]
         if node.state == DOWN:
             return False
@@ -202,7 +201,7 @@ class World:
         return reached > len(self.nodes) // 2
 
     def propose(self, node_id: int, command: Command) -> None:
-        """It may be lost, or come late; nobody is told."""
+        """Propose a command. It may be lost, delayed or duplicated, and the proposer is not notified."""
         if self.traps.proposed(node_id, command):
             return
         if self.rng.random() < self.proposal_loss:
@@ -211,7 +210,7 @@ class World:
         if self.rng.random() < self.proposal_loss:
             delay = self.rng.expovariate(1.0)
         self.after(delay, self.commit, node_id, command)
-        if self.rng.random() < self.proposal_copies:
+        if self.rng.random() < self.proposal_duplication:
             self.after(delay + self.rng.expovariate(2.0), self.commit, node_id, command)
 
     def commit(self, node_id: int, command: Command) -> None:
@@ -227,33 +226,39 @@ class World:
             self.topic_names[topic.topic_id] = topic.name
         self.oracle.committed(outcome)
         self.clients.committed(command, outcome.reply)
-        for waiting, life in list(self.waiting_for_metadata.items()):
+        for waiting, process_number in list(self.waiting_for_metadata.items()):
             del self.waiting_for_metadata[waiting]
-            self.after(0.004 * (0.2 + self.rng.expovariate(1.0)), self.nodes[waiting].apply_next, life)
+            self.after(0.004 * (0.2 + self.rng.expovariate(1.0)), self.nodes[waiting].apply_next, process_number)
 
     def elect(self) -> None:
-        """Raft's own elections, every so often."""
+        """Simulate Raft's leader elections, periodically."""
         self.after(0.3, self.elect)
-        for node_id, life in list(self.waiting_for_metadata.items()):  # who was cut off may be reachable again
+        for node_id, process_number in list(
+            self.waiting_for_metadata.items()
+        ):  # an isolated node may be reachable again
             node = self.nodes[node_id]
-            if node.life == life and node.applied < len(self.consensus.committed) and self.in_majority(node_id):
+            if (
+                node.process_number == process_number
+                and node.applied < len(self.consensus.committed)
+                and self.in_majority(node_id)
+            ):
                 del self.waiting_for_metadata[node_id]
-                self.after(0.002, node.apply_next, life)
+                self.after(0.002, node.apply_next, process_number)
         leader = self.consensus.leader
         if leader is not None and self.in_majority(leader) and self.nodes[leader].paused_until <= self.now:
-            self._lost_since = self.now
+            self._leader_seen_at = self.now
             return
-        if leader is not None and self.now - self._lost_since < 1.2:
+        if leader is not None and self.now - self._leader_seen_at < 1.2:
             return
-        able = [n.id for n in self.nodes.values() if n.paused_until <= self.now and self.in_majority(n.id)]
-        self.consensus.leader = self.rng.choice(able) if able else None
-        self._lost_since = self.now
+        candidates = [n.id for n in self.nodes.values() if n.paused_until <= self.now and self.in_majority(n.id)]
+        self.consensus.leader = self.rng.choice(candidates) if candidates else None
+        self._leader_seen_at = self.now
         self.trace("raft leader", self.consensus.leader)
 
-    _lost_since = 0.0
+    _leader_seen_at = 0.0
 
     def partitions(self) -> list[PartitionId]:
-        """Of living topics."""
+        """Return the partitions of all existing topics."""
         image = self.consensus.image
         if self._listed[0] is not image.topics_by_id:
             listed = [s.id for topic in image.topics_by_id.values() for s in topic.partitions]
@@ -262,17 +267,17 @@ class World:
 
     _listed: tuple[Any, list[PartitionId]] = (None, [])
 
-    # -- lives ------------------------------------------------------------------------------------------------
+    # -- processes--------------------------------------------------------------------------------------------
 
     def begin(self, node: Node) -> None:
         """Start a broker that is down."""
         if node.state == DOWN and node.id not in self.kept_down:
             with self.attempt(node):
                 node.start()
-            self.checked(node)
+            self.check_node(node)
 
     def die(self, node: Node, *, power: bool, within: bool = False, back_in: float | None = None) -> None:
-        """The process is killed, or the machine loses power; it comes back."""
+        """Kill the process or cut the machine's power, and schedule a restart."""
         if node.state == DOWN:
             return
         self.trace("power cut" if power else "kill", node.id)
@@ -289,27 +294,27 @@ class World:
         if self.healing:
             wait = 0.1
         self.after(wait, self.begin, node)
-        judge = self.nodes.get(self.consensus.leader or 0)
-        if judge is not None and not power and judge.sessions is not None:
-            self.after(0.01, self.refused, judge, node.id, node.life)
-            self.after(0.02 + REFUSED_SECONDS, self.refused, judge, node.id, node.life)
+        controller = self.nodes.get(self.consensus.leader or 0)
+        if controller is not None and not power and controller.sessions is not None:
+            self.after(0.01, self.refused, controller, node.id, node.process_number)
+            self.after(0.02 + REFUSED_SECONDS, self.refused, controller, node.id, node.process_number)
 
-    def refused(self, judge: Node, broker: int, life: int) -> None:
-        """The judge sees that nobody listens there."""
+    def refused(self, controller: Node, broker: int, process_number: int) -> None:
+        """Report to the controller that the broker's port refuses connections."""
         node = self.nodes[broker]
-        down = node.life == life and node.state == DOWN
-        if down and judge.sessions is not None and self.network.reachable(judge.id, broker):
-            judge.sessions.refused(broker, self.now)
+        down = node.process_number == process_number and node.state == DOWN
+        if down and controller.sessions is not None and self.network.reachable(controller.id, broker):
+            controller.sessions.refused(broker, self.now)
 
     def clean_stop(self, node: Node) -> None:
-        """B4: everything is flushed and said to be."""
+        """Flush all logs and record a clean shutdown (B4)."""
         assert node.manager is not None
         self.trace("clean stop", node.id)
         self.counts["clean stop"] += 1
         manager, partitions = node.manager, list(node.manager.logs)
         self.oracle.died(node, True, False)  # it may lose power before it is done
         with self.attempt(node):
-            for log in manager.logs.values():  # while it can still be told what a failing flush leaves (S3)
+            for log in manager.logs.values():  # flush first, so that a failure can still be recorded (S3)
                 log.mark_flushed(log.sync())
             try:
                 manager.close_all(True, threads=1)
@@ -317,7 +322,7 @@ class World:
                 self.die(node, power=False)
                 return
             for partition in partitions:
-                self.oracle.shadow(node.id, partition).power = False
+                self.oracle.view(node.id, partition).power = False
             node.stop()
             node.fs.kill()
             self.after(self.rng.choice((0.05, 1.0)), self.begin, node)

@@ -6,54 +6,53 @@ from collections.abc import Iterable
 
 from tests.sim.replication.ledger import Batch
 
-DEPTH = 5
-"""P2: batches remembered of each producer."""
+WINDOW_SIZE = 5
+"""The number of batches retained per producer (P2)."""
 
-Seen = tuple[int, int, int]
+WindowEntry = tuple[int, int, int]
 """First and last sequence, base offset."""
 
-Facts = tuple[int, tuple[Seen, ...]]
-"""Epoch of a producer, and its newest batches, oldest first."""
+ProducerWindow = tuple[int, tuple[WindowEntry, ...]]
+"""A producer's epoch and its latest batches, oldest first."""
 
 
-class Fold:
-    """The producers of a run of batches, nothing being known before the first. `sequences`: so many there are before
-    they begin again at 0 (P4)."""
+class ProducerModel:
+    """The producer state derived from consecutive batches, starting empty. Sequences wrap at `sequences` (P4)."""
 
     def __init__(self, sequences: int) -> None:
         self.sequences = sequences
-        self.producers: dict[int, Facts] = {}
+        self.producers: dict[int, ProducerWindow] = {}
 
     def add(self, batch: Batch) -> None:
-        """One more."""
+        """Apply the next batch."""
         if batch.producer is None:
             return
         number, epoch, first, delta = batch.producer
         seen = (first, (first + delta) % self.sequences, batch.base)
         before = self.producers.get(number)
         if before is not None and before[0] == epoch and self.follows(before, first):
-            self.producers[number] = epoch, (*before[1], seen)[-DEPTH:]
+            self.producers[number] = epoch, (*before[1], seen)[-WINDOW_SIZE:]
         else:
             self.producers[number] = epoch, (seen,)
 
-    def follows(self, facts: Facts, first: int) -> bool:
-        """Is `first` the next sequence?"""
+    def follows(self, facts: ProducerWindow, first: int) -> bool:
+        """Return whether `first` is the next expected sequence."""
         return (facts[1][-1][1] + 1) % self.sequences == first
 
-    def behind(self, below: Fold) -> dict[int, Facts]:
-        """This run when `below` is what came before it."""
+    def appended_to(self, below: ProducerModel) -> dict[int, ProducerWindow]:
+        """Return the producer state that results if the batches of `below` precede these."""
         result = dict(below.producers)
         for number, (epoch, seen) in self.producers.items():
             before = below.producers.get(number)
             if before is not None and before[0] == epoch and self.follows(before, seen[0][0]):
-                seen = (*before[1], *seen)[-DEPTH:]
+                seen = (*before[1], *seen)[-WINDOW_SIZE:]
             result[number] = epoch, seen
         return result
 
 
-def folded(batches: Iterable[Batch], sequences: int) -> Fold:
-    """All of them."""
-    fold = Fold(sequences)
+def producer_model_of(batches: Iterable[Batch], sequences: int) -> ProducerModel:
+    """Return the producer state after `batches`."""
+    producer_model = ProducerModel(sequences)
     for batch in batches:
-        fold.add(batch)
-    return fold
+        producer_model.add(batch)
+    return producer_model

@@ -10,6 +10,6 @@ MUTANTS: dict[str, Callable[[], Patches]] = {}
 
 
 def mutant(make: Callable[[], Patches]) -> Callable[[], Patches]:
-    """Its name is the function's; its docstring says what is switched off."""
+    """Register a mutant under its function's name. The docstring must say which rule it disables."""
     MUTANTS[make.__name__] = make
     return make
